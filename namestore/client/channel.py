@@ -155,9 +155,10 @@ class Channel:
                     answer = await unary(link.connection, endpoint, method, request, patience)
             except (NamestoreError, NoAnswer) as failure:
                 if link and not has_new_token and _was_refused(failure):
-                    # The application may have replaced the token since the session began.
+                    # The application may have replaced the token since the session began. Half of
+                    # the time remains for the next attempt.
                     has_new_token = True
-                    await link.connection.renew_token()
+                    await link.connection.renew_token((deadline - loop.time()) / 2)
                     began = loop.time()
                     continue
                 self._note_failure(endpoint, failure, was_sent=was_sent)

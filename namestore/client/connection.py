@@ -175,8 +175,8 @@ class Connection(Protocol):
         """
         ...
 
-    async def renew_token(self) -> None:
-        """Gets the caller's current token for later calls."""
+    async def renew_token(self, timeout: float) -> None:
+        """Gets the caller's current token for later calls. Waits at most `timeout` seconds."""
         ...
 
     def close(self) -> None:
@@ -326,6 +326,7 @@ class Http2Connection(asyncio.Protocol):
         self._token = token
         self._transport: asyncio.Transport
         self._keeper: asyncio.Task[None] | None = None
+        self._renewal: asyncio.Task[None] | None = None
         self._calls: dict[int, _Http2Call] = {}
         self._incoming = b""
         self._outgoing: list[bytes | memoryview] = []
@@ -448,8 +449,15 @@ class Http2Connection(asyncio.Protocol):
         head = _FRAME_HEAD.pack(0, _NUMBER.size, _WINDOW_UPDATE, 0, stream)
         self._outgoing.append(head + _NUMBER.pack(size))
 
-    async def renew_token(self) -> None:
-        """See `Connection`."""
+    async def renew_token(self, timeout: float) -> None:
+        """See `Connection`. Concurrent calls ask the application only once."""
+        if self._has_ended:
+            return
+        if self._renewal is None or self._renewal.done():
+            self._renewal = asyncio.create_task(self._get_token(), context=Context())
+        await asyncio.wait((self._renewal,), timeout=timeout)
+
+    async def _get_token(self) -> None:
         try:
             self._token = await self._network.token()
         except errors.NamestoreError:  # the old token may still be valid
@@ -474,7 +482,7 @@ class Http2Connection(asyncio.Protocol):
                 since_token += _LOOK_SECONDS
                 if since_token >= PING_SECONDS:
                     since_token = 0.0
-                    await self.renew_token()
+                    await self.renew_token(0)  # pings do not wait for it
                 if self._heard:
                     silent, is_pinged = 0.0, False
                     continue
@@ -501,8 +509,8 @@ class Http2Connection(asyncio.Protocol):
             with suppress(OSError, TypeError):
                 sock.shutdown(socket.SHUT_RDWR)
         with suppress(RuntimeError):  # the event loop was closed before its tasks ended
-            if self._keeper is not None:
-                self._keeper.cancel()
+            for task in filter(None, (self._keeper, self._renewal)):
+                task.cancel()
             self._transport.abort()
         calls, self._calls = self._calls, {}
         for call in calls.values():

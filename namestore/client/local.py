@@ -162,7 +162,7 @@ class _LocalConnection:
         self.calls.add(call)
         return call
 
-    async def renew_token(self) -> None:
+    async def renew_token(self, timeout: float) -> None:
         """See `Connection`."""
 
     def close(self) -> None:

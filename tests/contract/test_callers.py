@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import socket
 import ssl
@@ -11,11 +12,12 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from click.testing import CliRunner, Result
 
-from namestore import NameStore, embedded, errors
+from namestore import NameStore, aio, embedded, errors
 from namestore.cli.main import cli
 from namestore.client import connection
 from namestore.config import (
@@ -28,6 +30,7 @@ from namestore.config import (
 )
 from namestore.policy import Policy
 from namestore.server import grpc_server
+from namestore.server.callers import Callers
 from tests.support.certificates import Authority
 from tests.support.proxy import Proxy
 from tests.support.served_node import ServedNode, served_node
@@ -336,6 +339,29 @@ def test_changed_rights_count_at_once(
             write('"read"')
             time.sleep(1.1)
             assert "user:2" in names
+
+
+async def test_refused_calls_share_a_new_token_and_keep_their_timeouts(
+    node: ServedNode, authority: Authority
+) -> None:
+    """The application's function hangs once the first token has been refused."""
+    asked = 0
+
+    async def token() -> str:
+        nonlocal asked
+        asked += 1
+        if asked > 1:
+            await asyncio.Event().wait()
+        return "admin-token"
+
+    async with aio.NameStore(node.endpoint, tls=authority.certificate, token=token) as names:
+        await names.status()
+        with mock.patch.object(Callers, "guarded", side_effect=errors.Unauthenticated("expired")):
+            calls = [names.history(f"user:{number}", timeout=3) for number in range(5)]
+            async with asyncio.timeout(6):
+                results = await asyncio.gather(*calls, return_exceptions=True)
+    assert {type(result) for result in results} == {errors.Unauthenticated}
+    assert asked == 2
 
 
 def test_certificates_identify_callers(

@@ -144,7 +144,7 @@ class _Connection:
         self.calls[call] = None
         return call
 
-    async def renew_token(self) -> None:
+    async def renew_token(self, timeout: float) -> None:
         pass
 
     def close(self) -> None:
