@@ -206,17 +206,13 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
         StorageError: The data directory cannot be used.
     """
     from namestore.backup.objects import ObjectStore
-    from namestore.raft.transport.tls import load_contexts
     from namestore.server.ports import claim, not_served
-    from namestore.server.tls import CertificateFiles, ExpiringCertificates
+    from namestore.server.tls import CertificateWarnings, check_certificates
     from namestore.storage.data_dir import check_restored, check_usable
 
     node = config.node(node_id)
-    if config.tls is not None:
-        load_contexts(config.tls, config.name, node_id)
-    if config.callers is not None:
-        CertificateFiles(config.callers)
-    for warning in ExpiringCertificates(config, time.time).warnings():
+    check_certificates(config, node_id)
+    for warning in CertificateWarnings(config, node_id, time.time).warnings():
         tell(f"warning: {warning}")
     if config.backup is not None:  # at start, that is only a warning
         ObjectStore.open(config.backup.to, create=True)

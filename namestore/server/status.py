@@ -12,7 +12,7 @@ from namestore.config import ClusterConfig
 from namestore.raft.replica import MemberInfo, PeerInfo, ReplicaStatus, Role
 from namestore.rpc.responses import timestamp
 from namestore.server.call_metrics import CallFigures
-from namestore.server.tls import ExpiringCertificates
+from namestore.server.tls import CertificateWarnings
 from namestore.v1 import cluster_pb2 as pb
 
 _ROLES = {
@@ -71,7 +71,7 @@ class StatusReport:
         self._clock = clock
         self._wall_clock = wall_clock
         self._started = clock()
-        self._certificates = ExpiringCertificates(config, wall_clock)
+        self._certificates = CertificateWarnings(config, node_id, wall_clock)
 
     def response(
         self, status: ReplicaStatus, figures: CallFigures, warnings: Iterable[str]
@@ -144,9 +144,9 @@ class StatusReport:
             if abs(ahead := peer.clock_ahead_ms or 0) > _CLOCK_OFFSET_MS_MAX
         ]
         slow = [_SLOW_DISK] if status.disk_is_slow else []
-        expiring = self._certificates.warnings()
+        tls = self._certificates.warnings()
         lost = [] if status.has_quorum else [alone]
-        return (*lost, *status.warnings, *slow, *clocks, *unnamed, *outside, *unreached, *expiring)
+        return (*lost, *status.warnings, *slow, *clocks, *unnamed, *outside, *unreached, *tls)
 
     def _grpc_address(self, node_id: str, status: ReplicaStatus) -> str:
         """Returns the address from the configuration, or else the one with which it was added."""

@@ -14,7 +14,7 @@ import grpc
 
 from namestore.config import CallersConfig, ClusterConfig
 from namestore.errors import ConfigError
-from namestore.raft.transport.tls import ReloadedFiles
+from namestore.raft.transport.tls import ReloadedFiles, load_contexts
 
 _WARN_BEFORE_S = 30 * 24 * 3600
 _LOOK_EVERY_S = 10
@@ -82,15 +82,27 @@ class CertificateFiles:
         return context, grpc.ssl_server_certificate_configuration([(key, certificate)], *authority)
 
 
-class ExpiringCertificates:
-    """Warns of certificates that expire within 30 days.
+def check_certificates(config: ClusterConfig, node_id: str) -> None:
+    """Raises `ConfigError` unless the node could start with its present certificate files."""
+    if config.tls is not None:
+        load_contexts(config.tls, config.name, node_id)
+    if config.callers is not None:
+        CertificateFiles(config.callers)
+
+
+class CertificateWarnings:
+    """Warns of certificates that expire within 30 days, and of files that cannot be used.
+
+    With such files, the node keeps an earlier certificate, which may expire at any time.
 
     Args:
         config: Contains the paths of the certificates.
+        node_id: The id of this node.
         clock: Returns seconds since the epoch.
     """
 
-    def __init__(self, config: ClusterConfig, clock: Callable[[], float]) -> None:
+    def __init__(self, config: ClusterConfig, node_id: str, clock: Callable[[], float]) -> None:
+        self._config, self._node_id = config, node_id
         self._clock = clock
         shown = (("callers", config.callers), ("other nodes", config.tls))
         self._shown = [
@@ -109,10 +121,16 @@ class ExpiringCertificates:
         now = self._clock()
         if now >= self._next_look_at:
             self._next_look_at = now + _LOOK_EVERY_S
-            self._warnings = tuple(self._look(now))
+            self._warnings = tuple(self._expiring(now)) or tuple(self._unusable())
         return self._warnings
 
-    def _look(self, now: float) -> Iterator[str]:
+    def _unusable(self) -> Iterator[str]:
+        try:
+            check_certificates(self._config, self._node_id)
+        except ConfigError as error:
+            yield f"this node keeps its earlier certificate, and cannot restart: {error.message}"
+
+    def _expiring(self, now: float) -> Iterator[str]:
         for what, path in self._shown:
             when = expires_at(path)
             if when < now + _WARN_BEFORE_S:

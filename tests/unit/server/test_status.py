@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -79,8 +80,11 @@ def test_certificates_are_warned_of_before_they_expire(
     """Both that for callers and that for other nodes, until they are replaced."""
     monkeypatch.setattr(certificates, "_AUTHORITY_LIFE", timedelta(days=365 * 25))
     make_authority(tmp_path)
+    # From 2050 on, certificates write the year with four digits.
     start, days = datetime(2049, 12, 1, tzinfo=UTC), timedelta(days=1)
-    tls = issue_certificate(tmp_path, "c", "n1", valid_from=start, valid_for=90 * days)
+    today = datetime.now(UTC) - days
+    issue = partial(issue_certificate, tmp_path, "c", "n1", valid_from=today)
+    tls = issue(valid_for=start - today + 90 * days)
     callers = CallersConfig(tls.certificate, tls.key)
     config = ClusterConfig("c", (node("n1"),), tls=tls, callers=callers)
     replica, now = FakeReplica("n1"), start + 59 * days
@@ -90,9 +94,14 @@ def test_certificates_are_warned_of_before_they_expire(
     now += 2 * days
     both = told.warnings(replica.status())
     assert [warning.partition(": ")[0].rpartition(" ")[2] for warning in both] == ["2050-03-01"] * 2
-    issue_certificate(tmp_path, "c", "n1", valid_from=start, valid_for=900 * days)
+    old_key = tls.key.read_bytes()
+    issue(valid_for=start - today + 900 * days)
     now += days
     assert told.warnings(replica.status()) == ()
+    tls.key.write_bytes(old_key)  # the node cannot use the new certificate
+    now += days
+    (unusable,) = told.warnings(replica.status())
+    assert "keeps its earlier certificate" in unusable
     now += 670 * days  # the authority ends before the certificates
     (last,) = told.warnings(replica.status())
     assert "authority of the nodes, expires" in last
