@@ -54,11 +54,9 @@ SESSIONS_MAX = 10_000
 # this time anyway.
 _STATUS_S_MAX = 1.0
 
-# Methods with large answers. For unary methods, gRPC would hold unread answers without reporting
-# it.
-_LARGE = frozenset(
-    {"RegisterMany", "LookupMany", "List", "History", "GetNamespace", "ListNamespaces"}
-)
+# Methods whose answers are always small. All others answer like a stream, which is slower: gRPC
+# would hold the unread answers of unary methods without reporting it.
+_SMALL = frozenset({"Register", "Lookup", "Release", "Update", "Confirm", "Rename", "Status"})
 
 _CODES = {code.value[0]: code for code in grpc.StatusCode}
 
@@ -137,7 +135,7 @@ class Servicers:
 
     def _handler(self, method: MethodDescriptor) -> grpc.RpcMethodHandler[Any, Any]:
         behaviour = self._guarded(method, self._behaviour(method))
-        if method.server_streaming or method.name in _LARGE:
+        if method.name not in _SMALL:
             return grpc.stream_stream_rpc_method_handler(_iterated(behaviour))
 
         async def unary(_: object, context: Context) -> bytes | None:
@@ -179,7 +177,7 @@ class Servicers:
 
         if method.server_streaming:
             return stream
-        return large if method.name in _LARGE else unary
+        return unary if method.name in _SMALL else large
 
     async def _request(self, request_type: type[Message], context: Context) -> Any:
         data = await self._limits.arrival(context.read, context.peer())
