@@ -15,8 +15,7 @@ from datetime import datetime
 from typing import Any, BinaryIO, Final
 
 from namestore import needs_server  # noqa: F401
-from namestore.cli.name_files import DamagedFile
-from namestore.cli.options import Session
+from namestore.cli.options import DamagedFile, Session
 from namestore.cli.output import DONE, fields_of, json_line
 from namestore.client.values import record_from, time_from_ms
 from namestore.console import Progress, tell

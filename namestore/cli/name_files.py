@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
-from namestore.cli.options import Session, command, owner_option
+from namestore.cli.options import DamagedFile, Session, command, owner_option
 from namestore.cli.output import BAD_USAGE, DONE, REFUSAL_WORDS, REFUSED, refusal_text, shown
 from namestore.client.values import NewName, Refusal, RegisterResult, value
 from namestore.console import Progress, tell
@@ -53,10 +53,6 @@ name_column_option = click.option(
     metavar="HEADING",
     help=f"The column with the names.  [default: {' or '.join(_NAME_HEADINGS)}]",
 )
-
-
-class DamagedFile(click.UsageError):
-    """The file cannot be used, because it is damaged or ambiguous."""
 
 
 @dataclass(frozen=True, slots=True)

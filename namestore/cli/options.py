@@ -31,6 +31,10 @@ CallableT = TypeVar("CallableT", bound=Callable[..., Any])
 P = ParamSpec("P")
 
 
+class DamagedFile(click.UsageError):
+    """A file cannot be used, because it is damaged or ambiguous."""
+
+
 @dataclass(slots=True)
 class Session:
     """A single run of a command, with the shared options.
