@@ -290,6 +290,7 @@ async def test_operators_are_warned_if_only_the_log_is_archived(
     registry.later_s += INTERVAL_S
     assert not await is_told()
     await until(is_told)
+    await archiver.close()  # an attempt in progress may be about to fail
     bases.unlink()
     await registry.archive_state(archiver)
     assert not await is_told()
