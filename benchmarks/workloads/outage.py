@@ -57,7 +57,7 @@ def _measure(cluster: FailoverPeer) -> dict[str, float]:
 
 async def _outage(cluster: FailoverPeer, leader: str) -> float:
     answered: list[float] = []
-    client = await cluster.connect_persistent(cluster.address())
+    client = await cluster.connect_persistent(await asyncio.to_thread(cluster.address))
     callers = [asyncio.create_task(_call(client, answered)) for _ in range(_CALLERS)]
     try:
         await asyncio.sleep(_BEFORE_SECONDS)

@@ -32,7 +32,7 @@ class _Awaited:
 
 async def connect(peer: Peer, callers: int) -> Client:
     """A client of either kind, to be awaited."""
-    address = peer.address()
+    address = await asyncio.to_thread(peer.address)
     kind = PEERS[peer.name]
     if hasattr(kind, "connect_blocking"):
         blocking = cast("type[BlockingPeer]", kind)
