@@ -308,7 +308,7 @@ class TcpTransport(Transport):
     def wake(self) -> None:
         """Ends the current or the next `poll`. Thread-safe and cheap."""
         self._waker.wake()
-        os.sched_yield()  # releases the interpreter's lock, which the woken thread needs
+        os.sched_yield()  # the woken thread may share this processor
 
     def flush(self) -> None:
         """Sends queued data, for example before a sync of the disk. Runs no callbacks."""
