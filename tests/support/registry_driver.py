@@ -126,17 +126,6 @@ class RegistryDriver:
         return [key for key in self.state.content if key.startswith(prefix)]
 
 
-def wanted(
-    request_id: str,
-    name: str,
-    owner: str = "ann",
-    payload: bytes = b"",
-    written: str = "",
-    ttl_ms: int = PERMANENT,
-) -> Wanted:
-    return Wanted(name, request_id.encode(), owner, payload, written, ttl_ms)
-
-
 def register(
     request_id: str,
     name: str,
@@ -146,7 +135,7 @@ def register(
     ttl_ms: int = PERMANENT,
 ) -> Register:
     """Returns the command for one name."""
-    return register_command([wanted(request_id, name, owner, payload, written, ttl_ms)])
+    return register_command([Wanted(name, request_id.encode(), owner, payload, written, ttl_ms)])
 
 
 def register_each(

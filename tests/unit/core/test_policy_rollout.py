@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from namestore.core import queries
-from namestore.core.commands import (
-    Judgement,
-    Wanted,
-)
+from namestore.core.commands import Judgement, Wanted
 from namestore.core.commands import register as register_command
 from namestore.core.policy import Policy
 from tests.support.lives import Life
@@ -70,6 +67,3 @@ def test_a_namespace_of_thousands_is_walked_in_bounded_steps() -> None:
     assert life.index() == "POLICY_PENDING"
     assert queries.namespace_state(life.registry.view(), "user").cursor == "user:01999"
     assert life.index("user:a") == "POLICY_ACTIVE"
-
-
-# -- judgements ---------------------------------------------------------------------------------

@@ -11,7 +11,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from namestore.raft.transport.messages import (
-    ACCEPTED,
     BOOL,
     UINT,
     Hello,
@@ -23,7 +22,6 @@ from namestore.raft.transport.messages import (
     encode,
     greeting_frame,
     list_of,
-    refusal_frame,
 )
 
 SHA = bytes(range(32))
@@ -168,10 +166,6 @@ def test_any_bytes_are_a_message_or_malformed(body: bytes) -> None:
     except MalformedMessage:
         return
     assert decode(encode(message)) == message
-
-
-REAL = [(name, ACCEPTED, bytes.fromhex(golden)) for name, (_, golden) in GOLDEN.items()]
-REAL += [("refused", ACCEPTED, refusal_frame("no")[4:-4])]
 
 
 def test_any_byte_of_a_greeting_changed_makes_a_greeting_or_malformed() -> None:
