@@ -22,6 +22,7 @@ from namestore.core.commands import encode_command
 from namestore.core.keys import name_key
 from namestore.core.values import Decision, Verdict, decode_record
 from namestore.errors import NamestoreError
+from namestore.raft.admin import AdminRequest
 from namestore.raft.config import THIS_RELEASE, Bounds, Formats, Identity, Seams, Settings, Timing
 from namestore.raft.membership import Member, Membership
 from namestore.raft.node import RaftNode, greeting
@@ -90,8 +91,7 @@ class Wire(Transport):
 
     def hellos_of(self, node_id: str) -> list[Hello]:
         cluster, pair = self._cluster, (node_id, self._node)
-        hellos = [cluster.silent[pair]] if pair in cluster.silent else []
-        return hellos + ([cluster.greetings[pair]] if cluster.connected(*pair) else [])
+        return [cluster.greetings[pair]] if cluster.connected(*pair) else []
 
     def has_ended(self, node_id: str) -> bool:
         return (self._node, node_id) in self._cluster.refused
@@ -151,8 +151,6 @@ class Cluster:
         self.greetings: dict[tuple[str, str], Hello] = {}
         self.refused: set[tuple[str, str]] = set()
         self.formats: dict[str, Formats] = {}
-        # Of connections that lead nowhere any more, which the second of the two did not notice yet.
-        self.silent: dict[tuple[str, str], Hello] = {}
         self.hold_jobs = False
         self.skew_ms: dict[str, int] = {}
         self._lives = self._requests = self._wipes = 0
@@ -165,10 +163,6 @@ class Cluster:
     def hello(self, node: str) -> Hello:
         """As a connecting node says it of itself."""
         return greeting(self.engines[node].raft, "defects", "")
-
-    def rewrite(self, message: bytes, **fields: Any) -> bytes:
-        """The same message with other contents."""
-        return encode(decode(message) | fields)
 
     def read(self, node: str, timeout: float = FOREVER_S) -> Answer:
         """A caller wants to read at that node; it hears True once it may."""
@@ -193,14 +187,8 @@ class Cluster:
 
     # -- the nodes --------------------------------------------------------------------------
 
-    def _refusal(self, node: str, peer: str) -> str | None:
-        return self.engines[node].raft.reason_to_refuse(self.hello(peer))
-
     def admits(self, node: str, peer: str) -> bool:
-        return self._refusal(node, peer) is None
-
-    def met(self, node: str, peer: str) -> None:
-        self.greetings[(node, peer)] = self.hello(node)
+        return self.engines[node].raft.reason_to_refuse(self.hello(peer)) is None
 
     def boot(self, node: str) -> None:
         disk = self.disks[node]
@@ -222,17 +210,9 @@ class Cluster:
         settings = Settings(identity, seams, Timing(), self.bounds)
         self.engines[node] = RaftNode(self.wires[node], settings)
 
-    def halt(self, node: str) -> None:
-        self.disks[node].log.crash()
-        self.disks[node].state.crash()
-        del self.engines[node], self.wires[node]
-
     def hear(self, node: str, source: str, message: Any) -> None:
         self.wires[node].hear(source, message)
         self.turn(node)
-
-    def told(self, node: str, peer: str, connected: bool) -> None:
-        self.wires[node].hear(peer, connected)
 
     def turn(self, node: str, campaign: bool = False) -> None:
         if not self.hold_jobs:
@@ -296,7 +276,9 @@ class Cluster:
             self.running.discard(node)
             for peer in self.nodes:
                 self._break(node, peer)
-            self.halt(node)
+            self.disks[node].log.crash()
+            self.disks[node].state.crash()
+            del self.engines[node], self.wires[node]
 
     def restart(self, *nodes: str) -> None:
         """The process comes back on what its disk holds."""
@@ -344,10 +326,9 @@ class Cluster:
                 continue
             if self.admits(node, peer) and self.admits(peer, node):
                 self._live.add(pair)
-                self.met(node, peer)
-                self.met(peer, node)
-                self.told(node, peer, True)
-                self.told(peer, node, True)
+                for one, other in ((node, peer), (peer, node)):
+                    self.greetings[one, other] = self.hello(one)
+                    self.wires[one].hear(other, True)
 
     def _break(self, node: str, peer: str) -> None:
         pair = frozenset((node, peer))
@@ -357,7 +338,7 @@ class Cluster:
         for one, other in ((node, peer), (peer, node)):
             self.links.pop((one, other), None)
             if one in self.running:
-                self.told(one, other, False)
+                self.wires[one].hear(other, False)
 
     # -- messages ---------------------------------------------------------------------------
 
@@ -413,6 +394,18 @@ class Cluster:
     def pass_time(self, seconds: float = BEAT_S) -> None:
         """The clock moves, nothing happens."""
         self.now += seconds
+
+    def grant(self, node: str, name: str, owner: str, among: str = "") -> None:
+        """Registers a name at a node, settles, and checks that the name was granted."""
+        answer = self.write(node, name, owner)
+        self.settle(among)
+        assert answer.granted
+
+    def order(self, node: str, request: AdminRequest, timeout: float = FOREVER_S) -> list[Any]:
+        """Gives an operator's request to a node. Returns the list that receives the answer."""
+        heard: list[Any] = []
+        self.engines[node].admin.request(request, timeout, heard.append)
+        return heard
 
     def elect(self, node: str, among: str = "") -> None:
         """Makes the node lead by the votes of those, without touching the others."""

@@ -14,25 +14,15 @@ from tests.raft.cluster import Cluster, led_by_a, started
 
 
 def test_a_callback_that_raises_changes_nothing() -> None:
-    """Every replica applies every entry once: what a caller's callback does is its own affair. In
-    the library the entry is applied again, on that node only."""
+    """Every replica applies every entry once, even if a caller's callback raises. PySyncObj applies
+    the entry again on that node."""
     cluster = started("abc")
     cluster.first_leader("a")
     cluster.write("a", "n:alice", "bob", fails=True)
     cluster.settle()
-    other = cluster.write("a", "n:zoe", "zoe")
-    cluster.settle()
-    assert other.granted
+    cluster.grant("a", "n:zoe", "zoe")
     assert [cluster.disks[node].state.meta.revision for node in "abc"] == [2, 2, 2]
     assert cluster.owner("b", "n:alice") == "bob"
-
-
-def _leader_with(command: bytes) -> Cluster:
-    """A single node with this as its newest entry."""
-    cluster = led_by_a("a")
-    log = cluster.disks["a"].log
-    log.append([LogEntry(command, log.last_index + 1, log.term)])
-    return cluster
 
 
 @pytest.mark.parametrize(
@@ -43,7 +33,9 @@ def _leader_with(command: bytes) -> Cluster:
 def test_what_cannot_be_applied_stops_the_node(command: bytes) -> None:
     """An entry of an unknown kind or version is not skipped and not half applied: the node stops
     before anything of it, and stands there again after a restart."""
-    cluster = _leader_with(command)
+    cluster = led_by_a("a")
+    log = cluster.disks["a"].log
+    log.append([LogEntry(command, log.last_index + 1, log.term)])
     meta = cluster.disks["a"].state.meta
     for _ in "two":
         with pytest.raises(InvariantViolation, match="start the node with the version"):
@@ -52,11 +44,9 @@ def test_what_cannot_be_applied_stops_the_node(command: bytes) -> None:
 
 
 def test_a_node_serves_once_it_has_applied_what_it_replays() -> None:
-    """After a crash it may have thousands of entries to apply again: who asked it, or went by its
-    word and stopped the next node, would wait for all of them."""
-    cluster = Cluster("abc", Bounds(entry_names=1, apply_bytes=1))  # one entry a turn
-    cluster.start()
-    cluster.first_leader("a")
+    """After a crash, a node may have to apply thousands of entries again. If it served earlier,
+    callers would wait for all of them."""
+    cluster = led_by_a("abc", Bounds(entry_names=1, apply_bytes=1))  # one entry a turn
     for number in range(100):
         cluster.write("a", f"n:{number}", "x")
     cluster.settle(seconds=20)
@@ -80,9 +70,7 @@ def test_a_node_that_was_away_serves_once_little_is_left(
     or has restarted, serves only after it has applied all entries. Otherwise, a rolling restart
     would stop the next node too early."""
     monkeypatch.setattr(apply, "_BEHIND_ENTRIES", 5)
-    cluster = Cluster("abc", Bounds(entry_names=1, apply_bytes=1))  # one entry a turn
-    cluster.start()
-    cluster.first_leader("a")
+    cluster = led_by_a("abc", Bounds(entry_names=1, apply_bytes=1))  # one entry a turn
     cluster.isolate("c")
     for number in range(10):
         cluster.write("a", f"n:{number}", "x")

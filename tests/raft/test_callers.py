@@ -76,8 +76,8 @@ def test_overloaded_is_said_only_of_what_was_never_handed_on() -> None:
     assert alice.granted or isinstance(alice.heard[0], OutcomeUnknown)
 
 
-def test_who_has_no_room_refuses_only_while_it_leads() -> None:
-    """Also what other nodes ask for their callers. Its own are served when another one leads."""
+def test_a_node_without_room_refuses_only_while_it_leads() -> None:
+    """As the leader, it also refuses forwarded commands. As a follower, it serves its callers."""
     cluster = led_by_a()
     cluster.engines["a"].proposals.refuses = "make room"
     command = encode_command(register("r", "n:alice", "u"))
@@ -87,9 +87,7 @@ def test_who_has_no_room_refuses_only_while_it_leads() -> None:
     assert "make room" in own.heard[0].message
     assert cluster.owner("a", "n:alice") is None
     cluster.elect("b")
-    bob = cluster.write("a", "n:alice", "bob")
-    cluster.settle()
-    assert bob.granted
+    cluster.grant("a", "n:alice", "bob")
     assert cluster.owner("a", "n:alice") == "bob"
 
 

@@ -84,9 +84,7 @@ def test_an_emptied_node_does_not_vote_under_its_identity() -> None:
     majority together with a node that lags."""
     cluster = led_by_a()
     cluster.isolate("c")
-    bob = cluster.write("a", "n:alice", "bob")
-    cluster.settle("ab")
-    assert bob.granted
+    cluster.grant("a", "n:alice", "bob", among="ab")
     cluster.crash("a", "b")
     cluster.wipe("b")
     cluster.restart("b")
@@ -108,24 +106,16 @@ def test_a_vote_outlives_every_crash() -> None:
     cluster.crash("b")
     cluster.restart("b")
     assert (cluster.engines["b"].raft.term, cluster.engines["b"].raft.voted_for) == (1, "a")
-    engine, held = cluster.engines["b"], cluster.take("b", "c")
-    assert held == []
-    request = cluster.rewrite(
-        _vote_request(), term=engine.raft.term, last_log_index=9, last_log_term=engine.raft.term
-    )
-    cluster.hear("b", "c", request)
+    assert cluster.take("b", "c") == []
+    fields = {"last_log_index": 9, "last_log_term": 1, "pre_vote": False, "transfer": True}
+    cluster.hear("b", "c", encode({"type": "request_vote", "term": 1, **fields}))
     (answer,) = cluster.take("b", "c")
     assert decode(answer)["granted"] is False
 
 
-def _vote_request() -> bytes:
-    fields = {"last_log_index": 0, "last_log_term": 0, "pre_vote": False, "transfer": True}
-    return encode({"type": "request_vote", "term": 1, **fields})
-
-
-def _lagging(cluster: Any, divergent: bool) -> None:
+def _lagging(divergent: bool) -> Cluster:
     """c lags behind a snapshot of a, and may have a long tail of its own."""
-    cluster.first_leader("a")
+    cluster = led_by_a("abc", Bounds(chunk_bytes=200, entry_names=1))
     for number in range(5):
         cluster.write("a", f"n:{number}", "u")
     cluster.settle()
@@ -145,6 +135,7 @@ def _lagging(cluster: Any, divergent: bool) -> None:
     cluster.settle("ab")
     cluster.compact("a")
     cluster.heal("a", "c")
+    return cluster
 
 
 @pytest.mark.parametrize("divergent", (False, True))
@@ -152,9 +143,7 @@ def _lagging(cluster: Any, divergent: bool) -> None:
 def test_a_snapshot_arrives_whole_or_not_at_all(harm: str, divergent: bool) -> None:
     """Every piece and every file has a checksum, the follower asks for what it lacks, and success
     names exactly what the snapshot covers (paper, figure 13)."""
-    cluster = Cluster("abc", Bounds(chunk_bytes=200, entry_names=1))
-    cluster.start()
-    _lagging(cluster, divergent)
+    cluster = _lagging(divergent)
     for _ in range(40):
         cluster.settle("ac", seconds=0.05)
         cluster.pass_time(0.7)
@@ -171,7 +160,7 @@ def test_a_snapshot_arrives_whole_or_not_at_all(harm: str, divergent: bool) -> N
         cluster.cut("a", "c")
         cluster.heal("a", "c")
     elif harm == "damaged":
-        cluster.put("a", "c", [cluster.rewrite(chunks[0], data=b"?" * 200)])
+        cluster.put("a", "c", [encode(decode(chunks[0]) | {"data": b"?" * 200})])
     else:
         cluster.crash("c")
         cluster.restart("c")

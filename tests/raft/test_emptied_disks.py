@@ -15,9 +15,9 @@ def _talk(cluster: Cluster, one: str, other: str, rounds: int = 5) -> None:
         cluster.deliver(other, one)
 
 
-def test_an_old_greeting_lets_nobody_begin_the_cluster_again() -> None:
-    """c knows b as new, from when they met; b has led names into its log since. An emptied a, whom
-    b refuses, does not vote with c for a second beginning."""
+def test_an_old_greeting_does_not_start_a_second_cluster() -> None:
+    """c's last greeting from b says that b is new, but b has received entries since. c and an
+    emptied a, which b refuses, must not start the cluster again."""
     cluster = Cluster("abc")
     cluster.start()
     cluster.pass_time(1.5)
@@ -27,9 +27,7 @@ def test_an_old_greeting_lets_nobody_begin_the_cluster_again() -> None:
             _talk(cluster, "a", peer, 1)
     assert cluster.leads("a")
     cluster.cut("a", "c")
-    first = cluster.write("a", "n:alice", "ann")
-    cluster.settle("ab")
-    assert first.granted
+    cluster.grant("a", "n:alice", "ann", among="ab")
     assert cluster.engines["c"].raft.is_new
     cluster.crash("a")
     cluster.wipe("a")
@@ -42,15 +40,14 @@ def test_an_old_greeting_lets_nobody_begin_the_cluster_again() -> None:
     assert not cluster.leads("c")
 
 
-def test_an_emptied_disk_is_let_go_of_before_it_is_asked_for_its_vote() -> None:
-    """p let it in while a removal that was never committed stood in p's log. What q had granted
-    with the vote of the disk that is gone stays granted."""
+def test_an_emptied_node_is_dropped_before_it_is_asked_for_its_vote() -> None:
+    """p accepts the emptied a while its log contains an uncommitted removal of a. The name that q
+    granted with the help of a's old disk must stay granted."""
     cluster = Cluster("apq")
     cluster.start()
     cluster.first_leader("p")
     cluster.settle()
-    p = cluster.engines["p"]
-    p.admin.request(Remove("a"), 10.0, lambda answer: None)
+    cluster.order("p", Remove("a"), timeout=10.0)
     cluster.turn("p")
     for _ in range(15):  # nobody hears it: p steps down, and speaks to a no more
         for peer in "aq":

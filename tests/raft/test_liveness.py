@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from namestore.raft.admin import AdminAnswer, Transfer
+from namestore.raft.admin import Transfer
 from namestore.raft.config import Bounds
 from namestore.raft.raft import CAUGHT_UP_ENTRIES
 from tests.raft.cluster import Cluster, led_by_a
 
-SHORT_LOG = Bounds(log_entries=5, entry_names=1)
 
-
-def _c_needs_a_snapshot(bounds: Bounds = SHORT_LOG) -> Cluster:
+def _c_needs_a_snapshot() -> Cluster:
     """The leader a has dropped entries that c, which is cut off, never got."""
-    cluster = led_by_a("abc", bounds)
+    cluster = led_by_a("abc", Bounds(log_entries=5, entry_names=1))
     cluster.isolate("c")
     for number in range(30):
         cluster.write("a", f"n:{number}", "u")
@@ -59,8 +57,7 @@ def test_names_are_granted_while_the_next_leader_catches_up() -> None:
     for number in range(2 * CAUGHT_UP_ENTRIES):
         cluster.write("a", f"n:{number}", "u")
     cluster.settle("ab")
-    heard: list[AdminAnswer] = []
-    cluster.engines["a"].admin.request(Transfer("c"), 100, heard.append)
+    heard = cluster.order("a", Transfer("c"), timeout=100)
     cluster.settle("ab")
     answer = cluster.write("a", "n:meanwhile", "u")
     cluster.settle("ab")
@@ -74,7 +71,7 @@ def test_names_are_granted_while_the_next_leader_gets_a_snapshot() -> None:
     """The node lacks few entries, but the log has dropped them, and a snapshot takes long."""
     cluster = _c_needs_a_snapshot()
     cluster.heal("a", "c")
-    cluster.engines["a"].admin.request(Transfer("c"), 100, lambda _: None)
+    cluster.order("a", Transfer("c"), timeout=100)
     cluster.settle("ab", seconds=0.1)
     answer = cluster.write("a", "n:meanwhile", "u")
     cluster.settle("ab", seconds=0.3)
@@ -107,9 +104,9 @@ def test_no_snapshot_is_made_for_a_follower_that_is_away() -> None:
     assert cluster.owner("c", "n:29") == "u"
 
 
-def test_a_first_leader_that_was_heard_by_nobody_begins_again() -> None:
-    """Its very first entry reached nobody. The others wait for it, as it may have given a name away
-    for all they know; when it is back, it leads, and they go on from its log."""
+def test_followers_wait_for_a_first_leader_whose_entries_they_never_got() -> None:
+    """They cannot know whether it granted a name. When it returns, it leads again, and they
+    continue from its log."""
     cluster = Cluster("abc")
     cluster.start()
     cluster.turn("a", campaign=True)
@@ -125,9 +122,7 @@ def test_a_first_leader_that_was_heard_by_nobody_begins_again() -> None:
     assert not cluster.leads("b")
     cluster.restart("a")
     cluster.elect("a")
-    write = cluster.write("a", "n:alice", "bob")
-    cluster.settle()
-    assert write.granted
+    cluster.grant("a", "n:alice", "bob")
 
 
 def test_a_node_whose_disk_hangs_says_that_it_does_not_serve() -> None:

@@ -13,21 +13,29 @@ from namestore.raft.membership import Member, Membership
 from namestore.raft.replica import Role
 from namestore.raft.transport.messages import decode
 from tests.raft.cluster import Cluster, led_by_a
+from tests.support.memory_files import Killed
 
 
-def _one_voter(newcomer: str = "b", message_bytes: int = 512 * 1024) -> Cluster:
+def _one_voter() -> Cluster:
     """A cluster of a alone, with another process beside it that is no member yet."""
-    cluster = Cluster(f"a{newcomer}", Bounds(entry_names=1, message_bytes=message_bytes))
+    cluster = Cluster("ab", Bounds(entry_names=1, message_bytes=512 * 1024))
     cluster.membership = Membership((Member("a", "a:1", "a:2"),))
     cluster.start()
     cluster.elect("a")
     return cluster
 
 
-def _add(cluster: Cluster, node: str) -> list[Any]:
-    heard: list[Any] = []
-    cluster.engines["a"].admin.request(Add(node, f"{node}:1", f"{node}:2"), 10**6, heard.append)
-    return heard
+def _add(cluster: Cluster, node: str, leader: str = "a") -> list[Any]:
+    return cluster.order(leader, Add(node, f"{node}:1", f"{node}:2"))
+
+
+def _three_voters() -> Cluster:
+    """A cluster of a, b and c, led by a. Node d runs, but is not a member yet."""
+    cluster = Cluster("abcd")
+    cluster.membership = Membership(tuple(Member(n, f"{n}:1", f"{n}:2") for n in "abc"))
+    cluster.start()
+    cluster.first_leader("a")
+    return cluster
 
 
 def _added_again(cluster: Cluster, node: str) -> None:
@@ -38,10 +46,6 @@ def _added_again(cluster: Cluster, node: str) -> None:
     added = _add(cluster, node)
     cluster.settle()
     assert isinstance(added[-1], Membership)
-
-
-class Killed(BaseException):
-    """The power fails here."""
 
 
 def test_a_leader_by_its_own_vote_speaks_after_it_is_durable() -> None:
@@ -103,21 +107,19 @@ def test_a_newcomer_counts_only_for_what_its_present_disk_holds() -> None:
     assert "b" in cluster.engines["a"].raft.membership.voters
 
 
-def test_a_leader_that_our_membership_lacks_is_heard() -> None:
-    """Who leads or stands is answered whether or not our newest membership counts it (thesis,
-    4.1): that membership may never be committed, and only that leader can put it right."""
+def test_a_node_answers_a_leader_that_its_membership_lacks() -> None:
+    """A node answers leaders and candidates that are not in its newest membership (thesis, 4.1).
+    That membership may never be committed, and only such a leader can correct it."""
     cluster = led_by_a()
     cluster.flush()
-    cluster.engines["a"].admin.request(Remove("b"), 10**6, lambda _: None)
+    cluster.order("a", Remove("b"))
     cluster.turn("a")
     assert cluster.engines["a"].raft.membership.get("b") is None
     for peer in "bc":
         cluster.take("a", peer)  # nobody else hears of it
     cluster.isolate("a")
     cluster.elect("b", among="bc")
-    granted = cluster.write("b", "n:alice", "bob")
-    cluster.settle(among="bc")
-    assert granted.granted
+    cluster.grant("b", "n:alice", "bob", among="bc")
     cluster.rejoin("a")
     cluster.settle()
     cluster.settle()
@@ -142,9 +144,9 @@ def _goes_on(cluster: Cluster, leader: str, among: str) -> None:
     cluster.compact(leader)
 
 
-def test_who_was_made_a_voter_and_brought_past_its_removal_stops() -> None:
-    """It died before it heard that its membership was committed, and a snapshot leaves out how it
-    was removed: what its log said of it is enough to know that it was a member."""
+def test_a_new_voter_stops_when_a_snapshot_skips_its_removal() -> None:
+    """It died before it learned that its membership was committed. Its own log is enough to know
+    that it was a member."""
     cluster = _one_voter()
     added = _add(cluster, "b")
     _is_told(cluster, "a", "b")
@@ -152,7 +154,7 @@ def test_who_was_made_a_voter_and_brought_past_its_removal_stops() -> None:
     cluster.crash("b")
     cluster.turn("a")
     assert isinstance(added[-1], Membership)
-    cluster.engines["a"].admin.request(Remove("b"), 10**6, lambda _: None)
+    cluster.order("a", Remove("b"))
     _goes_on(cluster, "a", "a")
     cluster.restart("b")
     engine = cluster.engines["b"]
@@ -164,13 +166,10 @@ def test_who_was_made_a_voter_and_brought_past_its_removal_stops() -> None:
     assert engine.removed
 
 
-def test_who_was_nearly_made_a_voter_goes_on_as_a_newcomer() -> None:
-    """The entry that made it one was lost with its leader, and a snapshot says so: it was not
-    removed by that, and joins when it is added again."""
-    cluster = Cluster("abcd")
-    cluster.membership = Membership(tuple(Member(n, f"{n}:1", f"{n}:2") for n in "abc"))
-    cluster.start()
-    cluster.first_leader("a")
+def test_a_learner_whose_promotion_was_lost_stays_a_learner() -> None:
+    """The entry that promoted it was lost with its leader. A snapshot without it is not a removal,
+    and the node joins when it is added again."""
+    cluster = _three_voters()
     engine = cluster.engines["a"]
     promote, engine.admin._promote = engine.admin._promote, lambda change: None  # type: ignore[method-assign]
     _add(cluster, "d")
@@ -189,19 +188,15 @@ def test_who_was_nearly_made_a_voter_goes_on_as_a_newcomer() -> None:
     assert newcomer.raft.commit_index == cluster.engines["b"].raft.commit_index
     assert not newcomer.removed
     assert newcomer.raft.role is Role.LEARNER
-    answers: list[Any] = []
-    cluster.engines["b"].admin.request(Add("d", "d:1", "d:2"), 10**6, answers.append)
+    answers = _add(cluster, "d", leader="b")
     cluster.settle("bcd")
     assert answers[-1].voters == set("abcd")
 
 
-def test_who_was_let_in_by_a_newcomer_is_judged_again_once_it_counts() -> None:
-    """A newcomer lets in whoever says to be a member, also a node that lost its disk. Its votes
-    are not counted for the disk that it lost: what only that one knew of would be forgotten."""
-    cluster = Cluster("abcd")
-    cluster.membership = Membership(tuple(Member(n, f"{n}:1", f"{n}:2") for n in "abc"))
-    cluster.start()
-    cluster.first_leader("a")
+def test_a_newcomer_checks_its_peers_again_when_it_becomes_a_voter() -> None:
+    """A newcomer accepts any node that claims to be a member, even one that lost its disk. That
+    node's vote must not count, because entries on the lost disk could be forgotten."""
+    cluster = _three_voters()
     cluster.crash("c")
     cluster.wipe("c")
     cluster.restart("c")
@@ -218,12 +213,12 @@ def test_who_was_let_in_by_a_newcomer_is_judged_again_once_it_counts() -> None:
     assert not cluster.leads("d")  # by its own vote and b's, of four
 
 
-def test_who_is_removed_hears_of_it_once_it_is_committed() -> None:
-    """The leader's disk fails with the removal of the other voter. Had that one the entry already,
-    its log would be longer than that of the only one that counts, and nobody could be elected."""
+def test_a_node_gets_its_removal_only_after_the_commit() -> None:
+    """The leader's disk fails while it removes the other voter. If that voter had the entry, its
+    log would be longer than that of the only remaining voter, and no node could be elected."""
     cluster = led_by_a("ab")
     log = cluster.disks["a"].log
-    cluster.engines["a"].admin.request(Remove("b"), 10**6, lambda _: None)
+    cluster.order("a", Remove("b"))
     synced = log.sync
 
     def fail() -> None:
@@ -238,42 +233,32 @@ def test_who_is_removed_hears_of_it_once_it_is_committed() -> None:
     assert cluster.engines["b"].raft.membership.get("b") is not None
     cluster.restart("a")
     cluster.elect("a")
-    granted = cluster.write("a", "n:alice", "bob")
-    cluster.settle()
-    assert granted.granted
+    cluster.grant("a", "n:alice", "bob")
 
 
-def test_nobody_is_removed_where_the_others_do_not_keep_up() -> None:
-    """b is back, and needs a snapshot yet: without c nothing could be granted until it has that,
-    and should a die then, nobody could be elected."""
+def test_a_removal_is_refused_while_the_other_voters_lag() -> None:
+    """b is back, but needs a snapshot. Without c, no name could be granted until b has it, and no
+    node could be elected if a died meanwhile."""
     cluster = led_by_a("abc", Bounds(log_entries=20, entry_names=1))
     cluster.isolate("b")
     for number in range(200):
         cluster.write("a", f"n:{number}", "ann")
         cluster.flush("ac")
     cluster.rejoin("b")
-    heard: list[Any] = []
-    cluster.engines["a"].admin.request(Remove("c"), 10**6, heard.append)
+    heard = cluster.order("a", Remove("c"))
     cluster.turn("a")
     assert [type(answer) for answer in heard] == [NoQuorum]
     cluster.settle(seconds=5)
-    cluster.engines["a"].admin.request(Remove("c"), 10**6, heard.append)
+    heard = cluster.order("a", Remove("c"))
     cluster.settle(seconds=5)
     assert isinstance(heard[-1], Membership)
 
 
-def test_who_is_added_again_on_its_old_disk_goes_on() -> None:
-    """It was away, and hears of its removal before it hears that it was added again: both are
-    committed, and more stands between them than one message holds."""
-    cluster = led_by_a("abc", Bounds(entry_names=1, message_bytes=1))
-    cluster.isolate("c")
-    _removed(cluster, "a", "c", "ab")
-    for number in range(5):
-        cluster.write("a", f"n:{number}", "ann")
-        cluster.flush("ab")
-    cluster.settle("ab", seconds=12)  # nobody waits to tell it
-    heard: list[Any] = []
-    cluster.engines["a"].admin.request(Add("c", "c:1", "c:2"), 10**6, heard.append)
+def test_a_node_that_is_added_again_on_its_old_disk_keeps_running() -> None:
+    """It was away, and learns of its removal before it learns that it was added again. Both are
+    committed, and the entries between them do not fit into one message."""
+    cluster = _behind_its_removal(Bounds(entry_names=1, message_bytes=1), entries=5, seconds=12)
+    heard = _add(cluster, "c")
     cluster.settle("ab")
     cluster.rejoin("c")
     for _ in range(100):
@@ -284,10 +269,10 @@ def test_who_is_added_again_on_its_old_disk_goes_on() -> None:
 
 
 @pytest.mark.parametrize("chunk_bytes", (200, 300, 512 * 1024))
-def test_who_needs_a_snapshot_to_hear_of_its_removal_stops(chunk_bytes: int) -> None:
-    """Also if the leader goes on meanwhile, and lets go of it as soon as it is past its removal."""
+def test_a_node_that_learns_of_its_removal_from_a_snapshot_stops(chunk_bytes: int) -> None:
+    """Even if the leader keeps writing, and disconnects it as soon as it is past its removal."""
     bounds = Bounds(log_entries=20, entry_names=1, chunk_bytes=chunk_bytes)
-    cluster = _behind_its_removal(200, bounds)
+    cluster = _behind_its_removal(bounds, entries=200, seconds=20)
     cluster.rejoin("c")
     for number in range(300):
         cluster.write("a", f"n:later{number}", "u")
@@ -300,30 +285,29 @@ def test_who_needs_a_snapshot_to_hear_of_its_removal_stops(chunk_bytes: int) -> 
     assert cluster.engines["c"].removed
 
 
-def _behind_its_removal(entries: int, bounds: Bounds | None = None) -> Cluster:
-    """c was removed while it was away, and so many entries followed."""
-    cluster = led_by_a("abc", bounds or Bounds(entry_names=1, message_bytes=1))
+def _behind_its_removal(bounds: Bounds, entries: int, seconds: float) -> Cluster:
+    """c was removed while it was away. More entries followed, and then time passed."""
+    cluster = led_by_a("abc", bounds)
     cluster.isolate("c")
     _removed(cluster, "a", "c", "ab")
     for number in range(entries):
         cluster.write("a", f"n:{number}", "ann")
         cluster.flush("ab")
-    cluster.settle("ab", seconds=20)  # nobody waits to tell it
+    cluster.settle("ab", seconds=seconds)  # the leader stops trying to tell c
     return cluster
 
 
 def _removed(cluster: Cluster, leader: str, node: str, among: str) -> None:
-    heard: list[Any] = []
-    cluster.engines[leader].admin.request(Remove(node), 10**6, heard.append)
+    heard = cluster.order(leader, Remove(node))
     cluster.settle(among)
     assert isinstance(heard[-1], Membership)
 
 
 def test_a_member_that_is_added_at_another_address_moves() -> None:
     """It keeps its vote and its data directory."""
-    cluster, heard = led_by_a(), []
+    cluster = led_by_a()
     before = cluster.engines["a"].raft.membership.get("b")
-    cluster.engines["a"].admin.request(Add("b", "new:1", "new:2"), 10**6, heard.append)
+    heard = cluster.order("a", Add("b", "new:1", "new:2"))
     cluster.settle()
     (members,) = heard
     assert before is not None
@@ -331,9 +315,9 @@ def test_a_member_that_is_added_at_another_address_moves() -> None:
     assert cluster.engines["c"].raft.membership == members
 
 
-def test_a_deposed_leader_does_not_say_that_somebody_is_a_member() -> None:
-    """It goes by members of long ago: who was removed meanwhile would be taken for joined, and the
-    cluster for larger than it is. It answers once a round has shown that it is so, or is not."""
+def test_a_deposed_leader_does_not_report_an_old_membership() -> None:
+    """It would report a removed node as a member. It answers only after a round of heartbeats has
+    shown whether it still leads."""
     cluster = led_by_a("abcde")
     cluster.isolate("a")
     cluster.elect("b", among="bcde")
@@ -345,17 +329,16 @@ def test_a_deposed_leader_does_not_say_that_somebody_is_a_member() -> None:
     cluster.rejoin("a")
     cluster.settle("abcd")
     assert [type(answer) for answer in heard] == [OutcomeUnknown]
-    cluster.engines["b"].admin.request(Add("e", "e:1", "e:2"), 10**6, heard.append)
+    heard = _add(cluster, "e", leader="b")
     cluster.settle()
     assert isinstance(heard[-1], Membership)
     assert heard[-1].get("e") is not None
 
 
-def test_an_order_that_is_repeated_on_its_way_is_carried_out_once() -> None:
-    """The removal comes once more, when the node has been added again: it stays."""
+def test_a_duplicated_removal_is_carried_out_once() -> None:
+    """The copy arrives after the node was added again. The node stays a member."""
     cluster = led_by_a()
-    heard: list[Any] = []
-    cluster.engines["b"].admin.request(Remove("c"), 10**6, heard.append)
+    heard = cluster.order("b", Remove("c"))
     repeated = list(cluster.in_flight("b", "a"))
     cluster.settle("ab")
     assert isinstance(heard[-1], Membership)
@@ -365,19 +348,16 @@ def test_an_order_that_is_repeated_on_its_way_is_carried_out_once() -> None:
     assert cluster.engines["a"].raft.membership.get("c") is not None
 
 
-def test_an_order_that_comes_late_does_not_undo_what_was_done_since() -> None:
-    """Its giver heard "unknown", asked again elsewhere, was told that it is done, and went on: the
-    node was added again. The first order, when it comes at last, does nothing."""
+def test_a_late_removal_does_not_undo_later_changes() -> None:
+    """The operator got no answer, removed the node through another member, and added it again. The
+    first request changes nothing when it finally arrives."""
     cluster = led_by_a()
     cluster.settle()
-    heard: list[Any] = []
-    cluster.engines["b"].admin.request(Remove("c"), 10**6, heard.append)
+    heard = cluster.order("b", Remove("c"))
     cluster.turn("b")
     late = cluster.take("b", "a")
     assert len(late) == 1
-    cluster.engines["a"].admin.request(Remove("c"), 10**6, heard.append)
-    cluster.settle("ab")
-    assert isinstance(heard[-1], Membership)
+    _removed(cluster, "a", "c", "ab")
     _added_again(cluster, "c")
     cluster.put("b", "a", late)
     cluster.settle()
@@ -385,11 +365,10 @@ def test_an_order_that_comes_late_does_not_undo_what_was_done_since() -> None:
     assert isinstance(heard[-1], NoLeader)
 
 
-def test_a_second_order_is_told_of_the_first() -> None:
-    """Not that there is no leader: there is one, and it is at work."""
+def test_a_second_change_is_refused_while_the_first_is_under_way() -> None:
+    """The error is ChangeUnderWay, not NoLeader."""
     cluster = led_by_a("abcd")
     cluster.settle()
-    heard: list[Any] = []
-    cluster.engines["a"].admin.request(Remove("d"), 10**6, lambda _: None)
-    cluster.engines["a"].admin.request(Remove("c"), 10**6, heard.append)
+    cluster.order("a", Remove("d"))
+    heard = cluster.order("a", Remove("c"))
     assert isinstance(heard[-1], ChangeUnderWay)

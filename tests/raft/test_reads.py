@@ -23,9 +23,7 @@ def test_a_leader_that_is_cut_off_answers_no_read_meanwhile() -> None:
         cluster.pass_time()
     assert read.heard == []
     cluster.elect("b", among="bc")
-    bob = cluster.write("b", "n:alice", "bob")
-    cluster.settle("bc")
-    assert bob.granted
+    cluster.grant("b", "n:alice", "bob", among="bc")
     cluster.rejoin("a")
     cluster.settle()
     assert read.heard == [True]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from namestore.core.commands import Register, Release, encode_command
@@ -35,10 +33,10 @@ def test_a_follower_hears_more_small_entries_than_fit_into_one_message() -> None
     )
 
 
-def _leader_says_after_the_deadline(cluster: Cluster) -> list[dict[str, Any]]:
-    """A leader whose log is full; there is room again in the turn in which a caller gives up."""
-    cluster.start()
-    cluster.first_leader("a")
+def test_a_leader_whose_caller_gave_up_does_not_say_that_another_one_leads() -> None:
+    """The leader's log is full, and has room again in the turn in which a caller gives up. The
+    follower must not forget its leader and send everything again under this load."""
+    cluster = led_by_a("abc", Bounds(entry_names=1, uncommitted_entries=2))
     cluster.settle()
     for number in range(2):
         cluster.propose("a", [encode_command(_wish(number))])
@@ -53,20 +51,14 @@ def _leader_says_after_the_deadline(cluster: Cluster) -> list[dict[str, Any]]:
     cluster.turn("a")
     cluster.pass_time(0.1)
     cluster.turn("a")
-    return [decode(message) for message in cluster.in_flight("a", "b")]
+    assert cluster.leads("a")
+    told = [decode(message) for message in cluster.in_flight("a", "b")]
+    said = [message["status"] for message in told if message["type"] == "forward_result"]
+    assert said == [LOST]
 
 
 def _wish(number: int) -> Register:
     return register(f"r{number}", f"n:{number}")
-
-
-def test_a_leader_whose_caller_gave_up_does_not_say_that_another_one_leads() -> None:
-    """Else a follower would forget its leader, and send everything again, when there is most."""
-    cluster = Cluster("abc", Bounds(entry_names=1, uncommitted_entries=2))
-    told = _leader_says_after_the_deadline(cluster)
-    assert cluster.leads("a")
-    said = [message["status"] for message in told if message["type"] == "forward_result"]
-    assert said == [LOST]
 
 
 def test_a_log_is_shortened_by_its_size_however_often_its_node_is_restarted() -> None:

@@ -34,9 +34,9 @@ def test_a_leader_says_what_most_clocks_show_although_its_own_is_behind(
     assert told == pytest.approx(cluster.now * 1000 + HOUR_MS, abs=500)
 
 
-def test_it_stands_at_what_the_log_says_after_all_were_restarted(cluster: Cluster) -> None:
-    """Most clocks were ahead, and are set back while nobody runs; and what said how late it was is
-    in the log of the next leader, and not in its state yet: from there it goes on."""
+def test_log_time_continues_from_the_log_after_all_nodes_restart(cluster: Cluster) -> None:
+    """Most clocks were ahead, and are set back while no node runs. The next leader has the newest
+    time in its log, but not yet in its state."""
     cluster.skew_ms |= {"b": HOUR_MS, "c": HOUR_MS}
     cluster.first_leader("a")
     cluster.settle()
@@ -53,7 +53,5 @@ def test_it_stands_at_what_the_log_says_after_all_were_restarted(cluster: Cluste
     told = cluster.engines["b"].status().log_time_ms
     assert told is not None
     assert told > late_ms
-    granted = cluster.write("b", "n:2", "u")
-    cluster.settle()
-    assert granted.granted
+    cluster.grant("b", "n:2", "u")
     assert cluster.disks["b"].state.meta.time_ms > late_ms

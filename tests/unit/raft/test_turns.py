@@ -19,11 +19,11 @@ from tests.raft.cluster import Answer, Cluster, led_by_a
 from tests.support.registry_driver import register, register_each
 
 
-def test_applying_lets_the_network_have_its_turn() -> None:
-    """However much is committed: between two entries a turn ends when a heartbeat may be due, and
-    the next goes on where it stopped."""
+def test_applying_many_entries_does_not_delay_heartbeats() -> None:
+    """A turn ends between two entries when a heartbeat may be due. The next turn continues
+    there."""
     cluster = led_by_a("a", Bounds(entry_names=1))
-    _write_slowly(cluster, 0.03)
+    _slow_down(cluster, cluster.disks["a"].state, "write", [0.03])
     answers = [cluster.write("a", f"n:{number}", "u") for number in range(10)]
     engine, turns = cluster.engines["a"], []
     start = engine.apply.applied_index
@@ -37,20 +37,19 @@ def test_applying_lets_the_network_have_its_turn() -> None:
     assert [answer.heard for answer in answers] == [[True]] * len(answers)
 
 
-def _write_slowly(cluster: Cluster, seconds: float) -> None:
-    """Each change of a's state takes so long."""
-    state = cluster.disks["a"].state
-    real = state.write
+def _slow_down(cluster: Cluster, store: object, method: str, seconds: list[float]) -> None:
+    """Makes the calls of a method take these times, in turn. The list may change later."""
+    real, calls = getattr(store, method), itertools.count()
 
-    def slow(*arguments: Any) -> None:
-        cluster.now += seconds
-        real(*arguments)
+    def slow(*arguments: Any) -> Any:
+        cluster.now += seconds[next(calls) % len(seconds)]
+        return real(*arguments)
 
-    state.write = slow  # type: ignore[method-assign]
+    setattr(store, method, slow)
 
 
-def test_a_follower_that_lacks_much_silences_nobody() -> None:
-    """What it lacks is read from the disk, and a turn ends when a heartbeat may be due."""
+def test_a_lagging_follower_does_not_delay_heartbeats() -> None:
+    """The leader reads its entries from the disk, and ends a turn when a heartbeat may be due."""
     cluster = led_by_a("abc", Bounds(entry_names=1, message_bytes=1))
     cluster.crash("c")
     for number in range(20):
@@ -58,13 +57,7 @@ def test_a_follower_that_lacks_much_silences_nobody() -> None:
     cluster.settle("ab")
     cluster.restart("c")
     engine, turns = cluster.engines["a"], []
-    read = engine.raft.log.entries
-
-    def slowly(*arguments: Any) -> Any:
-        cluster.now += 0.03
-        return read(*arguments)
-
-    engine.raft.log.entries = slowly
+    _slow_down(cluster, engine.raft.log, "entries", [0.03])
     cluster._connect_all()
     while cluster.engines["c"].raft.log.last_index < engine.raft.log.last_index:
         before = cluster.now
@@ -143,10 +136,11 @@ def test_an_entry_asks_for_no_more_names_than_it_may(names: int) -> None:
     assert all(answer.heard[0] for answer in answers)
 
 
-def test_a_slow_disk_is_told_from_one_that_was_slow_for_a_moment() -> None:
-    """By the quickest of several syncs: a leader hands over for the one, and not for the other."""
+def test_a_disk_counts_as_slow_only_if_all_recent_syncs_were_slow() -> None:
+    """A leader hands over because of a slow disk, but not because of a few slow syncs."""
     cluster = led_by_a("a")
-    seconds = _sync_slowly(cluster)
+    seconds = [0.0]
+    _slow_down(cluster, cluster.disks["a"].log, "sync", seconds)
     for each, is_slow in ((0.25, True), (0.001, False), (0.25, True)):
         seconds[:] = [each]
         _write_and_sync(cluster, 30)
@@ -158,19 +152,6 @@ def test_a_slow_disk_is_told_from_one_that_was_slow_for_a_moment() -> None:
     _write_and_sync(cluster, 30)
     cluster.pass_time(60)  # it may have passed
     assert not cluster.engines["a"].status().disk_is_slow
-
-
-def _sync_slowly(cluster: Cluster) -> list[float]:
-    """Each sync of a's log takes so long as is in the list that is returned, in turn."""
-    log, seconds, calls = cluster.disks["a"].log, [0.0], itertools.count()
-    real = log.sync
-
-    def slow() -> None:
-        cluster.now += seconds[next(calls) % len(seconds)]
-        real()
-
-    log.sync = slow  # type: ignore[method-assign]
-    return seconds
 
 
 def _write_and_sync(cluster: Cluster, times: int) -> None:
