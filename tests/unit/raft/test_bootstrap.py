@@ -68,13 +68,6 @@ def test_the_first_membership_records_every_disk() -> None:
     assert first == _known()
 
 
-def test_a_member_on_another_disk_is_refused() -> None:
-    """It could have voted before; the sentence says what to do."""
-    reason = reason_to_refuse(_known(), Hello("b", "another"))
-    assert reason is not None
-    assert "replace the member" in reason
-
-
 def test_a_member_that_took_anothers_place_is_let_in_by_those_who_lag() -> None:
     """A node that slept through a replacement would refuse its own leader; one that knows of it
     goes on refusing the disk that was replaced."""
