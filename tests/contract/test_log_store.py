@@ -114,13 +114,25 @@ def test_truncating_beyond_the_end_changes_nothing(log: MemoryLog) -> None:
     assert (log.last_index, log.dirty) == (3, False)
 
 
-def test_committed_entries_are_never_removed(log: MemoryLog) -> None:
-    """Removing an entry at or below the commit index stops the node instead."""
+@pytest.mark.parametrize(
+    ("method", "arguments"),
+    (
+        pytest.param("truncate_from", (7,), id="removes a committed entry"),
+        pytest.param("drop_through", (8,), id="drops an uncommitted entry"),
+        pytest.param("reset", (6, 1), id="resets to before the commit index"),
+        pytest.param("save_commit", (6,), id="commits backwards"),
+        pytest.param("save_commit", (11,), id="commits beyond the end"),
+    ),
+)
+def test_a_change_that_contradicts_the_commit_index_is_refused(
+    log: MemoryLog, method: str, arguments: tuple[int, ...]
+) -> None:
+    """It stops the node and changes nothing. Uncommitted entries can still be removed."""
     log.append(_run(1, 10))
     log.save_commit(7)
     with pytest.raises(InvariantViolation):
-        log.truncate_from(7)
-    assert log.last_index == 10
+        getattr(log, method)(*arguments)
+    assert (log.first_index, log.commit_index, log.last_index) == (1, 7, 10)
     log.truncate_from(8)
     assert log.last_index == 7
 
@@ -165,14 +177,6 @@ def test_dropping_twice_or_before_the_start_changes_nothing(log: MemoryLog) -> N
     assert (log.first_index, log.dirty) == (7, False)
 
 
-def test_entries_that_are_not_committed_cannot_be_dropped(log: MemoryLog) -> None:
-    """Only what was committed can be in a snapshot."""
-    log.append(_run(1, 10))
-    log.save_commit(5)
-    with pytest.raises(InvariantViolation):
-        log.drop_through(6)
-
-
 def test_reset_goes_on_after_a_snapshot(log: MemoryLog) -> None:
     """Old entries on either side of the snapshot's index are gone; new ones follow it."""
     log.append(_run(1, 100))
@@ -186,14 +190,6 @@ def test_reset_goes_on_after_a_snapshot(log: MemoryLog) -> None:
     assert (log.first_index, log.commit_index, log.synced_index) == (51, 50, 52)
     assert log.entries(51, 10**6) == _run(51, 52, term=8)
     assert [log.term_at(index) for index in (49, 50, 51, 53)] == [None, 7, 8, None]
-
-
-def test_reset_never_goes_behind_the_commit_index(log: MemoryLog) -> None:
-    """A snapshot older than what is committed replaces nothing."""
-    log.append(_run(1, 10))
-    log.save_commit(8)
-    with pytest.raises(InvariantViolation):
-        log.reset(7, 1)
 
 
 def test_entries_fit_into_the_bytes_asked_for(log: MemoryLog) -> None:
@@ -250,16 +246,6 @@ def test_the_commit_index_needs_no_sync_of_its_own(log: MemoryLog) -> None:
     log.append(_run(11, 11))
     log.sync()
     log.crash()
-    assert log.commit_index == 4
-
-
-def test_the_commit_index_stays_within_the_log_and_goes_forward(log: MemoryLog) -> None:
-    """Neither beyond the last entry nor backwards."""
-    log.append(_run(1, 10))
-    log.save_commit(4)
-    for index in (11, 3):
-        with pytest.raises(InvariantViolation):
-            log.save_commit(index)
     assert log.commit_index == 4
 
 

@@ -309,28 +309,19 @@ def test_install_replaces_everything(machine: _Real | _Fake, tmp_path: Path) -> 
     other.state.close()
 
 
-def test_install_refuses_what_is_no_state(machine: _Real | _Fake) -> None:
-    """A directory that cannot be opened changes nothing, and the state goes on."""
+@pytest.mark.parametrize(("damage", "error"), ((True, DiskDamaged), (False, InvariantViolation)))
+def test_install_refuses_a_damaged_or_older_snapshot(
+    machine: _Real | _Fake, damage: bool, error: type[Exception]
+) -> None:
+    """The state does not change, and stays usable."""
     state = machine.state
     _write(state, 4, {b"na": b"1"})
     checkpoint = state.checkpoint()
     _write(state, 5, {b"na": b"2"})
-    with pytest.raises(DiskDamaged):
-        state.install(machine.deliver(checkpoint, damage=True))
+    with pytest.raises(error):
+        state.install(machine.deliver(checkpoint, damage))
     _write(state, 6, {b"nb": b"3"})
     assert state.get_many([b"na", b"nb"]) == [b"2", b"3"]
-    checkpoint.release()
-
-
-def test_install_never_goes_back(machine: _Real | _Fake) -> None:
-    """A snapshot older than the state replaces nothing."""
-    state = machine.state
-    _write(state, 4, {b"na": b"1"})
-    checkpoint = state.checkpoint()
-    _write(state, 5, {b"na": b"2"})
-    with pytest.raises(InvariantViolation):
-        state.install(machine.deliver(checkpoint))
-    assert state.get_many([b"na"]) == [b"2"]
     checkpoint.release()
 
 

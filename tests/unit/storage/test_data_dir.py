@@ -20,6 +20,7 @@ from namestore.errors import (
 )
 from namestore.storage import data_dir
 from namestore.storage.data_dir import DataDirectory, check_unused, check_wipeable, wipe
+from tests.support.memory_files import Killed
 
 
 def _open(path: Path, cluster: str = "home", node: str = "n1") -> DataDirectory:
@@ -67,16 +68,12 @@ def test_an_interrupted_creation_is_repeated(
     tmp_path: Path, cut_after: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A crash leaves a directory that the next start completes."""
-
-    class Died(BaseException):
-        pass
-
     steps = iter(range(100))
 
     def cutting(real: Callable[..., object]) -> Callable[..., object]:
         def step(*arguments: object) -> object:
             if next(steps) == cut_after:
-                raise Died
+                raise Killed
             return real(*arguments)
 
         return step
@@ -87,7 +84,7 @@ def test_an_interrupted_creation_is_repeated(
         patch.setattr(data_dir.Wal, "create", cutting(data_dir.Wal.create))
         patch.setattr(data_dir.RocksState, "create", cutting(data_dir.RocksState.create))
         if cut_after < 4:
-            with pytest.raises(Died):
+            with pytest.raises(Killed):
                 _open(path)
         else:
             _open(path).close()

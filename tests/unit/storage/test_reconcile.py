@@ -67,12 +67,6 @@ def test_what_was_applied_was_committed() -> None:
     assert log.commit_index == 7
 
 
-def test_a_gap_is_refused() -> None:
-    """The entries between state and log are nowhere: replaying is impossible."""
-    with pytest.raises(DiskDamaged, match=r"ends at entry 2, and the log begins at 4.*--wipe"):
-        reconcile(_log(4, 10), _state(2))
-
-
 @pytest.mark.parametrize("log", (_log(1, 10), _log(1, 10, term=2), MemoryLog()))
 def test_the_log_goes_on_from_an_installed_snapshot(log: MemoryLog) -> None:
     """A crash between installing a snapshot and telling the log: it is told now, durably."""
@@ -96,19 +90,22 @@ def test_entries_after_a_snapshot_that_agrees_are_kept() -> None:
     assert (log.first_index, log.last_index, log.commit_index) == (1, 10, 8)
 
 
-def test_a_log_that_lost_its_end_is_refused() -> None:
-    """Without a snapshot, a state ahead of its log means that the log was tampered with."""
-    with pytest.raises(DiskDamaged, match="applied entry 12 of term 1"):
-        reconcile(_log(1, 10), _state(12))
+# Log, state, and the finding in the error.
+CONTRADICTIONS = {
+    "a gap": (_log(4, 10), _state(2), r"ends at entry 2, and the log begins at 4.*--wipe"),
+    "a log that lost its end": (_log(1, 10), _state(12), "applied entry 12 of term 1"),
+    "another term": (_log(1, 10, term=3), _state(8, term=2), "applied entry 8 of term 2"),
+    "a snapshot against committed entries": (
+        _log(1, 10, commit=9),
+        _installed(8, term=2),
+        "committed it with term 1",
+    ),
+}
 
 
-def test_other_entries_than_those_applied_are_refused() -> None:
-    """The same index with another term: not the log that made this state."""
-    with pytest.raises(DiskDamaged, match="applied entry 8 of term 2"):
-        reconcile(_log(1, 10, term=3), _state(8, term=2))
-
-
-def test_a_snapshot_against_committed_entries_is_refused() -> None:
-    """Two committed entries at one index: somebody's disk is wrong, and nobody knows whose."""
-    with pytest.raises(DiskDamaged, match="committed it with term 1"):
-        reconcile(_log(1, 10, commit=9), _installed(8, term=2))
+@pytest.mark.parametrize("case", CONTRADICTIONS)
+def test_a_state_that_contradicts_its_log_is_refused(case: str) -> None:
+    """Entries are missing, or the log is not the one that produced this state."""
+    log, state, finding = CONTRADICTIONS[case]
+    with pytest.raises(DiskDamaged, match=finding):
+        reconcile(log, state)

@@ -19,13 +19,10 @@ from namestore.storage.interfaces import Checkpoint
 from namestore.storage.rocksdb import StateLimits
 from namestore.storage.snapshots import IncomingDirectory
 from namestore.storage.state_store import RocksState
+from tests.support.memory_files import Killed
 
 LIMITS = StateLimits(cache_bytes=1 << 20, memtable_bytes=1 << 20)
 SNAPSHOT_ID = bytes(16)
-
-
-class Killed(BaseException):
-    """The process died here."""
 
 
 def _state(home: Path, index: int) -> RocksState:

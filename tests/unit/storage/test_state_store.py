@@ -24,6 +24,7 @@ from namestore.storage.rocksdb import (
 )
 from namestore.storage.state_store import RocksState, TombstoneCompaction
 from tests.support.eventually import eventually
+from tests.support.memory_files import Killed
 
 _LIMITS = StateLimits(cache_bytes=1 << 20, memtable_bytes=1 << 20, replay_entries=100)
 
@@ -333,23 +334,19 @@ def test_a_crash_while_installing_leaves_the_old_or_the_new_state(
     home: Path, state: RocksState, step: str, when: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """At whatever point the process dies, the next one finds one of the two, whole."""
-
-    class Died(BaseException):
-        pass
-
     owner = state_store.Generation if step == "retire" else state_store
     real = getattr(owner, step)
 
     def dying(*arguments: object) -> object:
         if when == "before":
-            raise Died
+            raise Killed
         real(*arguments)
-        raise Died
+        raise Killed
 
     arrived = _arrived(home)
     with monkeypatch.context() as patch:
         patch.setattr(owner, step, dying)
-        with pytest.raises(Died):
+        with pytest.raises(Killed):
             state.install(arrived)
     crashed = home / "crashed"
     shutil.copytree(home / "state", crashed / "state")
