@@ -37,7 +37,6 @@ class ScriptedNode:
         connect_s: Duration of a connection attempt in seconds.
         deaf_sessions: Number of further `Session` streams that get no answers.
         connections: All connections so far.
-        seen: Method and request of all calls.
     """
 
     def __init__(self, number: int, scene: Scene) -> None:
@@ -51,12 +50,10 @@ class ScriptedNode:
         self.connect_s = _DELAY_S
         self.deaf_sessions = 0
         self.connections: list[_Connection] = []
-        self.seen: list[tuple[str, Any]] = []
         self._scene = scene
 
     def answer(self, method: str, request: Any) -> Any:
         """Returns a message, an error or a silence."""
-        self.seen.append((method, request))
         self._scene.seen.append((self.node_id, method, request, self._scene.passed))
         step = self.script.pop(0) if self.script else self.always
         return step(request) if callable(step) else step
@@ -92,6 +89,11 @@ class Scene:
         for failure in self._loop.failures:
             raise failure
         return tasks[0].result()
+
+    def always(self, step: Step) -> None:
+        """Sets the step of all nodes for the calls after their scripts."""
+        for node in self.nodes.values():
+            node.always = step
 
     def block(self, seconds: float) -> None:
         """Lets time pass while the event loop is busy."""
@@ -241,8 +243,6 @@ def answer_plainly(request: Any) -> Any:
             return pb.ReleaseResponse(released=True, revision=8)
         case pb.ConfirmRequest():
             return pb.ConfirmResponse(record=pb.NameRecord(name=request.name))
-        case pb.UpdateRequest():
-            return pb.UpdateResponse(record=pb.NameRecord(name=request.name))
     raise NotImplementedError(f"no plain answer to {request!r}")
 
 

@@ -104,8 +104,7 @@ def test_an_unknown_outcome_stays_unknown_whatever_comes_after(
 ) -> None:
     """After one attempt that may have been applied, "certainly not" would be a lie."""
     scene.nodes["a:1"].script = [first]
-    for node in scene.nodes.values():
-        node.always = later
+    scene.always(later)
     with pytest.raises(errors.OutcomeUnknown) as caught:
         scene.run(scene.names.register("user:alice"))
     assert ids(scene) == {caught.value.request_id}
@@ -162,20 +161,17 @@ def test_the_registrys_decision_settles_an_unknown_outcome(scene: Scene) -> None
 
 def test_an_unknown_outcome_can_be_asked_for_again(scene: Scene) -> None:
     """The error carries the request_id, and the same call with it is the same request."""
-    for node in scene.nodes.values():
-        node.always = LOST
+    scene.always(LOST)
     with pytest.raises(errors.OutcomeUnknown) as caught:
         scene.run(scene.names.register("user:alice", timeout=1))
-    for node in scene.nodes.values():
-        node.always = answer_plainly
+    scene.always(answer_plainly)
     assert scene.run(scene.names.register("user:alice", request_id=caught.value.request_id))
     assert len(ids(scene)) == 1
 
 
-def test_a_read_is_never_of_unknown_outcome(scene: Scene) -> None:
-    """Repeating it harms nothing, so it is merely unavailable."""
-    for node in scene.nodes.values():
-        node.always = SILENT
+def test_a_read_never_has_an_unknown_outcome(scene: Scene) -> None:
+    """A read is safe to repeat, so it raises Unavailable."""
+    scene.always(SILENT)
     with pytest.raises(errors.Unavailable, match="no answer to Lookup within 2 s"):
         scene.run(scene.names.lookup("user:alice", timeout=2))
 
@@ -198,8 +194,7 @@ def test_no_call_lasts_longer_than_its_timeout(
 
 def test_a_silent_node_costs_a_second_and_a_slow_cluster_gets_more_time(scene: Scene) -> None:
     """Patience doubles with each silence."""
-    for node in scene.nodes.values():
-        node.always = SILENT
+    scene.always(SILENT)
     with pytest.raises(errors.OutcomeUnknown):
         scene.run(scene.names.register("user:alice", timeout=30))
     times = [at for _, _, _, at in scene.seen]
@@ -263,11 +258,10 @@ def test_an_overloaded_node_is_asked_again_after_a_wait() -> None:
     assert all(b - a >= 0.02 for a, b in itertools.pairwise(times))
 
 
-def test_strangers_everywhere_are_reported_at_once(scene: Scene) -> None:
-    """Waiting would not turn them into nodes."""
+def test_a_method_that_no_node_knows_is_reported_at_once(scene: Scene) -> None:
+    """Waiting would not help."""
     scene.nodes["a:1"].script = [Silence.FOREIGN]
-    for node in scene.nodes.values():
-        node.always = Silence.FOREIGN
+    scene.always(Silence.FOREIGN)
     with pytest.raises(errors.NotImplementedYet, match="older than this client"):
         scene.run(scene.names.history("user:alice", timeout=60))
     assert scene.passed < 1
@@ -326,8 +320,7 @@ def test_concurrent_calls_travel_together_and_are_answered_apart(scene: Scene) -
             return errors.InvalidName("no")
         return SILENT if request.name == "user:4" else answer_plainly(request)
 
-    for node in scene.nodes.values():
-        node.always = answer
+    scene.always(answer)
 
     async def use() -> list[Any]:
         calls = [
@@ -377,13 +370,11 @@ def test_a_long_batch_goes_in_parts_and_may_be_continued(scene: Scene) -> None:
     """The error counts what was decided; the same batch again is the same requests."""
     names = [f"user:{number}" for number in range(2500)]
     scene.nodes["a:1"].script = [answer_plainly, SILENT]
-    for node in scene.nodes.values():
-        node.always = errors.NoQuorum("no")
+    scene.always(errors.NoQuorum("no"))
     with pytest.raises(errors.OutcomeUnknown) as caught:
         scene.run(scene.names.register_many(names, timeout=2))
     assert caught.value.metadata["decided"] == "1000"
-    for node in scene.nodes.values():
-        node.always = answer_plainly
+    scene.always(answer_plainly)
     again = scene.run(scene.names.register_many(names, request_id=caught.value.request_id))
     assert len(again) == 2500
     parts = {request.request_id for request in scene.asked("RegisterMany")}
@@ -439,12 +430,10 @@ def test_a_block_whose_beginning_is_unknown_can_be_repeated(scene: Scene) -> Non
         async with scene.names.reserve("user:alice", request_id=request_id, timeout=1):
             pass
 
-    for node in scene.nodes.values():
-        node.always = LOST
+    scene.always(LOST)
     with pytest.raises(errors.OutcomeUnknown) as caught:
         scene.run(use())
-    for node in scene.nodes.values():
-        node.always = answer_plainly
+    scene.always(answer_plainly)
     scene.run(use(caught.value.request_id))
     assert len(ids(scene)) == 1
 
@@ -466,8 +455,7 @@ def test_a_release_that_fails_is_noted_on_the_blocks_exception(scene: Scene) -> 
 
     async def use() -> None:
         async with scene.names.reserve("user:alice", timeout=1):
-            for node in scene.nodes.values():
-                node.always = errors.NoQuorum("no majority")
+            scene.always(errors.NoQuorum("no majority"))
             raise RuntimeError("no room")
 
     with pytest.raises(RuntimeError) as caught:

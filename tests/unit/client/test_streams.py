@@ -32,8 +32,7 @@ def page(revision: int, *names: str, count: int | None = None) -> pb.ExportRespo
 def script(scene: Scene, *streams: list[Any]) -> None:
     """What each stream says, one after the other, whichever node is asked."""
     left = list(streams)
-    for node in scene.nodes.values():
-        node.always = lambda _: left.pop(0)
+    scene.always(lambda _: left.pop(0))
 
 
 async def taken(feed: Any, count: int) -> list[int]:
