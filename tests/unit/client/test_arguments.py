@@ -81,6 +81,9 @@ def test_blocking_inside_an_event_loop_warns_once(
         ("register", {"name": "user:a", "ttl": "soon"}, "ttl"),
         ("register", {"name": "user:a", "timeout": 0}, "timeout"),
         ("register", {"name": "user:a", "timeout": float("nan")}, "timeout"),
+        ("register_slug", {"prefix": "post"}, "prefix"),
+        ("register_slug", {"prefix": "post:", "slug": "\ud800"}, "name"),
+        ("register_slug", {"prefix": "post:", "attempts": 0}, "attempts"),
         ("register_slug", {"prefix": "post:", "attempts": 10**30}, "attempts"),
         ("register_many", {"names": "user:a"}, "names"),
         ("register_many", {"names": ["user:a"], "payload": bytearray(b"x")}, "payload"),
@@ -96,10 +99,10 @@ def test_blocking_inside_an_event_loop_warns_once(
         ("restore", {"chunk": "text"}, "chunk"),
     ),
 )
-def test_what_cannot_be_sent_names_its_field(
+def test_an_invalid_argument_is_refused_with_its_field(
     method: str, arguments: dict[str, Any], field: str
 ) -> None:
-    """Nothing is sent."""
+    """The client sends nothing."""
     scene = Scene()
     with pytest.raises(errors.InvalidRequest) as caught:
         scene.run(getattr(scene.names, method)(**arguments))

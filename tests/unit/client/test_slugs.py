@@ -51,18 +51,12 @@ def test_looks_like_sha_is_7_to_40_lower_case_hex_digits(slug: str, expected: bo
     assert looks_like_sha(slug) is expected
 
 
-def test_no_slug_takes_a_generated_sha(scene: Scene) -> None:
-    """The record's name is the permalink: the prefix and a whole SHA."""
-    record = register_slug(scene, "post:", owner="anonymous")
-    assert record.name == "post:" + "0" * 40
-    assert record.owner == "anonymous"
-
-
 def test_a_refused_sha_is_regenerated_under_a_request_of_its_own(scene: Scene) -> None:
-    """Each slug that is tried is another request."""
+    """Without a slug, the client tries whole generated SHAs, each as another request."""
     refuse(scene, 2)
-    record = register_slug(scene, "post:")
+    record = register_slug(scene, "post:", owner="anonymous")
     assert record.name == f"post:{2:040x}"
+    assert record.owner == "anonymous"
     assert tried(scene) == [f"post:{n:040x}" for n in range(3)]
     assert len({request.request_id for request in scene.asked("Register")}) == 3
 
@@ -117,22 +111,6 @@ def test_an_unknown_outcome_says_which_slug_it_was(scene: Scene) -> None:
         register_slug(scene, "post:")
     assert caught.value.metadata["name"] == "post:" + "0" * 40
     assert caught.value.request_id == scene.asked("Register")[0].request_id
-
-
-@pytest.mark.parametrize(
-    ("arguments", "field"),
-    (
-        ({"prefix": "post"}, "prefix"),
-        ({"prefix": "post:", "attempts": 0}, "attempts"),
-        ({"prefix": "post:", "slug": "\ud800"}, "name"),
-    ),
-)
-def test_bad_arguments_are_named(scene: Scene, arguments: dict[str, Any], field: str) -> None:
-    """What cannot work is refused before anything is sent."""
-    with pytest.raises(errors.InvalidRequest) as caught:
-        register_slug(scene, **arguments)
-    assert caught.value.metadata["field"] == field
-    assert scene.seen == []
 
 
 # How many slugs are tried if each is refused so: whole ones, and short ones.
