@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import shutil
-import textwrap
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -102,10 +101,10 @@ def _has_ended(store: NameStore) -> bool:
     return False
 
 
-def test_a_child_of_one_that_had_a_registry_is_told_to_begin_otherwise(tmp_path: Path) -> None:
-    """It lacks the threads of the storage engine: it would seem to work, until nothing ends."""
-    program = textwrap.dedent(
-        """
+def test_a_child_forked_after_a_registry_was_open_cannot_open_one(tmp_path: Path) -> None:
+    """It lacks the threads of the storage engine, and would hang later. The error suggests
+    spawn."""
+    program = """
         import os, sys
         from namestore import embedded, errors
         with embedded.open(sys.argv[1]) as store:
@@ -120,8 +119,7 @@ def test_a_child_of_one_that_had_a_registry_is_told_to_begin_otherwise(tmp_path:
         assert os.waitpid(child, 0)[1] == 0
         with embedded.open(sys.argv[1]) as store:
             assert "user:alice" in store
-        """
-    )
+    """
     done = run_python(program, tmp_path / "names")
     assert done.returncode == 0, done.stderr
     assert "spawn" in done.stdout
@@ -172,14 +170,12 @@ def test_a_registry_that_nobody_waited_for_is_closed(tmp_path: Path) -> None:
 
 def test_a_registry_left_open_is_closed_at_the_end_of_the_process(tmp_path: Path) -> None:
     """Forgetting to close costs nothing: the process ends, and the next one opens it."""
-    program = textwrap.dedent(
-        """
+    program = """
         import sys
         from namestore import embedded
         store = embedded.open(sys.argv[1])
         assert store.register("user:alice")
-        """
-    )
+    """
     done = run_python(program, tmp_path)
     assert (done.returncode, done.stderr) == (0, "")
     with embedded.open(tmp_path) as store:
@@ -189,8 +185,7 @@ def test_a_registry_left_open_is_closed_at_the_end_of_the_process(tmp_path: Path
 @pytest.mark.slow
 def test_a_process_that_ends_waits_for_an_interrupted_close(tmp_path: Path) -> None:
     """Else threads of the storage engine would be cut off in the middle, which ends in a crash."""
-    program = textwrap.dedent(
-        """
+    program = """
         import signal, sys
         from namestore import embedded
         store = embedded.open(sys.argv[1])
@@ -198,8 +193,7 @@ def test_a_process_that_ends_waits_for_an_interrupted_close(tmp_path: Path) -> N
         signal.setitimer(signal.ITIMER_REAL, float(sys.argv[2]))
         store.close()
         signal.setitimer(signal.ITIMER_REAL, 0)
-        """
-    )
+    """
     for milliseconds in range(1, 6):
         done = run_python(program, tmp_path, milliseconds / 1000)
         # Python may drop the interruption, and reports it as an ignored exception.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import textwrap
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -133,9 +132,8 @@ def test_proxies_of_the_environment_mean_nothing(
 
 
 def test_a_process_ends_in_time_although_no_name_server_answers() -> None:
-    """Nor a function that gives a token. Their threads hold up neither call nor process."""
-    program = textwrap.dedent(
-        """
+    """The same holds for a token function that hangs. Their threads delay neither call nor exit."""
+    program = """
         import asyncio, socket, time
         from namestore import NameStore, aio, errors
 
@@ -156,8 +154,7 @@ def test_a_process_ends_in_time_although_no_name_server_answers() -> None:
                 call()
             except errors.Unreachable:
                 print("unreachable")
-        """
-    )
+    """
     began = time.monotonic()
     done = run_python(program)
     assert (done.stdout, done.stderr) == ("unreachable\n" * 3, "")

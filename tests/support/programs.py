@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import textwrap
 
 
 def run_python(program: str, *arguments: object) -> subprocess.CompletedProcess[str]:
-    """Runs a program, given as text, for up to a minute. Captures its output."""
+    """Dedents a program, and runs it for up to a minute. Captures its output."""
     return subprocess.run(
-        [sys.executable, "-c", program, *map(str, arguments)],
+        [sys.executable, "-c", textwrap.dedent(program), *map(str, arguments)],
         capture_output=True,
         text=True,
         timeout=60,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import textwrap
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -144,8 +143,7 @@ def test_event_loops_of_several_threads_can_share_a_client() -> None:
 
 def test_an_event_loop_can_be_closed_before_its_tasks_have_ended() -> None:
     """Only asyncio complains."""
-    program = textwrap.dedent(
-        """
+    program = """
         import asyncio, sys
         from namestore import aio, errors
         names = aio.NameStore(sys.argv[1], timeout=0.1)
@@ -156,8 +154,7 @@ def test_an_event_loop_can_be_closed_before_its_tasks_have_ended() -> None:
             except errors.Unreachable:
                 print("unreachable")
             loop.close()
-        """
-    )
+    """
     with plain_tcp_server(None) as endpoint:
         done = run_python(program, endpoint)
     assert done.stdout == "unreachable\n" * 2
@@ -183,8 +180,7 @@ def test_a_client_that_is_gone_takes_no_memory() -> None:
 @pytest.mark.parametrize("is_used", (True, False))
 def test_a_destructor_can_close_its_client_as_the_process_ends(is_used: bool) -> None:
     """Silently."""
-    program = textwrap.dedent(
-        """
+    program = """
         import sys
         from namestore import NameStore, errors
         class Service:
@@ -197,16 +193,14 @@ def test_a_destructor_can_close_its_client_as_the_process_ends(is_used: bool) ->
             sys.argv[2] == "True" and service.names.lookup("user:a")
         except errors.Unreachable:
             pass
-        """
-    )
+    """
     done = run_python(program, closed_port(), is_used)
     assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_a_signal_handler_can_call_during_the_first_call() -> None:
     """While the background thread is being started."""
-    program = textwrap.dedent(
-        """
+    program = """
         import signal, sys, threading
         from namestore import NameStore, errors
         names = NameStore(sys.argv[1], timeout=0.1)
@@ -223,16 +217,14 @@ def test_a_signal_handler_can_call_during_the_first_call() -> None:
         signal.signal(signal.SIGUSR1, lookup)
         threading.Thread.start = interrupted
         lookup()
-        """
-    )
+    """
     done = run_python(program, closed_port())
     assert (done.stdout, done.stderr) == ("unreachable\n" * 2, "")
 
 
-def test_a_process_without_room_for_a_thread_is_told_so() -> None:
-    """And can call again later."""
-    program = textwrap.dedent(
-        """
+def test_a_call_is_unavailable_if_no_thread_can_start() -> None:
+    """The process can call again later."""
+    program = """
         import sys, threading
         from namestore import NameStore, errors
         names = NameStore(sys.argv[1], timeout=0.1)
@@ -244,7 +236,6 @@ def test_a_process_without_room_for_a_thread_is_told_so() -> None:
                 names.lookup("user:a")
             except errors.Unavailable as error:
                 print(type(error).__name__)
-        """
-    )
+    """
     done = run_python(program, closed_port())
     assert (done.stdout, done.stderr) == ("Unavailable\nUnreachable\n", "")
