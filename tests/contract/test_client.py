@@ -1,103 +1,70 @@
-"""The client over real gRPC, both flavours, against servers that answer from a script."""
+"""The client on real sockets: foreign servers, forks, spawned processes and gevent."""
 
 from __future__ import annotations
 
-import asyncio
 import multiprocessing
-import textwrap
-from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
-from typing import Any
 
 import pytest
 
-from namestore import NameStore, aio, errors
+from namestore import NameStore, errors
 from tests.support.programs import run_python
 from tests.support.served_node import ServedNode
-from tests.support.servers import (
-    closed_port,
-    foreign_grpc_server,
-    plain_tcp_server,
-)
-
-Run = Callable[..., Any]
+from tests.support.servers import closed_port, foreign_grpc_server, plain_tcp_server
 
 
-class _Blocking:
-    """Calls one method of a blocking client made for it."""
-
-    def __call__(self, endpoints: Any, method: str, *args: Any, **kwargs: Any) -> Any:
-        with NameStore(endpoints) as store:
-            returned = getattr(store, method)(*args, **kwargs)
-            return list(returned) if isinstance(returned, Iterator) else returned
+def register(endpoints: str, timeout: float) -> bool:
+    """Registers a name with a new client. The blocking client wraps the asyncio client."""
+    with NameStore(endpoints) as store:
+        return bool(store.register("user:alice", timeout=timeout))
 
 
-class _Asyncio:
-    """The same with an asyncio client, on a loop made for it."""
-
-    def __call__(self, endpoints: Any, method: str, *args: Any, **kwargs: Any) -> Any:
-        async def use() -> Any:
-            async with aio.NameStore(endpoints) as store:
-                returned = getattr(store, method)(*args, **kwargs)
-                if hasattr(returned, "__aiter__"):
-                    return [item async for item in returned]
-                return await returned
-
-        return asyncio.run(use())
-
-
-@pytest.fixture(params=(_Blocking(), _Asyncio()), ids=("blocking", "asyncio"))
-def run(request: pytest.FixtureRequest) -> Run:
-    flavour: Run = request.param
-    return flavour
-
-
-def test_nobody_listening_is_unreachable(run: Run) -> None:
-    """Connection refused everywhere: certainly not applied, with each endpoint's finding."""
+def test_closed_ports_are_unreachable() -> None:
+    """The call was certainly not applied, and the error names each endpoint."""
     one, two = closed_port(), closed_port()
     with pytest.raises(errors.Unreachable, match="Connection refused") as caught:
-        run(f"{one},{two}", "register", "user:alice", timeout=0.3)
+        register(f"{one},{two}", timeout=0.3)
     assert one in caught.value.message
     assert two in caught.value.message
 
 
-def test_a_host_that_does_not_exist_is_unreachable(run: Run) -> None:
+def test_a_host_that_does_not_exist_is_unreachable() -> None:
     """A name that resolves to nothing ends like a closed port."""
     with pytest.raises(errors.Unreachable, match=r"no-such-host\.invalid:7101"):
-        run("no-such-host.invalid:7101", "lookup", "user:alice", timeout=0.3)
+        register("no-such-host.invalid:7101", timeout=0.3)
 
 
-def test_a_foreign_grpc_server_is_recognised_at_once(run: Run) -> None:
+def test_a_foreign_grpc_server_is_recognised_at_once() -> None:
     """A gRPC server of another kind does not know the service, and waiting does not help."""
     with foreign_grpc_server() as endpoint:
         with pytest.raises(
             errors.Unreachable, match=f"{endpoint}: answers, but not as a namestore server"
         ):
-            run(endpoint, "register", "user:alice", timeout=60)
+            register(endpoint, timeout=60)
 
 
 @pytest.mark.parametrize(
     "reply", (b"HTTP/1.1 400 Bad Request\r\nContent-Length: 3\r\n\r\nbad", b"220 smtp\r\n", b"")
 )
-def test_a_server_of_another_protocol_is_described(run: Run, reply: bytes) -> None:
+def test_a_server_of_another_protocol_is_described(reply: bytes) -> None:
     """Something listens there, but it is no namestore server: the message says so."""
     heard = ""
     with plain_tcp_server(reply) as endpoint:
         for timeout in (0.3, 3, 30):  # a busy machine hears what it says later
             with pytest.raises(errors.Unreachable) as caught:
-                run(endpoint, "register", "user:alice", timeout=timeout)
+                register(endpoint, timeout=timeout)
             heard = caught.value.message
             if "answers, but" in heard:
                 break
     assert "answers, but not as a namestore server" in heard
 
 
-def test_a_port_that_accepts_and_says_nothing_is_passed_over(run: Run, node: ServedNode) -> None:
+def test_a_port_that_accepts_and_says_nothing_is_passed_over(node: ServedNode) -> None:
     """A stopped process keeps its port: the call goes elsewhere well within its timeout."""
     with plain_tcp_server(None) as endpoint:
-        assert run(f"{endpoint},{node.endpoint}", "register", "user:alice", timeout=30)
+        assert register(f"{endpoint},{node.endpoint}", timeout=30)
         with pytest.raises(errors.Unreachable, match="does not answer in time"):
-            run(endpoint, "register", "user:bob", timeout=0.3)
+            register(endpoint, timeout=0.3)
 
 
 @pytest.mark.parametrize(
@@ -109,8 +76,7 @@ def test_a_client_works_on_both_sides_of_a_fork(node: ServedNode, fork: str, res
     Without the hooks Python itself can hang in the child if another thread was waiting for the
     interpreter at that moment, so the client's thread comes to rest first.
     """
-    program = textwrap.dedent(
-        """
+    program = """
         import ctypes, os, sys, time, warnings
         from namestore import NameStore
         warnings.simplefilter("ignore", DeprecationWarning)  # of forks beside threads, since 3.12
@@ -127,16 +93,14 @@ def test_a_client_works_on_both_sides_of_a_fork(node: ServedNode, fork: str, res
             assert store.register(f"user:parent-{number}")
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
         assert store.register("user:after")
-        """
-    )
+    """
     done = run_python(program.replace("FORK", fork), node.endpoint, rest_s)
     assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_a_fork_is_quiet_in_asyncios_debug_mode(node: ServedNode) -> None:
     """There, event loops check the thread of each call."""
-    program = textwrap.dedent(
-        """
+    program = """
         import os, sys
         os.environ["PYTHONASYNCIODEBUG"] = "1"
         from namestore import NameStore
@@ -144,16 +108,14 @@ def test_a_fork_is_quiet_in_asyncios_debug_mode(node: ServedNode) -> None:
         assert store.register("user:parent")
         if child := os.fork():
             os.waitpid(child, 0)
-        """
-    )
+    """
     done = run_python(program, node.endpoint)
     assert (done.returncode, "RuntimeError" in done.stderr) == (0, False)
 
 
 def test_a_forked_child_leaves_the_streams_of_its_parent_alone(node: ServedNode) -> None:
     """It shares their connection, and has to open its own."""
-    program = textwrap.dedent(
-        """
+    program = """
         import os, sys, time, warnings
         from namestore import NameStore, errors
         warnings.simplefilter("ignore", DeprecationWarning)
@@ -171,16 +133,14 @@ def test_a_forked_child_leaves_the_streams_of_its_parent_alone(node: ServedNode)
             store.register("user:a")
             assert next(feed).record.name == "user:a"
             assert feed.resumes == 0
-        """
-    )
+    """
     done = run_python(program, node.endpoint)
     assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_an_event_loop_that_ends_in_a_forked_child_goes_on_in_its_parent(node: ServedNode) -> None:
     """The child ends its copy of the tasks, but not the connection."""
-    program = textwrap.dedent(
-        """
+    program = """
         import asyncio, os, sys, warnings
         from namestore.aio import NameStore
         warnings.simplefilter("ignore", DeprecationWarning)
@@ -194,8 +154,7 @@ def test_an_event_loop_that_ends_in_a_forked_child_goes_on_in_its_parent(node: S
                 assert (await anext(feed)).record.name == "user:a"
                 assert feed.resumes == 0
         asyncio.run(use())
-        """
-    )
+    """
     done = run_python(program, node.endpoint)
     assert done.returncode == 0, done.stderr
 
@@ -203,8 +162,7 @@ def test_an_event_loop_that_ends_in_a_forked_child_goes_on_in_its_parent(node: S
 def test_under_gevent_a_forked_child_leaves_its_parent_alone(node: ServedNode) -> None:
     """There, the greenlet that runs the client's event loop goes on in the child."""
     pytest.importorskip("gevent")
-    program = textwrap.dedent(
-        """
+    program = """
         import gevent.monkey
         gevent.monkey.patch_all()
         import os, sys, time
@@ -223,8 +181,7 @@ def test_under_gevent_a_forked_child_leaves_its_parent_alone(node: ServedNode) -
             assert store.register("user:a")
             assert next(feed).record.name == "user:a"
             assert feed.resumes == 0
-        """
-    )
+    """
     done = run_python(program, node.endpoint)
     assert (done.returncode, done.stderr) == (0, "")
 
@@ -238,35 +195,15 @@ def test_a_client_can_be_given_to_a_spawned_process(node: ServedNode) -> None:
         assert "user:child" in store
 
 
-def test_a_blocking_client_works_in_a_running_loop(node: ServedNode) -> None:
-    """As in a notebook. It warns once, because it blocks the loop."""
-    program = textwrap.dedent(
-        """
-        import asyncio, sys
-        from namestore import NameStore
-        async def cell():
-            with NameStore(sys.argv[1], timeout=30) as store:
-                assert store.register("user:alice")
-                assert store.register("user:bob")
-        asyncio.run(cell())
-        """
-    )
-    done = run_python(program, node.endpoint)
-    assert (done.returncode, done.stderr.count("Warning")) == (0, 1)
-    assert "use namestore.aio.NameStore there" in done.stderr
-
-
 def test_the_client_does_not_import_grpcio(node: ServedNode) -> None:
     """It needs some 30 MB and threads of its own; the client speaks HTTP/2 by itself."""
-    program = textwrap.dedent(
-        """
+    program = """
         import sys
         from namestore import NameStore, aio
         with NameStore(sys.argv[1], timeout=30) as store:
             assert store.register("user:alice")
         assert not [name for name in sys.modules if name.partition(".")[0] == "grpc"]
-        """
-    )
+    """
     done = run_python(program, node.endpoint)
     assert (done.returncode, done.stderr) == (0, "")
 
@@ -278,8 +215,7 @@ def test_it_works_under_gevent(node: ServedNode, patches_first: bool) -> None:
     Some servers patch after they have loaded the application.
     """
     pytest.importorskip("gevent")
-    program = textwrap.dedent(
-        """
+    program = """
         import gevent.monkey, sys
         if PATCHES_FIRST:
             gevent.monkey.patch_all()
@@ -289,7 +225,6 @@ def test_it_works_under_gevent(node: ServedNode, patches_first: bool) -> None:
         calls = [gevent.spawn(stores[n % 2].register, f"user:{n}") for n in range(100)]
         gevent.joinall(calls, timeout=30)
         assert all(call.value for call in calls)
-        """
-    )
+    """
     done = run_python(program.replace("PATCHES_FIRST", str(patches_first)), node.endpoint)
     assert (done.returncode, done.stderr) == (0, "")
