@@ -28,6 +28,8 @@ from joserfc.jwk import ECKey, KeySet, RSAKey
 from namestore.server.issuers import FETCH_EVERY_S, LEEWAY_S, Issuers, fetch
 
 ISSUER = "https://login.example.com"
+# All tests share them, because RSA keys take long to generate.
+KEY, FORGED_KEY, NEXT_KEY = (RSAKey.generate_key(2048, {"kid": k}) for k in ("one", "one", "two"))
 
 
 class Provider:
@@ -41,7 +43,7 @@ class Provider:
 
     def __init__(self, **settings: Any) -> None:
         self.now = 1_000_000.0
-        self.keys = [RSAKey.generate_key(2048, {"kid": "one"})]
+        self.keys = [KEY]
         self.is_down = False
         self.asked: list[str | Path] = []
         config = IssuerConfig(ISSUER, "namestore", **settings)
@@ -67,6 +69,14 @@ class Provider:
         if str(where).endswith("openid-configuration"):
             return json.dumps({"issuer": ISSUER, "jwks_uri": f"{ISSUER}/jwks"}).encode()
         return json.dumps(KeySet(list(self.keys)).as_dict()).encode()
+
+
+@pytest.fixture
+async def provider() -> Provider:
+    """One whose keys the node has fetched, for a token that it accepted."""
+    made = Provider()
+    assert await made.caller()
+    return made
 
 
 async def test_claims_become_rights() -> None:
@@ -107,7 +117,7 @@ def _with_header(provider: Provider, header: bytes) -> str:
     (
         _unsigned,
         _signed_with_the_public_key,
-        lambda p: p.token(RSAKey.generate_key(2048, {"kid": "one"})),
+        lambda p: p.token(FORGED_KEY),
         lambda p: p.token(ECKey.generate_key("P-256", {"kid": "two"}), "ES256"),
         lambda p: p.token(aud="another"),
         lambda p: p.token(iss="https://elsewhere.example.com"),
@@ -117,15 +127,19 @@ def _with_header(provider: Provider, header: bytes) -> str:
         lambda p: p.token()[:-9] + "AAAAAAAAA",
         lambda p: jws.serialize_compact({"alg": "RS256", "kid": "one"}, b"[]", p.keys[0]),
         lambda p: "nonsense",
+        lambda p: _with_header(p, b'{"alg":"none","kid":"one"}'),
+        lambda p: _with_header(p, b'{"alg":"none","kid":"one"}').rpartition(".")[0] + ".",
+        # Too deep for Python's decoder, which raises an error of its own.
+        lambda p: _with_header(p, b'{"alg":"RS256","a":' + b"[" * 2500 + b"]" * 2500 + b"}"),
         lambda p: _with_header(p, b'{"alg":"RS256","kid":"one","crit":5}'),
         lambda p: _with_header(p, b'{"alg":"\\ud800","kid":"one"}'),
         lambda p: _with_header(p, b'{"alg":"RS256","kid":"\\ud800"}'),
     ),
 )
-async def test_other_tokens_are_refused(forge: Callable[[Provider], str]) -> None:
+async def test_other_tokens_are_refused(
+    provider: Provider, forge: Callable[[Provider], str]
+) -> None:
     """Whatever they claim about how they are signed."""
-    provider = Provider()
-    assert await provider.caller()
     with pytest.raises(Unauthenticated) as refused:
         await provider.issuers.identify(forge(provider))
     assert refused.value.message.encode()
@@ -138,10 +152,8 @@ async def test_clocks_may_differ_a_little() -> None:
     assert caller.expires_at == provider.now + 5
 
 
-async def test_known_keys_stay_valid_while_the_provider_is_down() -> None:
+async def test_known_keys_stay_valid_while_the_provider_is_down(provider: Provider) -> None:
     """A day later as well; without any keys, callers are told to try again."""
-    provider = Provider()
-    await provider.caller()
     provider.is_down = True
     provider.now += 86_400
     assert await provider.caller()
@@ -151,20 +163,16 @@ async def test_known_keys_stay_valid_while_the_provider_is_down() -> None:
         await fresh.caller()
 
 
-async def test_other_settings_keep_the_keys_of_a_provider_that_is_down() -> None:
+async def test_other_settings_keep_the_keys_of_a_provider_that_is_down(provider: Provider) -> None:
     """Otherwise a changed limit would lock out all its users."""
-    provider = Provider()
-    assert await provider.caller()
     provider.is_down = True
     config = IssuerConfig(ISSUER, "namestore", registers_per_second_max=9)
     later = Issuers([config], provider._read, lambda: provider.now, earlier=provider.issuers)
     assert (await later.identify(provider.token())).source == config
 
 
-async def test_a_new_key_is_fetched_once() -> None:
+async def test_a_new_key_is_fetched_once(provider: Provider) -> None:
     """However many tokens name it, or another one that does not exist."""
-    provider = Provider()
-    await provider.caller()
     asked = len(provider.asked)
     provider.keys.insert(0, ECKey.generate_key("P-256", {"kid": "two"}))
     with pytest.raises(Unauthenticated):  # the keys were fetched a moment ago
@@ -178,10 +186,8 @@ async def test_a_new_key_is_fetched_once() -> None:
     assert len(provider.asked) == asked + 2
 
 
-async def test_a_new_key_is_accepted_at_once() -> None:
+async def test_a_new_key_is_accepted_at_once(provider: Provider) -> None:
     """Even if somebody has just made up a key, for which the node asked the provider."""
-    provider = Provider()
-    await provider.caller()
     made_up = ECKey.generate_key("P-256", {"kid": "made up"})
     provider.now += 1
     with pytest.raises(Unauthenticated, match="made up"):
@@ -193,10 +199,8 @@ async def test_a_new_key_is_accepted_at_once() -> None:
     assert provider.now - began <= 3
 
 
-async def test_few_calls_wait_for_new_keys() -> None:
+async def test_few_calls_wait_for_new_keys(provider: Provider) -> None:
     """Strangers can make up tokens, and must not take the places of other callers."""
-    provider = Provider()
-    await provider.caller()
     provider.now += 1
     made_up = ECKey.generate_key("P-256", {"kid": "made up"})
     calls = (provider.caller(key=made_up, algorithm="ES256", sub=str(n)) for n in range(150))
@@ -219,7 +223,7 @@ async def test_unknown_fields_of_a_header_are_ignored() -> None:
 async def test_refusals_name_their_reason() -> None:
     """Without whitespace at the end, which HTTP/2 forbids in a header."""
     provider = Provider()
-    forged = provider.token(RSAKey.generate_key(2048, {"kid": "one"}))
+    forged = provider.token(FORGED_KEY)
     with pytest.raises(Unauthenticated, match=r"^the token is not valid: bad signature$"):
         await provider.issuers.identify(forged)
     with pytest.raises(Unauthenticated, match=r"issuer 'https://elsewhere\.example\.com' is not"):
@@ -231,7 +235,7 @@ async def test_a_withdrawn_key_is_forgotten() -> None:
     provider = Provider()
     token = provider.token(exp=int(provider.now) + 9999)
     await provider.issuers.identify(token)
-    provider.keys[0] = RSAKey.generate_key(2048, {"kid": "two"})
+    provider.keys[0] = NEXT_KEY
     provider.now += FETCH_EVERY_S
     await provider.caller()
     with pytest.raises(Unauthenticated):
@@ -243,7 +247,7 @@ async def test_a_withdrawn_key_is_forgotten_without_new_tokens() -> None:
     provider = Provider()
     token = provider.token(exp=int(provider.now) + 9999)
     await provider.issuers.identify(token)
-    provider.keys[0] = RSAKey.generate_key(2048, {"kid": "two"})
+    provider.keys[0] = NEXT_KEY
     provider.now += 3600
     await provider.issuers.identify(token)
 
@@ -258,10 +262,8 @@ async def test_a_withdrawn_key_is_forgotten_without_new_tokens() -> None:
         await provider.issuers.identify(token)
 
 
-async def test_a_new_key_is_not_refused_while_the_provider_is_down() -> None:
+async def test_a_new_key_is_not_refused_while_the_provider_is_down(provider: Provider) -> None:
     """The node cannot check the token yet. The caller should try again."""
-    provider = Provider()
-    await provider.caller()
     provider.keys.insert(0, ECKey.generate_key("P-256", {"kid": "two"}))
     provider.now += FETCH_EVERY_S
     provider.is_down = True
@@ -270,16 +272,6 @@ async def test_a_new_key_is_not_refused_while_the_provider_is_down() -> None:
     provider.is_down = False
     provider.now += FETCH_EVERY_S
     assert await provider.caller(algorithm="ES256")
-
-
-async def test_a_deep_header_is_refused() -> None:
-    """Python's decoder stops at it with an error of its own."""
-    provider = Provider()
-    await provider.caller()
-    _, claims, signature = provider.token().split(".")
-    header = urlsafe_b64encode(b'{"alg":"RS256","a":' + b"[" * 2500 + b"]" * 2500 + b"}").decode()
-    with pytest.raises(Unauthenticated):
-        await provider.issuers.identify(f"{header.rstrip('=')}.{claims}.{signature}")
 
 
 def test_keys_are_read_from_files_and_safe_addresses(tmp_path: Path) -> None:
