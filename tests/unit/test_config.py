@@ -15,7 +15,6 @@ from namestore.config import (
     LimitsConfig,
     RaftConfig,
     check_node,
-    dev_config,
     is_loopback,
     load,
     needs_restart,
@@ -225,12 +224,6 @@ def test_load_refuses_what_is_no_file(tmp_path: Path) -> None:
         load(tmp_path)
 
 
-def test_check_node_refuses_an_unknown_id(tmp_path: Path) -> None:
-    """The message names the ids there are."""
-    with pytest.raises(ConfigError, match=r"'n7'.*n1, n2"):
-        check_node(load(write(tmp_path, GOOD)), "n7")
-
-
 @pytest.mark.parametrize("key", ("grpc", "raft", "http"))
 def test_check_node_refuses_to_serve_in_the_clear_on_an_open_network(
     tmp_path: Path, key: str
@@ -282,15 +275,6 @@ def test_check_node_reads_the_pem_files(tmp_path: Path, text: str) -> None:
     for name in ("c", "k", "a"):
         (tmp_path / f"{name}.pem").write_text("-----BEGIN CERTIFICATE-----\n")
     assert check_node(config, "n1").id == "n1"
-
-
-def test_dev_config_is_one_node_on_loopback(tmp_path: Path) -> None:
-    """Development needs no file."""
-    config = dev_config(tmp_path / "d")
-    assert check_node(config, "dev").grpc == "127.0.0.1:7101"
-    assert config.node("dev").data_dir == tmp_path / "d"
-    with pytest.raises(ConfigError, match="host:port"):
-        dev_config(tmp_path, "7101")
 
 
 @pytest.mark.parametrize(

@@ -27,6 +27,7 @@ from tests.support.programs import run_python
 from tests.support.servers import closed_port
 
 EXAMPLE = Path(__file__).parents[3] / "cluster.example.toml"
+Run = Callable[..., tuple[int, str]]
 
 
 @pytest.fixture(autouse=True)
@@ -42,7 +43,7 @@ def _process_as_it_was() -> Iterator[None]:
 
 
 @pytest.fixture
-def run(monkeypatch: pytest.MonkeyPatch) -> Callable[..., tuple[int, str]]:
+def run(monkeypatch: pytest.MonkeyPatch) -> Run:
     """Runs the command; a node that would start says which one it would be."""
 
     def serve(config: ClusterConfig, node_id: str) -> int:
@@ -59,9 +60,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Callable[..., tuple[int, str]]:
     return invoke
 
 
-def test_main_starts_the_node_it_is_told_to(
-    run: Callable[..., tuple[int, str]], tmp_path: Path
-) -> None:
+def test_main_starts_the_node_it_is_told_to(run: Run, tmp_path: Path) -> None:
     """A node of a file, or one for development."""
     code, output = run("--config", EXAMPLE, "--node", "n2")
     assert (code, "serving n2 of example" in output) == (0, True)
@@ -72,9 +71,7 @@ def test_main_starts_the_node_it_is_told_to(
     assert run("--version")[1] == f"namestore-server, version {__version__}\n"
 
 
-def test_a_check_finds_what_would_keep_a_node_from_starting(
-    run: Callable[..., tuple[int, str]], tmp_path: Path
-) -> None:
+def test_a_check_finds_what_would_keep_a_node_from_starting(run: Run, tmp_path: Path) -> None:
     """A port that is taken, a directory of another node. A node that runs is no mistake."""
     file, data = tmp_path / "cluster.toml", tmp_path / "data"
 
@@ -103,13 +100,13 @@ def test_a_check_finds_what_would_keep_a_node_from_starting(
         (("--config", EXAMPLE), "n1, n2, n3"),
         (("--config", EXAMPLE, "--node", "n1", "--data-dir", "x"), "need --dev"),
         (("--config", "none.toml", "--node", "n1"), "none.toml does not exist"),
-        (("--config", EXAMPLE, "--node", "n9"), "no node has the id 'n9'"),
+        (("--config", EXAMPLE, "--node", "n9"), "'n9'; the configuration knows n1, n2, n3"),
         (("--dev", "--grpc", "0.0.0.0:1"), "not loopback"),
         (("--dev", "--grpc", "7101"), "host:port"),
     ),
 )
 def test_main_refuses_with_exit_code_two(
-    run: Callable[..., tuple[int, str]], arguments: tuple[object, ...], words: str
+    run: Run, arguments: tuple[object, ...], words: str
 ) -> None:
     """Bad usage and bad configuration: one sentence, no traceback."""
     code, output = run(*arguments)
@@ -129,10 +126,7 @@ def test_main_refuses_with_exit_code_two(
     ),
 )
 def test_main_tells_why_a_node_does_not_start(
-    run: Callable[..., tuple[int, str]],
-    monkeypatch: pytest.MonkeyPatch,
-    error: Exception,
-    code: int,
+    run: Run, monkeypatch: pytest.MonkeyPatch, error: Exception, code: int
 ) -> None:
     """A sentence for people; one JSON object for machines."""
 
@@ -157,7 +151,7 @@ def test_main_tells_why_a_node_does_not_start(
     ),
 )
 def test_what_cannot_be_restored_is_refused_before_the_node_starts(
-    run: Callable[..., tuple[int, str]], tmp_path: Path, options: tuple[str, ...], words: str
+    run: Run, tmp_path: Path, options: tuple[str, ...], words: str
 ) -> None:
     """And nothing is created."""
     code, output = run("--dev", "--data-dir", tmp_path / "new", *options)
