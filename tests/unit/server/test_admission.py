@@ -7,18 +7,7 @@ import pytest
 from namestore.config import LimitsConfig
 from namestore.errors import Overloaded
 from namestore.server.admission import NAMES_ALWAYS, WAIT_S_MAX, Admission
-
-
-class Clock:
-    now = 100.0
-
-    def __call__(self) -> float:
-        return self.now
-
-
-@pytest.fixture
-def clock() -> Clock:
-    return Clock()
+from tests.unit.server.conftest import Clock
 
 
 @pytest.fixture

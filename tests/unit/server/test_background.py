@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -73,9 +74,13 @@ class House:
     def space(self) -> NamespaceState:
         return namespace_state(self.replica.registry.view(), "user")
 
-    def resign(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        status = replace(self.replica.status(), role=Role.FOLLOWER)
-        monkeypatch.setattr(self.replica, "status", lambda: status)
+    @contextmanager
+    def reporting(self, **changes: Any) -> Iterator[None]:
+        """Meanwhile, the replica reports its present status with these changes."""
+        status = replace(self.replica.status(), **changes)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(self.replica, "status", lambda: status)
+            yield
 
 
 @pytest.fixture
@@ -158,45 +163,32 @@ async def test_it_sleeps_until_something_is_due(house: House) -> None:
     assert await house.keeping.round() == PAUSE_S
 
 
-async def test_what_looks_over_and_is_not_is_not_freed(
-    house: House, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The command is conditional; and it is not proposed over and over."""
+async def test_a_reservation_that_only_seems_expired_stays(house: House) -> None:
+    """The command is conditional, and the leader pauses before it proposes it again."""
     house.reserve("a")
-    status = house.replica.status()
-    late = replace(status, log_time_ms=house.replica.registry.clock_ms + 3_600_000)
-    monkeypatch.setattr(house.replica, "status", lambda: late)
-    pause = await house.keeping.round()
-    assert pause >= 0.2
+    with house.reporting(log_time_ms=house.replica.registry.clock_ms + 3_600_000):
+        assert await house.keeping.round() >= 0.2
     assert len(house.proposed()) == 1
     assert house.replica.registry.names() == {"user:a"}
 
 
-async def test_nothing_is_done_before_a_leader_knows_how_late_it_is(
-    house: House, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("status", "looks_again_soon"),
+    (({"role": Role.FOLLOWER}, False), ({"log_time_ms": None}, True)),
+)
+async def test_only_a_leader_that_knows_the_time_frees_reservations(
+    house: House, status: dict[str, Any], looks_again_soon: bool
 ) -> None:
-    """Its own clock is one of several; it asks again soon."""
-    house.reserve("a")
-    house.pass_seconds(60.0)
-    with monkeypatch.context() as patch:
-        unsure = replace(house.replica.status(), log_time_ms=None)
-        patch.setattr(house.replica, "status", lambda: unsure)
-        assert await house.keeping.round() < PAUSE_S
-    assert house.proposed() == []
-    await house.keeping.round()
-    assert house.replica.registry.names() == set()
-
-
-async def test_only_the_leader_keeps_house(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A follower looks away, and does not even read."""
+    """A new leader does not trust its own clock alone. It looks again sooner than a follower."""
     house.reserve("a")
     house.pass_seconds(60)
-    with monkeypatch.context() as patch:
-        house.resign(patch)
-        assert await house.keeping.round() == PAUSE_S
+    with house.reporting(**status):
+        pause = await house.keeping.round()
+    assert pause < PAUSE_S if looks_again_soon else pause == PAUSE_S
     assert house.proposed() == []
     await house.keeping.round()
     assert len(house.proposed()) == 1
+    assert house.replica.registry.names() == set()
 
 
 async def test_a_policy_that_nobody_carries_is_carried_on(house: House) -> None:

@@ -17,6 +17,7 @@ from namestore.server import export as exports
 from namestore.server.node import Node
 from namestore.storage.interfaces import StateView
 from namestore.v1 import registry_pb2 as pb
+from tests.support.eventually import until
 from tests.support.registry_driver import register
 from tests.support.replica import FakeReplica
 
@@ -68,12 +69,6 @@ def export(node: Node, prefix: str = "user:") -> Pages:
     return node.export(pb.ExportRequest(prefix=prefix), WAIT)
 
 
-async def until_closed(replica: Watched) -> None:
-    async with asyncio.timeout(WAIT):
-        while replica.open_views:  # noqa: ASYNC110  # a thread lets it go
-            await asyncio.sleep(0.001)
-
-
 async def test_the_last_page_says_how_many_names_there_were(node: Node) -> None:
     """And no other does: whoever misses a page knows it."""
     pages = [page async for page in export(node)]
@@ -108,20 +103,18 @@ async def test_it_begins_after_a_barrier(node: Node, replica: Watched) -> None:
         await anext(export(node))
 
 
-async def test_those_who_waited_together_are_counted_too(node: Node, replica: Watched) -> None:
-    """Many that begin at the same moment hold no more pictures than others."""
+async def test_exports_that_begin_together_are_limited_too(node: Node, replica: Watched) -> None:
+    """They wait for the same read barrier, and those above the limit are refused."""
     replica.switches.hold = True
     begun = [asyncio.ensure_future(anext(export(node))) for _ in range(exports.EXPORTS_MAX + 2)]
-    async with asyncio.timeout(WAIT):
-        while not replica.calls.barriers:  # noqa: ASYNC110  # a turn of the loop later
-            await asyncio.sleep(0)
+    await until(lambda: replica.calls.barriers > 0)
     replica.let_go()
     ended = await asyncio.gather(*begun, return_exceptions=True)
     assert [type(result) for result in ended].count(errors.Overloaded) == 2
 
 
-async def test_a_caller_who_leaves_lets_the_picture_go(node: Node, replica: Watched) -> None:
-    """But not under its reader."""
+async def test_a_cancelled_export_closes_its_view(node: Node, replica: Watched) -> None:
+    """But not while a thread reads from it."""
     replica.may_read.clear()
     first = asyncio.ensure_future(anext(export(node)))
     await asyncio.to_thread(replica.is_read.wait, WAIT)
@@ -130,7 +123,7 @@ async def test_a_caller_who_leaves_lets_the_picture_go(node: Node, replica: Watc
         await first
     assert replica.open_views == 1
     replica.may_read.set()
-    await until_closed(replica)
+    await until(lambda: replica.open_views == 0)
 
 
 async def test_exports_leave_half_of_the_time_to_others(

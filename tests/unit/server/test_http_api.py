@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 from urllib.parse import quote
 
 import httpx
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
-from starlette.applications import Starlette
 
 from namestore import errors
 from namestore.config import LimitsConfig, dev_config
@@ -110,20 +110,18 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
 }
 
 
-def serving(node: Any, allowed_origins: Sequence[str] = ()) -> Starlette:
-    async def node_for(request: object) -> Any:
-        del request
-        return node
-
-    return application(node_for, LimitsConfig(), CallerLimits(), allowed_origins)
+def serving(node: Any, allowed_origins: Sequence[str] = ()) -> httpx.AsyncClient:
+    """Returns a client of this node's API."""
+    node_for = AsyncMock(return_value=node)
+    served = application(node_for, LimitsConfig(), CallerLimits(), allowed_origins)
+    return httpx.AsyncClient(transport=httpx.ASGITransport(served), base_url="http://node")
 
 
 @pytest.fixture
 async def client(node: Node) -> AsyncIterator[httpx.AsyncClient]:
     await node.register(pb.RegisterRequest(name="user:a", owner="ann", payload=b"hi"), 5)
     await node.register(pb.RegisterRequest(name="user:b", owner="bob"), 5)
-    transport = httpx.ASGITransport(serving(node))
-    async with httpx.AsyncClient(transport=transport, base_url="http://node") as opened:
+    async with serving(node) as opened:
         yield opened
 
 
@@ -216,8 +214,7 @@ async def test_a_search_for_a_slug_waits_for_its_caller_s_limit(node: Node) -> N
     caller = Caller("page", Rights(["register"]))
     limited = GuardedNode(node, caller, count_registers=partial(quota.take, "page", per_second=5))
     await node.register(pb.RegisterRequest(name="post:deadbeef"), 5)
-    transport = httpx.ASGITransport(serving(limited))
-    async with httpx.AsyncClient(transport=transport, base_url="http://node") as client:
+    async with serving(limited) as client:
         answer = await client.post("/v1/names?prefix=post:&slug=deadbeef", json=ANN)
         assert answer.status_code == 201
 
@@ -235,8 +232,7 @@ async def test_a_browser_connects_again_to_a_node_that_cannot_serve_it_yet() -> 
         raise errors.NoQuorum("no majority")
         yield None
 
-    transport = httpx.ASGITransport(serving(SimpleNamespace(watch=watch)))
-    async with httpx.AsyncClient(transport=transport, base_url="http://node") as client:
+    async with serving(SimpleNamespace(watch=watch)) as client:
         feed = await client.get("/v1/events", headers={"Accept": "text/event-stream"})
         assert (feed.status_code, feed.text.split("\n")[0]) == (200, "event: problem")
         assert (await client.get("/v1/events")).status_code == 503
@@ -271,8 +267,7 @@ async def test_pages_of_other_sites_call_only_if_they_are_allowed(node: Node) ->
     """The browser asks first, and lets the page call if the answer names its site."""
     asked = {"Access-Control-Request-Method": "PUT", "Origin": "https://a.org"}
     for allowed in ((), ("https://b.org",), ("https://a.org",)):
-        transport = httpx.ASGITransport(serving(node, allowed))
-        async with httpx.AsyncClient(transport=transport, base_url="http://node") as client:
+        async with serving(node, allowed) as client:
             answer = await client.options("/v1/names/user:a", headers=asked)
             named = answer.headers.get("Access-Control-Allow-Origin")
             assert (named == "https://a.org") is ("https://a.org" in allowed)
@@ -308,17 +303,8 @@ async def test_callers_that_leave_during_a_request_are_not_logged(
     path: str, node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Anyone can do it, and it is no fault of the node."""
-
-    async def node_for(request: object) -> Node:
-        del request
-        return node
-
-    async def receive() -> dict[str, Any]:
-        return {"type": "http.disconnect"}
-
-    async def send(message: object) -> None:
-        del message
-
+    node_for, send = AsyncMock(return_value=node), AsyncMock()
+    receive = AsyncMock(return_value={"type": "http.disconnect"})
     routes = console.routes(node_for, dev_config("unused"))
     served = application(node_for, LimitsConfig(), CallerLimits(), routes=routes)
     headers = [(b"content-type", b"application/json")]

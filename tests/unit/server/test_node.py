@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -16,6 +15,7 @@ from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import turns
 from tests.support.replica import FakeReplica
+from tests.unit.server.conftest import node_with
 
 WAIT = 30.0
 
@@ -168,8 +168,7 @@ async def test_a_call_without_time_left_is_not_handed_over(
 
 async def test_admission_bounds_what_waits(replica: FakeReplica) -> None:
     """Names are counted, also those of callers who gave up, until the replica is done with them."""
-    limits = LimitsConfig(pending_commands_max=3)
-    node = Node(replica, replace(dev_config("unused"), limits=limits), "dev")
+    node = node_with(replica, pending_commands_max=3)
     replica.switches.hold = True
     gone = asyncio.create_task(node.register(wish("user:a"), WAIT))
     two = pb.RegisterManyRequest(requests=[wish("user:b"), wish("user:c")])
@@ -186,9 +185,8 @@ async def test_admission_bounds_what_waits(replica: FakeReplica) -> None:
 
 
 async def test_a_full_node_does_not_read_batches(replica: FakeReplica) -> None:
-    """It refuses them by their size: what is wrong in one is said when there is room."""
-    limits = LimitsConfig(pending_commands_max=2)
-    node = Node(replica, replace(dev_config("unused"), limits=limits), "dev")
+    """It refuses them by their size, and reports an invalid name only when it has room."""
+    node = node_with(replica, pending_commands_max=2)
     replica.switches.hold = True
     stays = asyncio.create_task(node.register(wish("user:a"), WAIT))
     await turns()
@@ -209,9 +207,8 @@ async def test_a_batch_that_is_never_taken_is_not_called_overload(node: Node) ->
 
 
 async def test_admission_counts_bytes(replica: FakeReplica) -> None:
-    """A few large requests can be as many as many small ones."""
-    limits = LimitsConfig(pending_bytes_max=1500)
-    node = Node(replica, replace(dev_config("unused"), limits=limits), "dev")
+    """A few large requests can fill the queue, too."""
+    node = node_with(replica, pending_bytes_max=1500)
     replica.switches.hold = True
     first = asyncio.create_task(node.register(wish("user:a", payload=b"p" * 1000), WAIT))
     await turns()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import threading
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -40,12 +39,9 @@ USERNAME = encode_policy(Policy(profile=Profile.USERNAME, look_alikes=True, rese
 
 
 @pytest.fixture(autouse=True)
-def nothing_is_made() -> Iterator[None]:
-    """As in a process that was just started, as far as judges go."""
-    kept = dict(policy_check._cache)
-    policy_check._cache.clear()
-    yield
-    policy_check._cache.update(kept)
+def _empty_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As in a process that was just started."""
+    monkeypatch.setattr(policy_check, "_cache", {})
 
 
 @pytest.fixture
@@ -98,7 +94,6 @@ def test_a_judge_that_was_made_loads_nothing_more(profile: Profile) -> None:
 @pytest.mark.parametrize("bound", ("_CACHED_MAX", "_CACHED_BYTES_MAX"))
 def test_judges_are_kept_within_bounds(monkeypatch: pytest.MonkeyPatch, bound: str) -> None:
     """The oldest goes first."""
-    monkeypatch.setattr(policy_check, "_cache", {})
     size = len(encode_policy(Policy(length_max=10)))
     monkeypatch.setattr(
         policy_check, bound, {"_CACHED_MAX": 2, "_CACHED_BYTES_MAX": 2 * size}[bound]

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from namestore import errors
-from namestore.config import dev_config
 from namestore.core.commands import AbandonPolicy, decode_command
 from namestore.core.queries import namespace_state
 from namestore.core.values import Verdict
@@ -21,6 +20,7 @@ from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.support.registry_driver import register
 from tests.support.replica import FakeReplica
+from tests.unit.server.conftest import Clock, node_with
 
 WAIT = 30.0
 USERNAME = ns.Policy(profile=ns.Policy.USERNAME, look_alikes=True)
@@ -250,12 +250,11 @@ async def test_a_policy_that_somebody_else_dropped_was_not_accepted(
     assert answer.namespace == ns.Namespace(name="user")
 
 
-async def test_a_put_that_is_late_says_how_far_it_is(replica: FakeReplica) -> None:
-    """At the deadline of its caller the policy is pending, and not lost."""
-    now = [0.0]
-    node = Node(replica, dev_config("unused"), "dev", clock=lambda: now[0])
+async def test_a_late_put_reports_its_progress(replica: FakeReplica, clock: Clock) -> None:
+    """At the caller's deadline, the policy is pending, and not lost."""
+    node, late = node_with(replica, clock), clock.now + 29.0
     fill(replica, [f"n{number:04}" for number in range(2 * policy_rollout.STEP_NAMES_MAX)])
-    replica.after = lambda: len(replica.calls.proposals) == 2 and now.__setitem__(0, 29.0)
+    replica.after = lambda: len(replica.calls.proposals) == 2 and setattr(clock, "now", late)
     answer = await node.put_namespace(put(), 30.0)
     assert (answer.accepted, answer.namespace.policy_version) == (True, 0)
     assert answer.namespace.pending_version == 2 * policy_rollout.STEP_NAMES_MAX + 1

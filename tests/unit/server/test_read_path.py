@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from namestore import errors
-from namestore.config import dev_config
 from namestore.core import keys as st
 from namestore.core.commands import PutNamespace
 from namestore.core.policy import Policy
@@ -24,6 +23,7 @@ from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import turns
 from tests.support.replica import FakeReplica
+from tests.unit.server.conftest import Clock, node_with
 
 WAIT = 30.0
 
@@ -41,15 +41,14 @@ def test_a_long_history_is_told_by_its_newest_holdings(replica: FakeReplica) -> 
     assert [holding.owner for holding in told] == [f"o{number}" for number in range(41, 51)]
 
 
-async def test_a_page_that_waits_keeps_no_look_up_out(node: Node, replica: FakeReplica) -> None:
-    """While no leader confirms, one List of a thousand is no thousand waiting readers."""
-    now = 0.0
-    node = Node(replica, dev_config("unused"), "dev", clock=lambda: now)
+async def test_a_waiting_list_blocks_no_lookup(replica: FakeReplica, clock: Clock) -> None:
+    """While it waits for a leader, a page of 1,000 names does not count as 1,000 reads."""
+    node = node_with(replica, clock)
     await node.register(pb.RegisterRequest(name="user:a"), WAIT)
     replica.switches.hold = True
     listing = asyncio.ensure_future(node.list(pb.ListRequest(), WAIT))
     await asyncio.sleep(0)
-    now = 0.6
+    clock.now += 0.6
     look = pb.LookupRequest(name="user:a", consistency=pb.STALE)
     assert (await node.lookup(look, WAIT)).found
     replica.let_go()
@@ -168,23 +167,24 @@ async def test_a_read_that_is_given_up_ends(
     assert await asyncio.to_thread(ended.wait, WAIT)
 
 
-def barriers_over(replica: FakeReplica) -> ReadBarriers:
+@pytest.fixture
+async def barriers(replica: FakeReplica) -> ReadBarriers:
     return ReadBarriers(replica, CallbackQueue())
 
 
-async def test_reads_that_arrive_together_share_a_barrier() -> None:
-    """A hundred readers, one round."""
-    replica = FakeReplica()
-    barriers = barriers_over(replica)
+async def test_simultaneous_reads_share_a_barrier(
+    replica: FakeReplica, barriers: ReadBarriers
+) -> None:
+    """A hundred reads need one round."""
     await asyncio.gather(*(barriers.wait(30) for _ in range(100)))
     assert replica.calls.barriers == 1
 
 
-async def test_a_read_never_joins_a_barrier_that_was_issued() -> None:
+async def test_a_read_joins_no_earlier_barrier(
+    replica: FakeReplica, barriers: ReadBarriers
+) -> None:
     """A write may have been answered after it was issued and before the read arrived."""
-    replica = FakeReplica()
     replica.switches.hold = True
-    barriers = barriers_over(replica)
     first = asyncio.create_task(barriers.wait(30))
     await turns()
     assert replica.calls.barriers == 1
@@ -202,11 +202,11 @@ async def test_a_read_never_joins_a_barrier_that_was_issued() -> None:
     assert replica.calls.barriers == 2
 
 
-async def test_a_refusal_reaches_every_read_of_the_barrier() -> None:
-    """And the next barrier is issued afresh."""
-    replica = FakeReplica()
+async def test_a_refused_barrier_fails_its_reads(
+    replica: FakeReplica, barriers: ReadBarriers
+) -> None:
+    """The next read gets a new barrier."""
     replica.switches.leader = False
-    barriers = barriers_over(replica)
     results = await asyncio.gather(*(barriers.wait(30) for _ in range(3)), return_exceptions=True)
     assert [type(result) for result in results] == [errors.NoLeader] * 3
     replica.switches.leader = True
@@ -216,14 +216,12 @@ async def test_a_refusal_reaches_every_read_of_the_barrier() -> None:
 
 @pytest.mark.parametrize(("quorum", "kind"), ((True, errors.NoLeader), (False, errors.NoQuorum)))
 async def test_a_read_ends_at_its_own_deadline(
-    quorum: bool, kind: type[Exception], monkeypatch: pytest.MonkeyPatch
+    quorum: bool, kind: type[Exception], replica: FakeReplica, barriers: ReadBarriers
 ) -> None:
     """Although the replica never calls back, and another read of the barrier has more time."""
-    replica = FakeReplica()
     replica.switches.quorum = quorum
     timeouts: list[float] = []
-    monkeypatch.setattr(replica, "read_barrier", lambda timeout, done: timeouts.append(timeout))
-    barriers = barriers_over(replica)
+    replica.read_barrier = lambda timeout, done: timeouts.append(timeout)
     patient = asyncio.create_task(barriers.wait(30))
     with pytest.raises(kind):
         await barriers.wait(0.01)
@@ -232,11 +230,11 @@ async def test_a_read_ends_at_its_own_deadline(
     patient.cancel()
 
 
-async def test_a_cancelled_read_leaves_the_others_alone() -> None:
-    """They share a barrier, not a fate."""
-    replica = FakeReplica()
+async def test_a_cancelled_read_affects_no_other(
+    replica: FakeReplica, barriers: ReadBarriers
+) -> None:
+    """Although they share a barrier."""
     replica.switches.hold = True
-    barriers = barriers_over(replica)
     gone, stays = (asyncio.create_task(barriers.wait(30)) for _ in range(2))
     await turns()
     gone.cancel()

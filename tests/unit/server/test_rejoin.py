@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import dataclasses
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -57,66 +56,57 @@ def leads(*connected: str) -> EndpointStatus:
 NOBODY = status_of("n1", NodeRole.CANDIDATE, has_quorum=False)
 
 
+Leave = Callable[..., bool]
+
+
 @pytest.fixture
-def config(tmp_path: Path) -> ClusterConfig:
-    nodes = (NodeConfig(node, f"{node}:1", f"{node}:2", tmp_path / node) for node in NODES)
-    return ClusterConfig("test", tuple(nodes))
+def leave(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Leave:
+    """Makes n2 leave the cluster of the other nodes."""
+    nodes = tuple(NodeConfig(node, f"{node}:1", f"{node}:2", tmp_path / node) for node in NODES)
+
+    def leave_and_wipe(others: Others, cluster: str = "test", *, confirmed: bool = True) -> bool:
+        monkeypatch.setattr(rejoin, "NameStore", others)
+        config = ClusterConfig(cluster, nodes)
+        return rejoin.leave_and_wipe(
+            config, "n2", lambda _: confirmed, clock=lambda: others.now, sleep=others.sleep
+        )
+
+    return leave_and_wipe
 
 
-def leave(
-    config: ClusterConfig, others: Others, monkeypatch: pytest.MonkeyPatch, **options: Any
-) -> bool:
-    monkeypatch.setattr(rejoin, "NameStore", others)
-    agree = options.pop("confirm", lambda what: True)
-    return rejoin.leave_and_wipe(
-        config, "n2", agree, clock=lambda: others.now, sleep=others.sleep, **options
-    )
-
-
-def test_an_election_is_waited_for(config: ClusterConfig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The node led until it was killed, a moment ago: the others need a second to elect."""
-    others = Others(NOBODY, NOBODY, leads("n3"))
-    assert leave(config, others, monkeypatch)
+@pytest.mark.parametrize("before", ((NOBODY, NOBODY), (leads(),)), ids=("election", "restart"))
+def test_a_majority_is_waited_for(leave: Leave, before: tuple[EndpointStatus, ...]) -> None:
+    """The others may need a moment to elect a leader, or to connect after a restart."""
+    others = Others(*before, leads("n3"))
+    assert leave(others)
     assert others.removed == ["n2"]
 
 
-def test_those_who_connect_again_are_waited_for(
-    config: ClusterConfig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A node that was restarted a moment ago counts as soon as it is connected."""
-    others = Others(leads(), leads("n3"))
-    assert leave(config, others, monkeypatch)
-
-
 @pytest.mark.parametrize("look", (NOBODY, leads("n2")), ids=("nobody leads", "one is left"))
-def test_without_a_majority_nothing_is_removed(
-    config: ClusterConfig, monkeypatch: pytest.MonkeyPatch, look: EndpointStatus
-) -> None:
+def test_without_a_majority_nothing_is_removed(leave: Leave, look: EndpointStatus) -> None:
     """It is not waited for longer than an election takes."""
     others = Others(look)
     with pytest.raises(NoQuorum, match="run this again"):
-        leave(config, others, monkeypatch)
+        leave(others)
     assert others.removed == []
     assert others.now > 0
 
 
-def test_another_cluster_is_not_waited_for(
-    config: ClusterConfig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A file with wrong addresses does not become right."""
+def test_another_cluster_is_not_waited_for(leave: Leave) -> None:
+    """Waiting does not correct wrong addresses."""
     others = Others(leads("n3"))
     with pytest.raises(ConfigError, match="correct the grpc addresses"):
-        leave(dataclasses.replace(config, name="other"), others, monkeypatch)
+        leave(others, cluster="other")
     assert others.now == 0
 
 
 def test_data_stays_unless_the_member_is_removed(
-    config: ClusterConfig, monkeypatch: pytest.MonkeyPatch
+    leave: Leave, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Neither without consent nor when nobody knows what became of the removal."""
+    """It stays if nobody confirms, and if the outcome of the removal is unknown."""
     monkeypatch.setattr(rejoin, "wipe", lambda path: pytest.fail("the data was removed"))
     others = Others(leads("n3"))
-    assert not leave(config, others, monkeypatch, confirm=lambda what: False)
+    assert not leave(others, confirmed=False)
     others.error = OutcomeUnknown("the leader changed meanwhile")
     with pytest.raises(OutcomeUnknown):
-        leave(config, others, monkeypatch)
+        leave(others)

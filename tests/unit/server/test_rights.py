@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing
 from hashlib import sha256
 from itertools import product
 from pathlib import Path
@@ -11,7 +12,6 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
-import grpc
 import httpx
 import pytest
 from google.protobuf.descriptor_pb2 import MethodOptions
@@ -43,6 +43,7 @@ from namestore.server.servicers import SERVICES, Servicers
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.replica import FakeReplica
+from tests.unit.server.conftest import Aborted, Call
 
 # The verbs of which a call needs one; none: whoever is known may call.
 NEEDS = {
@@ -71,6 +72,7 @@ NEEDS = {
 # They concern more than the names of one prefix.
 GLOBAL = {"ListNamespaces", "AddMember", "RemoveMember", "TransferLeadership", "Backup", "Restore"}
 METHODS = {method.name: method for service in SERVICES.values() for method in service.methods}
+FILES: Any = {"certificate": Path("unused"), "key": Path("unused")}
 # Each kind of caller: its headers, and what its connection proved.
 KINDS: dict[str, tuple[Any, Any]] = {
     "token": ((("authorization", "Bearer secret"),), {}),
@@ -79,39 +81,16 @@ KINDS: dict[str, tuple[Any, Any]] = {
 }
 
 
-class Aborted(Exception):
-    """How a call ended."""
-
-
-class Context:
-    """A call, as gRPC hands it to its handler."""
+class Context(Call):
+    """A call by a kind of caller. Keeps the code of each answer in a session."""
 
     def __init__(self, kind: str, *messages: Message) -> None:
+        super().__init__(*messages)
         self.metadata, self.proved = KINDS[kind]
-        self.incoming = [message.SerializeToString() for message in messages]
         self.answers: dict[int, Code] = {}
-
-    def invocation_metadata(self) -> Any:
-        return self.metadata
 
     def auth_context(self) -> Any:
         return self.proved
-
-    def peer(self) -> str:
-        return "ipv4:10.0.0.1:1"
-
-    def time_remaining(self) -> None:
-        return None
-
-    async def send_initial_metadata(self, metadata: Any) -> None:
-        del metadata
-
-    async def abort(self, code: grpc.StatusCode, details: str, trailing_metadata: Any) -> None:
-        del details, trailing_metadata
-        raise Aborted(code.value[0])
-
-    async def read(self) -> Any:
-        return self.incoming.pop(0) if self.incoming else grpc.aio.EOF
 
     async def write(self, message: bytes) -> None:
         for answer in pb.SessionResponse.FromString(message).answers:
@@ -133,7 +112,6 @@ class Reached:
 
 
 def servicers(kind: str, right: str) -> Servicers:
-    files: Any = {"certificate": Path("unused"), "key": Path("unused")}
     may = (right,)
     who: dict[str, Any] = {
         "token": {"tokens": (TokenConfig("page", sha256(b"secret").digest(), may),)},
@@ -141,7 +119,7 @@ def servicers(kind: str, right: str) -> Servicers:
         "anonymous": {"tokens": (TokenConfig("anonymous", None, may),)},
     }[kind]
     node: Any = Reached()
-    return Servicers(node, 5.0, 100, 500, Callers(CallersConfig(**files, **who)))
+    return Servicers(node, 5.0, 100, 500, Callers(CallersConfig(**FILES, **who)))
 
 
 async def outcome(served: Servicers, kind: str, method: str, request: Message) -> Code:
@@ -245,14 +223,13 @@ async def test_every_call_of_a_session_needs_its_right(kind: str, verb: str) -> 
 @pytest.mark.parametrize("method", METHODS)
 async def test_strangers_are_refused(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Before their request is read: without a token, and with a certificate of another name."""
-    monkeypatch.delattr(Context, "read")
+    monkeypatch.delattr(Call, "read")
     request = GetMessageClass(METHODS[method].input_type)()
     for known, caller in (("token", "anonymous"), ("certificate", "token")):
         assert await outcome(servicers(known, "*"), caller, method, request) == 16
     other = CertificateConfig("root", ("*",))  # the common name, which does not count beside a URI
-    files: Any = {"certificate": Path("unused"), "key": Path("unused")}
     node: Any = Reached()
-    served = Servicers(node, 5.0, 100, 500, Callers(CallersConfig(**files, certificates=(other,))))
+    served = Servicers(node, 5.0, 100, 500, Callers(CallersConfig(**FILES, certificates=(other,))))
     assert await outcome(served, "certificate", method, request) == Code.UNAUTHENTICATED
 
 
@@ -265,9 +242,8 @@ PUBLIC = re.compile(r"/|/openapi\.json|/console/([\w-]+\.(css|js|svg)|providers|
 def over_http(right: str) -> httpx.AsyncClient:
     """A client of a node at which one token has this right."""
     node: Any = Reached()
-    files: Any = {"certificate": Path("unused"), "key": Path("unused")}
     token = TokenConfig("page", sha256(b"secret").digest(), (right,))
-    access = NodeAccess(node, Callers(CallersConfig(**files, tokens=(token,))))
+    access = NodeAccess(node, Callers(CallersConfig(**FILES, tokens=(token,))))
     access.is_open = True
     report: Any = None
     more = [*metrics.routes(access, report), *console.routes(access, dev_config("unused"))]
@@ -379,21 +355,15 @@ async def test_registers_of_known_callers_are_answered_in_one(node: Node) -> Non
     assert [list(run.ids) for run in response.granted] == [[7, 8]]
 
 
-async def test_a_feed_does_not_name_what_is_beyond_it(node: Node) -> None:
-    """Where a name went to is somebody else's business."""
+async def test_a_feed_hides_names_outside_the_rights_of_its_caller(node: Node) -> None:
+    """The event of a rename has the new name only if the caller may watch it."""
     await node.register(pb.RegisterRequest(name="user:a", owner="ann"), 5)
     await node.rename(pb.RenameRequest(from_name="user:a", to_name="post:a", owner="ann"), 5)
     request = pb.WatchRequest(prefix="user:", from_revision=1, events_max=9)
     for rights, other in ((("watch:user:",), ""), (("watch",), "post:a")):
-        feed = guarded(node, *rights).watch(request, 5)
-        events = [event async for event in _first(feed, 2)]
+        async with aclosing(guarded(node, *rights).watch(request, 5)) as feed:
+            events = [await anext(feed) for _ in range(2)]
         assert events[-1].more[-1].other_name == other
-
-
-async def _first(feed: Any, count: int) -> AsyncIterator[Any]:
-    for _ in range(count):
-        yield await anext(feed)
-    await feed.aclose()
 
 
 async def test_a_right_holds_for_names_as_they_are_stored(node: Node, replica: FakeReplica) -> None:

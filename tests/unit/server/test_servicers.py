@@ -6,7 +6,6 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
-import grpc
 import pytest
 from google.protobuf.message import Message
 
@@ -15,38 +14,19 @@ from namestore.server import servicers
 from namestore.server.node import Node
 from namestore.server.servicers import Servicers
 from namestore.v1 import registry_pb2 as pb
+from tests.unit.server.conftest import Aborted, Call
 
 
-class Context:
+class SlowCall(Call):
     """A call whose caller takes some seconds to read the answer."""
 
     def __init__(self, request: Message, read_s: float) -> None:
-        self.request = request.SerializeToString()
+        super().__init__(request)
         self.read_s = read_s
-        self.ended: Code | None = None
-
-    def invocation_metadata(self) -> tuple[()]:
-        return ()
-
-    def peer(self) -> str:
-        return "ipv4:10.0.0.1:1"
-
-    def time_remaining(self) -> None:
-        return None
-
-    async def read(self) -> bytes:
-        return self.request
-
-    async def send_initial_metadata(self, metadata: Any) -> None:
-        del metadata
 
     async def write(self, message: bytes) -> None:
         assert message
         await asyncio.sleep(self.read_s)
-
-    async def abort(self, code: grpc.StatusCode, details: str, trailing_metadata: Any) -> None:
-        del details, trailing_metadata
-        self.ended = Code(code.value[0])
 
 
 @pytest.mark.parametrize(
@@ -64,8 +44,9 @@ async def test_a_slow_caller_gets_time_for_a_large_answer(
     path: Any = SimpleNamespace(method=f"/namestore.v1.NameRegistry/{method}")
     found = (generic.service(path) for generic in Servicers(node, 5.0, 100, 500).handlers())
     handler: Any = next(filter(None, found))
-    for read_s, bytes_per_s_min, code in ((0.02, 0.01, None), (60, 1e6, ending)):
-        monkeypatch.setattr(servicers, "READ_BYTES_PER_S_MIN", bytes_per_s_min)
-        context = Context(request_, read_s)
-        assert [answer async for answer in handler.stream_stream(None, context)] == []
-        assert context.ended == code
+    monkeypatch.setattr(servicers, "READ_BYTES_PER_S_MIN", 0.01)
+    assert [answer async for answer in handler.stream_stream(None, SlowCall(request_, 0.02))] == []
+    monkeypatch.setattr(servicers, "READ_BYTES_PER_S_MIN", 1e6)
+    with pytest.raises(Aborted) as ended:
+        await anext(handler.stream_stream(None, SlowCall(request_, 60)))
+    assert ended.value.args == (ending,)

@@ -4,23 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from dataclasses import replace
 from typing import Any
 
 import grpc
 import pytest
 
 from namestore import errors
-from namestore.config import LimitsConfig, dev_config
 from namestore.core.commands import PutNamespace
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import encode_policy
 from namestore.rpc.errors import error_from_call_error
-from namestore.server.node import Node
 from namestore.server.session import WINDOW_CALLS, Session
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import until
 from tests.support.replica import FakeReplica
+from tests.unit.server.conftest import node_with
 
 Item = pb.SessionRequest.Item
 Registers, Lookups = pb.SessionRequest.Registers, pb.SessionRequest.Lookups
@@ -36,10 +34,8 @@ class Caller:
         reads: It reads what is sent.
     """
 
-    def __init__(self, replica: FakeReplica, **limits: int) -> None:
-        config = replace(dev_config("unused"), limits=LimitsConfig(**limits))
-        # A clock that stands: how long something waited is another test's subject.
-        self.node = Node(replica, config, "dev", clock=lambda: 0.0)
+    def __init__(self, replica: FakeReplica) -> None:
+        self.node = node_with(replica)
         self.answers: dict[int, pb.SessionResponse.Answer] = {}
         self.granted: dict[int, int] = {}
         self.found: dict[int, int] = {}

@@ -17,6 +17,7 @@ from namestore.server.call_metrics import WINDOW_SECONDS, CallFigures, CallMetri
 from namestore.server.process import WarningLog
 from namestore.server.status import StatusReport
 from tests.support.replica import FakeReplica
+from tests.unit.server.conftest import Clock
 
 
 def node(node_id: str) -> NodeConfig:
@@ -28,49 +29,50 @@ def member(node_id: str) -> MemberInfo:
     return MemberInfo(node_id, f"r:720{node_id[1:]}", f"r:710{node_id[1:]}", voter=True)
 
 
-def report() -> StatusReport:
+@pytest.fixture
+def replica() -> FakeReplica:
+    """That of n1, in a cluster of three."""
+    made = FakeReplica("n1")
+    made.members = (member("n1"), member("n2"), member("n3"))
+    return made
+
+
+def warnings_of(replica: FakeReplica) -> tuple[str, ...]:
     config = ClusterConfig("c", (node("n1"), node("n2"), node("n3")))
-    return StatusReport(config, "n1", lambda: 0.0, lambda: 0.0)
+    return StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(replica.status())
 
 
-def test_differences_between_file_and_members_are_told() -> None:
-    """A member that the file lacks, a node that is no member, and what the replica itself says."""
-    replica = FakeReplica("n1")
+def test_differences_between_file_and_members_are_warned_of(replica: FakeReplica) -> None:
+    """A member is missing from the file, and a node in the file is no member."""
     replica.members = (member("n1"), member("n2"), member("n4"))
     replica.warnings = ("said by the replica",)
-    own, unnamed, outside = report().warnings(replica.status())
+    own, unnamed, outside = warnings_of(replica)
     assert own == "said by the replica"
     assert "does not name the member n4" in unnamed
     assert 'raft = "r:7204"' in unnamed
     assert "names n3, which is not a member" in outside
 
 
-def test_an_address_that_leads_nowhere_is_told_beside_the_one_that_was_given() -> None:
-    """A member that was added anew elsewhere: this node's file still has the old address."""
-    replica = FakeReplica("n1")
-    replica.members = (member("n1"), member("n2"), member("n3"))
+def test_a_warning_names_both_addresses_of_an_unreachable_member(replica: FakeReplica) -> None:
+    """The member has moved, and this node's file still has the old address."""
     replica.peers = (PeerInfo("n2", False, None, None), PeerInfo("n3", True, None, None))
-    (moved,) = report().warnings(replica.status())
+    (moved,) = warnings_of(replica)
     assert "does not reach n2 at h:7202" in moved
     assert "nor at r:7202" in moved
 
 
-def test_a_lost_majority_is_explained() -> None:
+def test_a_lost_majority_is_explained(replica: FakeReplica) -> None:
     """By the nodes that are missing."""
-    replica = FakeReplica("n1")
-    replica.members = (member("n1"), member("n2"), member("n3"))
     replica.peers = (PeerInfo("n2", False, None, None), PeerInfo("n3", False, None, None))
     replica.switches.quorum = False
-    alone, *_ = report().warnings(replica.status())
+    alone, *_ = warnings_of(replica)
     assert alone.endswith("it does not reach n2, n3")
 
 
-def test_clocks_that_differ_are_warned_of() -> None:
+def test_clocks_that_differ_are_warned_of(replica: FakeReplica) -> None:
     """Reservations end by them. Messages take time, so a little is normal."""
-    replica = FakeReplica("n1")
-    replica.members = (member("n1"), member("n2"), member("n3"))
     replica.peers = (PeerInfo("n2", True, 1, 0, -500), PeerInfo("n3", True, 1, 0, -42_000))
-    (wrong,) = report().warnings(replica.status())
+    (wrong,) = warnings_of(replica)
     assert "the clock of n3 is 42 s behind that of n1" in wrong
 
 
@@ -122,25 +124,17 @@ def test_attention_is_asked_for_once_and_not_for_what_passes(
     assert "lasting" in said[0]
 
 
-class Clock:
-    now = 1000.5
-
-    def __call__(self) -> float:
-        return self.now
-
-
-def test_figures_are_means_over_the_window() -> None:
+def test_figures_are_means_over_the_window(clock: Clock) -> None:
     """Mean time in milliseconds, share of errors; nothing when nothing was called."""
-    metrics = CallMetrics(Clock())
+    metrics = CallMetrics(clock)
     assert metrics.figures() == CallFigures(0, 0.0, 0.0)
     for duration, error in ((0.1, None), (0.2, None), (0.3, NoLeader("")), (0.4, None)):
         metrics.record("Register", duration, error)
     assert metrics.figures() == CallFigures(4, 250.0, 0.25)
 
 
-def test_figures_forget_what_is_older_than_the_window() -> None:
-    """A second leaves the window whole, and its bucket is used again."""
-    clock = Clock()
+def test_figures_forget_what_is_older_than_the_window(clock: Clock) -> None:
+    """All calls of a second leave the window together, and their bucket is reused."""
     metrics = CallMetrics(clock)
     metrics.record("Register", 1.0, NoLeader(""))
     clock.now += WINDOW_SECONDS - 1

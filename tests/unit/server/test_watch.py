@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 
 from namestore import errors
-from namestore.config import LimitsConfig, dev_config
 from namestore.core.commands import KeepEvents
 from namestore.core.limits import PAYLOAD_BYTES_MAX
 from namestore.rpc.requests import EVENTS_MAX
 from namestore.server import watch as module
-from namestore.server.node import Node
 from namestore.server.watch import OUT_OF_TOUCH_S_MAX, PAUSE_S
 from namestore.v1 import cluster_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
+from tests.support.eventually import until
 from tests.support.replica import FakeReplica
+from tests.unit.server.conftest import Clock, node_with
 
 WAIT = 30.0
 PROGRESS = pb.Event.PROGRESS
@@ -30,10 +30,9 @@ class Stage:
     """A node on a clock that passes only when told, and what its watchers are sent."""
 
     def __init__(self, **limits: int) -> None:
-        self.now = 1000.0
+        self.clock = Clock()
         self.replica = FakeReplica()
-        config = replace(dev_config("unused"), limits=replace(LimitsConfig(), **limits))
-        self.node = Node(self.replica, config, "dev", clock=lambda: self.now)
+        self.node = node_with(self.replica, self.clock, **limits)
 
     async def register(self, *names: str, owner: str = "") -> None:
         requests = [pb.RegisterRequest(name=name, owner=owner) for name in names]
@@ -43,7 +42,7 @@ class Stage:
         await self.node.release(pb.ReleaseRequest(name=name), WAIT)
 
     def pass_time(self, seconds: float) -> None:
-        self.now += seconds
+        self.clock.now += seconds
         self.node._watches.check_time()
 
     def watch(self, **fields: Any) -> AsyncGenerator[pb.Event | None, None]:
@@ -83,13 +82,6 @@ async def idle(watch: AsyncGenerator[pb.Event | None, None]) -> asyncio.Task[Any
     return task
 
 
-async def a_barrier(replica: FakeReplica) -> None:
-    """Returns once the replica was asked for one."""
-    async with asyncio.timeout(WAIT):
-        while not replica.calls.barriers:  # noqa: ASYNC110  # the replica tells nobody
-            await asyncio.sleep(0)
-
-
 async def test_from_now_on_begins_after_what_was_answered(stage: Stage) -> None:
     """Without a revision nothing is sent that was answered before, and nothing missed after."""
     await stage.register("user:before")
@@ -114,7 +106,7 @@ async def test_a_node_that_may_lag_begins_where_the_barrier_says(
     replica.switches.hold = True
     watch = stage.watch()
     beginning = asyncio.ensure_future(anext(watch))
-    await a_barrier(replica)
+    await until(lambda: replica.calls.barriers > 0)
     # Answered by the leader before the call, and applied here while the barrier is under way.
     replica.switches.hold = False
     await stage.register("user:elsewhere")
@@ -151,7 +143,7 @@ async def test_squashed_a_node_that_lags_catches_up_before_it_begins(stage: Stag
     # Elsewhere the first change was left out, as the name was released since.
     watch = stage.watch(from_revision=2, squash=True, progress_ms=1000)
     beginning = asyncio.ensure_future(anext(watch))
-    await a_barrier(lagging)
+    await until(lambda: lagging.calls.barriers > 0)
     assert not beginning.done()
     lagging.switches.hold = False
     await stage.release("user:a")

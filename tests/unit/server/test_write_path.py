@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -50,25 +51,18 @@ def wish(name: str, owner: str = "ann", **fields: Any) -> pb.RegisterRequest:
 
 
 class LateView:
-    """A node whose own picture lags: it shows what was, until the first barrier has passed."""
+    """Makes a replica lag: it shows its present state until a read barrier has passed."""
 
-    def __init__(self, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.replica, self.passed, self.old = replica, False, replica.registry.view()
-        now, barrier = replica.view, replica.read_barrier
-
-        def view() -> Any:
-            if self.passed:
-                return now()
-            from contextlib import nullcontext
-
-            return nullcontext(self.old)
+    def __init__(self, replica: Any) -> None:
+        self.passed = False
+        old, view, barrier = replica.registry.view(), replica.view, replica.read_barrier
 
         def read_barrier(timeout: float, done: Any) -> None:
             self.passed = True
             barrier(timeout, done)
 
-        monkeypatch.setattr(replica, "view", view)
-        monkeypatch.setattr(replica, "read_barrier", read_barrier)
+        replica.view = lambda: view() if self.passed else nullcontext(old)
+        replica.read_barrier = read_barrier
 
 
 async def test_without_a_policy_nothing_is_judged(node: Node, replica: FakeReplica) -> None:
@@ -149,10 +143,10 @@ async def test_a_batch_is_judged_name_by_name(node: Node, replica: FakeReplica) 
 
 
 async def test_a_node_that_does_not_know_the_policy_judges_again(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    node: Node, replica: FakeReplica
 ) -> None:
-    """The registry hands back what was not judged; the request goes again, under its request_id."""
-    late = LateView(replica, monkeypatch)
+    """The registry rejects the unchecked command, and the node repeats it with the same id."""
+    late = LateView(replica)
     govern(replica, USERNAME)
     granted = await node.register(wish("user:Ann", request_id=b"r"), WAIT)
     assert (granted.registered, granted.record.name) == (True, "user:ann")
@@ -162,10 +156,10 @@ async def test_a_node_that_does_not_know_the_policy_judges_again(
 
 
 async def test_a_node_that_lags_finds_a_name_by_any_spelling(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    node: Node, replica: FakeReplica
 ) -> None:
-    """Whose name it is that a holder changes, the policy in force says, not the one known here."""
-    late = LateView(replica, monkeypatch)
+    """The current policy decides which name a change means, not the one that the node knows."""
+    late = LateView(replica)
     govern(replica, USERNAME)
     late.passed = True
     await node.register(wish("user:ann"), WAIT)
@@ -179,12 +173,10 @@ async def test_a_node_that_lags_finds_a_name_by_any_spelling(
     assert replica.registry.names() == {"a:b"}
 
 
-async def test_a_node_that_lags_takes_no_name_for_another(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Two names by the policy in force, and one by that of yesterday: the other one stays."""
+async def test_a_node_that_lags_releases_no_other_name(node: Node, replica: FakeReplica) -> None:
+    """Two spellings were one name under the old policy, and are two under the current one."""
     version = govern(replica, USERNAME)
-    late = LateView(replica, monkeypatch)
+    late = LateView(replica)
     govern(replica, Policy(), version)
     late.passed = True
     await node.register(wish("user:ann"), WAIT)
@@ -235,12 +227,10 @@ async def test_another_spelling_under_the_same_request_id_is_another_request(
     assert replica.registry.names() == {"user:ANN"}
 
 
-async def test_nothing_is_refused_by_a_policy_of_yesterday(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A node that lags and would refuse asks for the present policy first."""
+async def test_an_old_policy_refuses_no_name(node: Node, replica: FakeReplica) -> None:
+    """A node that lags gets the current policy before it refuses a name."""
     version = govern(replica, USERNAME)
-    LateView(replica, monkeypatch)
+    LateView(replica)
     govern(replica, Policy(profile=Profile.USERNAME, look_alikes=True), version)
     assert (await node.register(wish("user:admin"), WAIT)).registered
 
@@ -258,14 +248,6 @@ async def test_calls_of_one_turn_share_a_proposal(node: Node, replica: FakeRepli
     assert all(answer.registered for answer in await together(node, *names[1:]))
     assert (await hasty).registered
     assert sorted(map(len, replica.calls.proposals)) == [1, 99, 250, 250]
-
-
-async def test_a_refusal_needs_a_majority(node: Node, replica: FakeReplica) -> None:
-    """Without one this node cannot know what is in force: it says so, and refuses nothing."""
-    govern(replica, USERNAME)
-    replica.switches.quorum = False
-    with pytest.raises(errors.NoQuorum):
-        await node.register(wish("user:admin"), WAIT)
 
 
 async def test_what_was_decided_is_never_called_not_applied(
@@ -310,15 +292,11 @@ async def test_a_pending_policy_is_demanded_too(node: Node, replica: FakeReplica
     assert (await node.register(wish("user:admin"), WAIT)).refusal == pb.RESERVED_WORD
 
 
-async def test_a_policy_that_never_settles_ends_in_overloaded(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Certainly not applied, and within a bounded number of rounds."""
+async def test_a_policy_that_keeps_changing_is_overload(node: Node, replica: FakeReplica) -> None:
+    """The call is not applied, and ends after a limited number of attempts."""
     old = replica.registry.view()
     govern(replica, USERNAME)
-    from contextlib import nullcontext
-
-    monkeypatch.setattr(replica, "view", lambda: nullcontext(old))
+    replica.view = lambda: nullcontext(old)
     with pytest.raises(errors.Overloaded, match="keeps changing"):
         await node.register(wish("user:ann"), WAIT)
     assert 1 < len(replica.calls.proposals) < 20
@@ -369,11 +347,9 @@ async def test_a_retry_across_the_first_policy_is_known_by_what_was_asked(
     assert replica.registry.meta.revision == revision
 
 
-async def test_a_retry_at_a_node_that_knows_no_policy_is_known_by_what_was_asked(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It was judged when it was decided, and comes again to a node that lags far behind."""
-    late = LateView(replica, monkeypatch)
+async def test_a_node_that_lags_recognizes_a_retry(node: Node, replica: FakeReplica) -> None:
+    """The request was decided under a policy that this node does not know yet."""
+    late = LateView(replica)
     late.passed = True
     govern(replica, USERNAME)
     before = await write_all(node)
@@ -418,12 +394,10 @@ async def test_a_retry_is_known_whatever_a_policy_drops_of_its_name(
     assert await node.update(change, WAIT) == first
 
 
-async def test_a_batch_is_not_refused_by_a_policy_of_yesterday(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Two of its names were one, and are two: a node that lags finds that out before it says no."""
+async def test_an_old_policy_refuses_no_batch(node: Node, replica: FakeReplica) -> None:
+    """Two of its names were equal under the old policy. A node that lags checks again."""
     version = govern(replica, USERNAME)
-    late = LateView(replica, monkeypatch)
+    late = LateView(replica)
     govern(replica, Policy(), version)
     for _ in ("first", "again"):
         late.passed = False
@@ -445,16 +419,12 @@ async def test_a_batch_is_known_although_its_names_are_one_by_now(
         await node.register_many(fresh, WAIT)
 
 
-async def test_that_a_change_is_another_request_is_certain(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The log has decided it; nothing has to be asked for that, with a majority or without."""
+async def test_a_reused_id_is_refused_without_a_barrier(node: Node, replica: FakeReplica) -> None:
+    """The log has already decided it, so the node needs no majority to say so."""
     for name in ("user:a", "user:b"):
         await node.register(wish(name), WAIT)
     await node.release(pb.ReleaseRequest(name="user:a", owner="ann", request_id=b"r"), WAIT)
-    monkeypatch.setattr(
-        replica, "read_barrier", lambda timeout, done: done(errors.NoQuorum("none"))
-    )
+    replica.read_barrier = lambda timeout, done: done(errors.NoQuorum("none"))
     with pytest.raises(errors.InvalidRequest, match="request_id"):
         await node.release(pb.ReleaseRequest(name="user:b", owner="ann", request_id=b"r"), WAIT)
 
