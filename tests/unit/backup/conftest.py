@@ -34,12 +34,14 @@ class Registry:
     """A node, and what users do to its names.
 
     Attributes:
+        url: Where its backup is.
         later_s: How much the archivers' clock is ahead.
         states: The rows of the state after each entry of the log that changed names.
     """
 
     def __init__(self, config: ClusterConfig, seed: int = 0) -> None:
-        self.config = config
+        assert config.backup is not None
+        self.config, self.url = config, config.backup.to
         self.replica = open_replica(config, "dev", on_fatal=lambda _: None)
         self.replica.start()
         self.node = Node(self.replica, config, "dev")
@@ -60,9 +62,14 @@ class Registry:
         return archiver
 
     async def archive(self) -> Archive:
-        assert self.config.backup is not None
-        (archive,) = await archives(self.config.backup.to)
+        (archive,) = await archives(self.url)
         return archive
+
+    async def chunks(self) -> AsyncIterator[bytes]:
+        """The present state, as a backup contains it."""
+        with self.replica.view() as view:
+            for chunk in backup.chunks(view, view.meta):
+                yield chunk
 
     def has_in_log(self, moment: Moment) -> bool:
         """Whether the node's log contains all entries since this moment."""
@@ -79,8 +86,7 @@ class Registry:
         now = Moment.of(self.replica.meta)
 
         async def has_it() -> bool:
-            assert self.config.backup is not None
-            found = await archives(self.config.backup.to)
+            found = await archives(self.url)
             return any([now in await archive.bases() for archive in found])
 
         await archiver.round()

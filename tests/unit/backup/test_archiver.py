@@ -7,7 +7,6 @@ import random
 import shutil
 import threading
 import time
-from collections.abc import AsyncIterator
 from contextlib import aclosing
 from pathlib import Path
 from typing import Any
@@ -23,7 +22,6 @@ from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST, Until, load, rebuild, verify
 from namestore.cli.backup import found
 from namestore.config import ClusterConfig
-from namestore.core import backup
 from namestore.errors import ConfigError, DiskDamaged
 from namestore.raft.raft import KIND_NOTHING
 from namestore.v1.registry_pb2 import RegisterManyRequest
@@ -129,8 +127,7 @@ async def test_what_was_archived_when_a_leader_died_is_restored_as_it_was(
 
     Two nodes write at once: one of them has not learned yet that it no longer leads.
     """
-    assert registry.config.backup is not None
-    url = registry.config.backup.to
+    url = registry.url
     store = ObjectStore.open(url, create=True)
     faulty = Faulty(objects.from_url(url), seed)
     rng = registry.random = random.Random(seed)
@@ -175,13 +172,7 @@ async def test_a_state_that_was_archived_before_the_log_leaves_no_gap(registry: 
     await registry.begun()
     await registry.use(10)
     archive = await registry.archive()
-
-    async def chunks() -> AsyncIterator[bytes]:
-        with registry.replica.view() as view:
-            for chunk in backup.chunks(view, view.meta):
-                yield chunk
-
-    await archive.write_base(chunks(), {})
+    await archive.write_base(registry.chunks(), {})
     await registry.use(10)
     await registry.archiver().round()
     first, _ = await archive.bases()
@@ -406,13 +397,8 @@ async def test_a_lost_piece_is_uploaded_again(registry: Registry, tmp_path: Path
             await load(archive, (await archive.bases())[-1], tmp_path / "damaged")
         shutil.rmtree(tmp_path / "damaged")
 
-    async def chunks() -> AsyncIterator[bytes]:
-        with registry.replica.view() as view:
-            for chunk in backup.chunks(view, view.meta):
-                yield chunk
-
     await lose_piece()
-    await archive.write_base(chunks(), {})
+    await archive.write_base(registry.chunks(), {})
     (await load(archive, (await archive.bases())[-1], tmp_path / "repaired")).close()
     await lose_piece()
     await registry.use()

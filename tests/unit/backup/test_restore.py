@@ -27,43 +27,41 @@ from tests.support.eventually import eventually
 from tests.unit.backup.conftest import Registry
 
 
+@pytest.fixture
+def new_config(config: ClusterConfig, tmp_path: Path) -> ClusterConfig:
+    """The registry's configuration, with an empty data directory."""
+    return replace(config, nodes=(replace(config.node("dev"), data_dir=tmp_path / "new"),))
+
+
 async def test_a_restore_that_was_interrupted_is_run_again(
-    registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    registry: Registry, new_config: ClusterConfig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And one that was not is refused: the node has data then."""
-    assert registry.config.backup is not None
-    url = registry.config.backup.to
     await registry.use(20)
     await registry.archive_state(registry.archiver())
     names = registry.replica.meta.name_count
     monkeypatch.setattr(backup, "CHUNK_ROWS_MAX", 5)
-    own = replace(registry.config.node("dev"), data_dir=tmp_path / "new")
-    config = replace(registry.config, nodes=(own,))
 
-    new = await asyncio.to_thread(Registry, config)
-    with await rebuild(await choose(url), NEWEST, tmp_path) as state:
+    new = await asyncio.to_thread(Registry, new_config)
+    with await rebuild(await choose(registry.url), NEWEST, tmp_path) as state:
         chunks = list(state.chunks())
     assert len(chunks) > 3
     await new.node.restore(BackupChunk(data=chunks[0]), 30)
     await asyncio.to_thread(new.replica.stop, 30)
-    await asyncio.to_thread(restore, url, NEWEST, config, "dev")
-    new = await asyncio.to_thread(Registry, config)
+    await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
+    new = await asyncio.to_thread(Registry, new_config)
     await new.node.catch_up(30)
     await asyncio.to_thread(new.replica.stop, 30)
     assert new.replica.meta.name_count == names
     with pytest.raises(StorageError, match="has data"):
-        await asyncio.to_thread(restore, url, NEWEST, config, "dev")
+        await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
 
 
 async def test_a_node_does_not_start_with_a_part_of_a_backup(
-    registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    registry: Registry, new_config: ClusterConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would grant the names that are missing. A supervisor starts it without --restore."""
-    assert registry.config.backup is not None
-    url = registry.config.backup.to
     await registry.begun()
-    own = replace(registry.config.node("dev"), data_dir=tmp_path / "new")
-    config = replace(registry.config, nodes=(own,))
 
     async def die(*_: object) -> None:
         raise SystemExit
@@ -71,39 +69,35 @@ async def test_a_node_does_not_start_with_a_part_of_a_backup(
     with monkeypatch.context() as patch:
         patch.setattr("namestore.server.restore.begin", die)
         with pytest.raises(SystemExit):
-            await asyncio.to_thread(restore, url, NEWEST, config, "dev")
+            await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
     with pytest.raises(StorageError, match="with --restore again"):
-        serve(config, "dev")
-    await asyncio.to_thread(restore, url, NEWEST, config, "dev")
-    check_restored(own.data_dir)
+        serve(new_config, "dev")
+    await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
+    check_restored(new_config.node("dev").data_dir)
 
 
 async def test_a_refused_restore_leaves_the_node_as_it_was(
-    registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    registry: Registry, new_config: ClusterConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node has begun a cluster with others, which has no names yet."""
-    assert registry.config.backup is not None
     await registry.begun()
-    own = replace(registry.config.node("dev"), data_dir=tmp_path / "new")
-    config = replace(registry.config, nodes=(own,))
     two = SimpleNamespace(members=("dev", "other"))
     member = SimpleNamespace(start=lambda: None, stop=lambda _: None, status=lambda: two)
     monkeypatch.setattr("namestore.server.restore.open_replica", lambda *_, **__: member)
     with pytest.raises(StorageError, match="has data"):
-        await asyncio.to_thread(restore, registry.config.backup.to, NEWEST, config, "dev")
-    check_restored(own.data_dir)
+        await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
+    check_restored(new_config.node("dev").data_dir)
 
 
 async def test_no_empty_cluster_takes_the_place_of_one_with_a_backup(
-    registry: Registry, tmp_path: Path
+    registry: Registry, new_config: ClusterConfig
 ) -> None:
     """If all nodes lose their disks and restart, they must not grant names that the backup
     contains."""
     await registry.use(5)
     await registry.archive_state(registry.archiver())
-    own = replace(registry.config.node("dev"), data_dir=tmp_path / "new")
     quick = RaftConfig(heartbeat_ms=10, election_timeout_ms_min=50, election_timeout_ms_max=100)
-    config = replace(registry.config, nodes=(own,), raft=quick)
+    config = replace(new_config, raft=quick)
     waits = BackupCheck(registry.config.backup)
     replica = open_replica(config, "dev", on_fatal=lambda _: None, waits=waits)
     await asyncio.to_thread(replica.start)
