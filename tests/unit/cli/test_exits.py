@@ -9,7 +9,7 @@ import pytest
 from namestore import errors
 from namestore.cli.output import exit_code, reason
 from tests.support.observed_store import ObservedStore
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.conftest import Run, raising
 
 EXPECTED = {
     errors.InvalidRequest: 2,
@@ -59,11 +59,7 @@ def test_error_ends_the_command_with_its_code(
     kind: type[Exception], code: int, run: Run, store: ObservedStore
 ) -> None:
     """1 refused, 2 bad request, 3 certainly not done, 4 may have been done."""
-
-    def fail(method: str, asked: object) -> None:
-        raise kind("it went wrong")
-
-    store.before = fail
+    store.before = raising(kind("it went wrong"))
     result = run("list")
     assert result.exit_code == code
     assert "it went wrong" in result.stderr

@@ -16,7 +16,7 @@ import pytest
 from namestore import errors
 from namestore.client.values import NameRecord
 from tests.support.observed_store import ObservedStore, observed_store, run_cli
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.conftest import Run, raising
 
 AWKWARD = {
     "user:a,b": "o",
@@ -96,16 +96,12 @@ def test_output_file_is_never_half_written(
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_output_that_cannot_be_written_is_said(
+def test_an_output_file_that_cannot_be_written_is_reported(
     run: Run, store: ObservedStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Certainly not done: code 3; under the name that was given, not one of our own."""
+    """The exit code is 3. The error names the given file, not the temporary one."""
     fill(store)
-
-    def full(descriptor: int) -> None:
-        raise OSError(errno.ENOSPC, "No space left on device")
-
-    monkeypatch.setattr(os, "fsync", full)
+    monkeypatch.setattr(os, "fsync", raising(OSError(errno.ENOSPC, "No space left on device")))
     path = tmp_path / "names"
     result = run("export", "--output", str(path))
     assert result.exit_code == 3

@@ -14,7 +14,7 @@ from namestore import errors
 from namestore.cli.name_files import seekable
 from namestore.policy import Policy
 from tests.support.observed_store import ObservedStore, observed_store, run_cli
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.conftest import Run, raising
 
 TWO = {"user:alice": "account-1", "user:zo\u00e9": "account-2"}
 
@@ -107,11 +107,9 @@ def test_a_name_that_is_only_reserved_is_not_yours_yet(run: Run, store: Observed
 
 def test_a_pipe_needs_room_for_its_copy(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing was registered, and the error says what to do."""
-
-    def fail(*_: object) -> None:
-        raise OSError(errno.ENOSPC, "No space left on device")
-
-    monkeypatch.setattr(shutil, "copyfileobj", fail)
+    monkeypatch.setattr(
+        shutil, "copyfileobj", raising(OSError(errno.ENOSPC, "No space left on device"))
+    )
     reader, writer = os.pipe()
     os.close(writer)
     with (

@@ -24,13 +24,6 @@ def test_a_reservation_lasts_as_long_as_is_typed(
     assert " until 2030-01-" in result.stdout
 
 
-@pytest.mark.parametrize("ttl", ("", "-1", "2 weeks", "1w", "nan"))
-def test_what_is_no_time_is_bad_usage(run: Run, store: ObservedStore, ttl: str) -> None:
-    """Nothing is registered, least of all for ever."""
-    assert run("register", "user:a", f"--ttl={ttl}").exit_code == 2
-    assert store.records == {}
-
-
 @pytest.mark.parametrize(
     "arguments", (("confirm", "user:a"), ("rename", "user:a", "user:b"), ("release", "user:a"))
 )

@@ -11,6 +11,8 @@ from namestore.cli.options import LOCAL_CLUSTER
 from tests.support.observed_store import ObservedStore
 from tests.unit.cli.conftest import Run
 
+NO_TIMES = ("", "-1", "2 weeks", "1w", "nan")
+
 
 def test_default_is_the_first_local_node(run: Run, store: ObservedStore) -> None:
     """A node started on this machine needs no option."""
@@ -32,27 +34,6 @@ def test_all_nodes_of_the_local_cluster_are_used_where_there_is_one(
     local, *others = store.targets
     assert (local.config, local.endpoints) == (LOCAL_CLUSTER, None)
     assert [target.endpoints for target in others] == ["a:1", "b:2"]
-
-
-def test_empty_directory_name_is_bad_usage(run: Run, store: ObservedStore) -> None:
-    """An unset variable of a script must not make a registry of the working directory."""
-    for arguments in (("--data-dir", "", "list"), ("list", "--data-dir=")):
-        result = run(*arguments)
-        assert result.exit_code == 2
-        assert "an empty path" in result.stderr
-    assert store.targets == []
-
-
-@pytest.mark.parametrize("order", ((0, 1), (1, 0)))
-def test_addresses_exclude_each_other_wherever_they_stand(
-    run: Run, store: ObservedStore, tmp_path: Path, order: tuple[int, int]
-) -> None:
-    """Two registries are never meant at once."""
-    options = (("--endpoints", "a:1"), ("--data-dir", str(tmp_path)))
-    result = run(*options[order[0]], "list", *options[order[1]])
-    assert result.exit_code == 2
-    assert "exclude each other" in result.stderr
-    assert store.targets == []
 
 
 def test_options_stand_before_or_after_the_command(run: Run, store: ObservedStore) -> None:
@@ -88,10 +69,23 @@ def test_help_of_every_command_needs_no_registry(run: Run, store: ObservedStore)
     assert store.targets == []
 
 
-@pytest.mark.parametrize("seconds", ("nan", "inf", "-inf", "1e999"))
-def test_timeout_that_never_ends_is_bad_usage(run: Run, store: ObservedStore, seconds: str) -> None:
-    """No deadline can be reckoned from it, so nothing is opened."""
-    result = run("--timeout", seconds, "list")
+@pytest.mark.parametrize(
+    ("arguments", "words"),
+    (
+        # An unset variable of a script must not make a registry of the working directory.
+        (("--data-dir", "", "list"), "an empty path"),
+        (("list", "--data-dir="), "an empty path"),
+        (("--endpoints", "a:1", "list", "--data-dir", "names"), "exclude each other"),
+        (("--data-dir", "names", "list", "--endpoints", "a:1"), "exclude each other"),
+        *((("--timeout", each, "list"), "--timeout") for each in ("nan", "inf", "-inf", "1e999")),
+        *((("register", "user:a", f"--ttl={each}"), "--ttl") for each in NO_TIMES),
+    ),
+)
+def test_an_unusable_option_is_bad_usage(
+    run: Run, store: ObservedStore, arguments: tuple[str, ...], words: str
+) -> None:
+    """The error says what is wrong, and no registry is opened."""
+    result = run(*arguments)
     assert result.exit_code == 2
-    assert "--timeout" in result.stderr
+    assert words in result.stderr
     assert store.targets == []

@@ -14,7 +14,7 @@ from namestore.cli import streams
 from namestore.client.values import NameEvent
 from namestore.policy import Policy
 from tests.support.observed_store import ObservedStore
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.conftest import Run, raising
 
 NOW, LATER = "2030-01-01T00:00:00.000Z", "2030-01-01T00:01:00.000Z"
 
@@ -78,27 +78,19 @@ def test_an_interrupt_says_where_to_go_on(run: Run, filled: ObservedStore) -> No
     assert "--from-revision 6\n" in run("watch").stderr
 
 
-def test_a_change_that_was_not_printed_is_gone_on_from(
+def test_a_watch_continues_with_a_change_that_was_not_printed(
     run: Run, filled: ObservedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An interrupt in the middle of a line does not lose the change."""
-
-    def interrupted(event: NameEvent) -> Any:
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr(streams, "_event_line", interrupted)
+    monkeypatch.setattr(streams, "_event_line", raising(KeyboardInterrupt()))
     result = run("watch", "--from-revision", "3")
     assert (result.exit_code, result.stdout) == (130, "")
     assert "--from-revision 3\n" in result.stderr
 
 
 def test_a_feed_that_cannot_go_on_says_why(run: Run, store: ObservedStore) -> None:
-    """What is not kept any more is refused, with the oldest revision that is."""
-
-    def compacted(method: str, asked: object) -> None:
-        raise errors.RevisionCompacted("not kept", oldest_revision="77")
-
-    store.before = compacted
+    """The error names the oldest revision that is still kept."""
+    store.before = raising(errors.RevisionCompacted("not kept", oldest_revision="77"))
     result = run("watch", "--json")
     assert result.exit_code == 1
     last = json.loads(result.stdout.splitlines()[-1])
