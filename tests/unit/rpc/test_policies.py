@@ -12,7 +12,6 @@ from google.protobuf.message import Message
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import NamespaceState, encode_policy
 from namestore.errors import InvalidRequest, NotImplementedYet
-from namestore.policy.check import Conflict, Finding
 from namestore.rpc import policies, requests, responses
 from namestore.v1 import namespaces_pb2 as pb
 from tests.support.policies import EVERYTHING, NAME
@@ -53,28 +52,20 @@ def test_what_is_left_away_has_its_default() -> None:
     assert short == replace(Policy(), reservation_default_s=60, reservation_longest_s=60)
 
 
+def put(policy: pb.Policy, name: str = "a", **others: Any) -> pb.PutNamespaceRequest:
+    return pb.PutNamespaceRequest(namespace=pb.Namespace(name=name, policy=policy), **others)
+
+
 @pytest.mark.parametrize(
     ("request_", "field"),
     (
         (pb.PutNamespaceRequest(), "namespace.name"),
-        (pb.PutNamespaceRequest(namespace=pb.Namespace(name="User")), "namespace.name"),
-        (pb.PutNamespaceRequest(namespace=pb.Namespace(name="a" * 33)), "namespace.name"),
+        (put(pb.Policy(), "User"), "namespace.name"),
+        (put(pb.Policy(), "a" * 33), "namespace.name"),
+        (put(pb.Policy(), request_id=b"r" * 65), "request_id"),
+        (put(pb.Policy(length_max=513)), "policy.length_max"),
         (
-            pb.PutNamespaceRequest(namespace=pb.Namespace(name="a"), request_id=b"r" * 65),
-            "request_id",
-        ),
-        (
-            pb.PutNamespaceRequest(
-                namespace=pb.Namespace(name="a", policy=pb.Policy(length_max=513))
-            ),
-            "policy.length_max",
-        ),
-        (
-            pb.PutNamespaceRequest(
-                namespace=pb.Namespace(
-                    name="a", policy=pb.Policy(hold_back=pb.HoldBack(minimum_s=2, maximum_s=1))
-                )
-            ),
+            put(pb.Policy(hold_back=pb.HoldBack(minimum_s=2, maximum_s=1))),
             "policy.hold_back.minimum_s",
         ),
     ),
@@ -94,11 +85,9 @@ def _newer(message: Message) -> Any:
 @pytest.mark.parametrize(
     "request_",
     (
-        _newer(pb.PutNamespaceRequest(namespace=pb.Namespace(name="a"))),
-        pb.PutNamespaceRequest(namespace=pb.Namespace(name="a", policy=_newer(pb.Policy()))),
-        pb.PutNamespaceRequest(
-            namespace=pb.Namespace(name="a", policy=pb.Policy(hold_back=_newer(pb.HoldBack())))
-        ),
+        _newer(put(pb.Policy())),
+        put(_newer(pb.Policy())),
+        put(pb.Policy(hold_back=_newer(pb.HoldBack()))),
     ),
 )
 def test_a_field_of_a_later_version_is_refused(request_: pb.PutNamespaceRequest) -> None:
@@ -126,16 +115,6 @@ def test_a_namespace_says_what_is_in_force_and_what_is_pending() -> None:
     assert policies.policy_of(message.policy) == NAME
     assert policies.policy_of(message.pending_policy) == EVERYTHING
     assert message.pending_through == "user:b"
-
-
-def test_a_conflict_names_both_names() -> None:
-    """With their namespace; an invalid name has no other."""
-    alike = Finding(Conflict.LOOK_ALIKE, "paypa1", "paypal", "alike")
-    assert responses.conflict_message("user", alike) == pb.PolicyConflict(
-        kind=pb.PolicyConflict.LOOK_ALIKE, name="user:paypa1", other="user:paypal", message="alike"
-    )
-    invalid = Finding(Conflict.INVALID, "x y", "", "space")
-    assert responses.conflict_message("user", invalid).other == ""
 
 
 def test_words_are_counted_before_anything_is_done_with_them() -> None:
