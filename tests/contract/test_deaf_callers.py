@@ -266,12 +266,11 @@ async def test_more_than_a_thousand_calls_at_once_are_answered(
 
 
 async def test_a_session_whose_caller_does_not_read_is_ended(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    running: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It reads the error behind the answers that were sent, once it does read."""
+    """When the caller reads again, it gets the answers that were sent, and then the error."""
     monkeypatch.setattr(servicers, "STALLED_S_MAX", 0.3)
     monkeypatch.setattr(servicers, "READ_BYTES_PER_S_MIN", inf)
-    running = await start(tmp_path)
     lookups = pb.SessionRequest.Lookups(ids=range(1000), names=["user:a"] * 1000)
     await running.registry.Register(pb.RegisterRequest(name="user:a", payload=b"p" * 1024))
     session = running.registry.Session()
@@ -281,4 +280,3 @@ async def test_a_session_whose_caller_does_not_read_is_ended(
     with pytest.raises(grpc.aio.AioRpcError) as ended:
         assert [answer async for answer in session]
     assert isinstance(error_from_rpc(ended.value), errors.Overloaded)
-    await running.ended()

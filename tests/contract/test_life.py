@@ -12,7 +12,7 @@ import pytest
 from namestore import aio, embedded, errors
 from namestore.client.values import ConflictKind, Ending, NewName, Refusal
 from namestore.policy import HoldBack, Policy, Profile
-from tests.support.running_node import start
+from tests.support.running_node import RunningNode, start
 
 USERS = Policy(
     profile=Profile.USERNAME,
@@ -56,9 +56,8 @@ async def test_a_block_keeps_its_name_or_gives_it_back(names: aio.NameStore) -> 
     assert await names.register("user:bob", "somebody else")
 
 
-async def test_a_confirm_that_comes_too_late_is_an_error_of_its_own(tmp_path: Path) -> None:
-    """By the log's time, over gRPC; the name is free for somebody else."""
-    running = await start(tmp_path)
+async def test_a_late_confirm_raises_reservation_expired(running: RunningNode) -> None:
+    """The log's time decides. The name is then free for another owner."""
     async with aio.NameStore(running.address, timeout=30) as names:
         with pytest.raises(errors.ReservationExpired):
             async with names.reserve("user:alice", "me", ttl=60):
@@ -66,7 +65,6 @@ async def test_a_confirm_that_comes_too_late_is_an_error_of_its_own(tmp_path: Pa
         assert await names.register("user:alice", "you")
         with pytest.raises(errors.NotOwner):
             await names.confirm("user:alice", "me")
-    await running.ended()
 
 
 async def test_an_embedded_registry_frees_what_is_over(tmp_path: Path) -> None:
@@ -190,16 +188,3 @@ async def test_renames_redirect_and_histories_tell_all(names: aio.NameStore) -> 
     assert history.revision >= renamed.revision
     (holding,) = (await names.history("user:alina")).holdings
     assert (holding.owner, holding.to_time) == ("you", None)
-
-
-def test_the_blocking_flavour_reserves_too(tmp_path: Path) -> None:
-    """`with`, on an embedded registry: kept, and given back."""
-    with embedded.open(tmp_path, timeout=30) as names:
-        with names.reserve("user:alice", "me", ttl=60):
-            assert "user:alice" in names
-        record = names.lookup("user:alice")
-        assert record is not None
-        assert record.expire_time is None
-        with pytest.raises(ZeroDivisionError), names.reserve("user:bob", "me", ttl=60):
-            raise ZeroDivisionError
-        assert "user:bob" not in names

@@ -10,10 +10,11 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from itertools import islice
 from math import inf
 from pathlib import Path
+from subprocess import PIPE
+from typing import Any
 
 import grpc
 import pytest
@@ -248,62 +249,55 @@ def stub_sees_it_cut_off(endpoint: str) -> None:
     assert type(error_from_rpc(caught.value)) is errors.Overloaded
 
 
-@contextmanager
-def shell_watch(node: ServedNode) -> Iterator[subprocess.Popen[str]]:
-    """`namestore-cli watch` from the first change on, in a process of its own."""
+@pytest.fixture
+def watching(node: ServedNode) -> Iterator[tuple[NameStore, Any]]:
+    """A client, and a process of `namestore-cli watch` that has printed the first change."""
     command = [sys.executable, "-m", "namestore", "cli", "--endpoints", node.endpoint, "watch"]
-    with subprocess.Popen(
-        [*command, "user:", "--from-revision", "1"],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    ) as process:
+    command += ["user:", "--from-revision", "1"]
+    with (
+        NameStore(node.endpoint, timeout=WAIT) as store,
+        subprocess.Popen(command, stdout=PIPE, stderr=PIPE, text=True) as process,
+    ):
         try:
-            yield process
+            register_and_read(store, process, 1)
+            yield store, process
         finally:
             process.kill()
 
 
-def test_the_command_prints_changes_as_they_come(node: ServedNode) -> None:
-    """Into a pipe as well, at once; Ctrl-C ends it and says where to go on, losing nothing."""
-    with NameStore(node.endpoint, timeout=WAIT) as store, shell_watch(node) as process:
-        assert process.stdout is not None
-        assert process.stderr is not None
-        for number in (1, 2):
-            store.register(f"user:{number}")
-            assert process.stdout.readline().split()[::2] == [str(number), "registered", 'owner=""']
-        process.send_signal(signal.SIGINT)
-        assert process.wait(WAIT) == 130
-        # The second line may not have been known to be out when the interrupt came.
-        assert process.stderr.read().strip()[-1] in "23"
+def register_and_read(store: NameStore, process: Any, number: int) -> None:
+    store.register(f"user:{number}")
+    assert process.stdout.readline().split()[::2] == [str(number), "registered", 'owner=""']
+
+
+def test_the_command_prints_changes_as_they_come(watching: tuple[NameStore, Any]) -> None:
+    """Also into a pipe. After Ctrl-C, it prints the revision from which to continue."""
+    store, process = watching
+    register_and_read(store, process, 2)
+    process.send_signal(signal.SIGINT)
+    assert process.wait(WAIT) == 130
+    # The interrupt may come before the command has noted that it printed the second line.
+    assert process.stderr.read().strip()[-1] in "23"
 
 
 @pytest.mark.parametrize("pause", (0.0, 0.002, 0.05))
-def test_the_command_ends_at_once_when_interrupted_again(node: ServedNode, pause: float) -> None:
-    """Wherever the second Ctrl-C meets it, as when a whole group of processes is told twice."""
-    with NameStore(node.endpoint, timeout=WAIT) as store, shell_watch(node) as process:
-        store.register("user:1")
-        assert process.stdout is not None
-        assert process.stdout.readline()
-        process.send_signal(signal.SIGINT)
-        time.sleep(pause)  # where it is by then is the point, and nobody's to choose
-        process.send_signal(signal.SIGINT)
-        assert process.wait(WAIT) == 130
-        assert process.stderr is not None
-        assert "Traceback" not in process.stderr.read()
+def test_a_second_interrupt_ends_the_command(watching: tuple[NameStore, Any], pause: float) -> None:
+    """Whenever it comes, as when a group of processes gets the signal twice."""
+    _, process = watching
+    process.send_signal(signal.SIGINT)
+    time.sleep(pause)  # varies where the second signal meets the command
+    process.send_signal(signal.SIGINT)
+    assert process.wait(WAIT) == 130
+    assert "Traceback" not in process.stderr.read()
 
 
-def test_the_command_ends_when_nobody_reads(node: ServedNode) -> None:
-    """At the next change; quietly, as tools in a pipeline do."""
-    with NameStore(node.endpoint, timeout=WAIT) as store, shell_watch(node) as process:
-        store.register("user:1")
-        assert process.stdout is not None
-        assert process.stdout.readline()
-        process.stdout.close()
-        store.register("user:2")
-        assert process.wait(WAIT) == 141
-        assert process.stderr is not None
-        assert process.stderr.read() == ""
+def test_the_command_ends_when_nobody_reads(watching: tuple[NameStore, Any]) -> None:
+    """At the next change, and silently, as tools in a pipeline do."""
+    store, process = watching
+    process.stdout.close()
+    store.register("user:2")
+    assert process.wait(WAIT) == 141
+    assert process.stderr.read() == ""
 
 
 def watchers(store: NameStore) -> int:
