@@ -2,18 +2,35 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from namestore.localcluster import LocalCluster
+from namestore.localcluster.process import HOST, SERVER_COMMAND, free_ports
 from tests.support.cluster import repair, running_cluster
 from tests.support.history import History
 
 # Small, so that logs are shortened and nodes catch up by snapshots.
 _SETTINGS = {"raft": {"snapshot_entries": 200}}
+
+
+@contextmanager
+def dev_node(data: Path, **options: Any) -> Iterator[tuple[subprocess.Popen[bytes], str]]:
+    """Runs `namestore-server --dev` with options of `Popen`. Yields it and its endpoint."""
+    endpoint = f"{HOST}:{free_ports(1)[0]}"
+    command = [*SERVER_COMMAND, "--dev", "--data-dir", str(data), "--grpc", endpoint]
+    with subprocess.Popen(command, **options) as node:
+        try:
+            yield node, endpoint
+        finally:
+            node.kill()
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ import pytest
 from benchmarks.machine import is_memory
 from benchmarks.samples import P50, RATE, Results
 from namestore import NameStore
-from namestore.localcluster.process import HOST, free_ports
+from tests.cluster.conftest import dev_node
 
 pytestmark = pytest.mark.cluster
 
@@ -80,16 +80,12 @@ def test_a_node_serves_although_nobody_reads_its_log(tmp_path: Path) -> None:
             os.write(writer, bytes(1))
     except BlockingIOError:
         os.set_blocking(writer, True)
-    (port,) = free_ports(1)
-    command = [sys.executable, "-m", "namestore", "server", "--dev"]
-    options = ["--data-dir", str(tmp_path / "data"), "--grpc", f"{HOST}:{port}"]
-    with subprocess.Popen([*command, *options], stderr=writer) as node:
-        try:
-            with NameStore(f"{HOST}:{port}", timeout=60) as store:
-                assert store.register("user:alice")
-            node.send_signal(signal.SIGTERM)
-            assert node.wait(60) == 0
-        finally:
-            node.kill()
-            os.close(writer)
-            os.close(reader)
+    with (
+        os.fdopen(reader, "rb"),
+        os.fdopen(writer, "wb") as full,
+        dev_node(tmp_path / "data", stderr=full) as (node, endpoint),
+    ):
+        with NameStore(endpoint, timeout=60) as store:
+            assert store.register("user:alice")
+        node.send_signal(signal.SIGTERM)
+        assert node.wait(60) == 0

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from namestore import NameStore
-from namestore.localcluster.process import HOST, free_ports
+from tests.cluster.conftest import dev_node
 
 pytestmark = pytest.mark.cluster
 
@@ -32,9 +30,6 @@ def _until(notifications: Iterator[str], wanted: str) -> list[str]:
 def test_a_node_under_systemd(tmp_path: Path) -> None:
     """It is ready when it can answer, survives reloads, and keeps its files to its user."""
     address, log, data = f"namestore-test-{os.getpid()}", tmp_path / "log", tmp_path / "data"
-    (port,) = free_ports(1)
-    command = [sys.executable, "-m", "namestore", "server", "--dev"]
-    options = ["--data-dir", str(data), "--grpc", f"{HOST}:{port}"]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify, log.open("w") as stderr:
         notify.bind(f"\0{address}")
         notify.settimeout(60)
@@ -45,21 +40,18 @@ def test_a_node_under_systemd(tmp_path: Path) -> None:
             "JOURNAL_STREAM": f"{about.st_dev}:{about.st_ino}",
             "WATCHDOG_USEC": "200000",
         }
-        with subprocess.Popen([*command, *options], stderr=stderr, env=environment) as node:
-            try:
+        with dev_node(data, stderr=stderr, env=environment) as (node, endpoint):
+            _until(notifications, "READY=1")
+            with NameStore(endpoint, timeout=2) as names:
+                assert names.register("user:alice")
+            _until(notifications, "WATCHDOG=1")
+            for _ in range(2):
+                node.send_signal(signal.SIGHUP)
+                _until(notifications, "RELOADING=1")
                 _until(notifications, "READY=1")
-                with NameStore(f"{HOST}:{port}", timeout=2) as names:
-                    assert names.register("user:alice")
-                _until(notifications, "WATCHDOG=1")
-                for _ in range(2):
-                    node.send_signal(signal.SIGHUP)
-                    _until(notifications, "RELOADING=1")
-                    _until(notifications, "READY=1")
-                node.send_signal(signal.SIGTERM)
-                assert "READY=1" not in "\n".join(_until(notifications, "STOPPING=1"))
-                assert node.wait(60) == 0
-            finally:
-                node.kill()
+            node.send_signal(signal.SIGTERM)
+            assert "READY=1" not in "\n".join(_until(notifications, "STOPPING=1"))
+            assert node.wait(60) == 0
     lines = log.read_text().splitlines()
     assert {line[:3] for line in lines} <= {"<6>", "<4>"}
     assert any(line.startswith("<6>[info     ] server.reloaded") for line in lines), lines
@@ -71,18 +63,13 @@ def test_a_node_under_systemd(tmp_path: Path) -> None:
 def test_a_node_ends_with_its_terminal(tmp_path: Path) -> None:
     """A forgotten one would keep its port. A mere SIGHUP does not end it."""
     controller, terminal = os.openpty()
-    (port,) = free_ports(1)
-    command = [sys.executable, "-m", "namestore", "server", "--dev", "--data-dir", str(tmp_path)]
-    with subprocess.Popen([*command, "--grpc", f"{HOST}:{port}"], stderr=terminal) as node:
-        try:
-            os.close(terminal)
-            with NameStore(f"{HOST}:{port}", timeout=60) as names:
-                assert names.register("user:alice")
-                node.send_signal(signal.SIGHUP)
-                assert names.register("user:bob")
-                assert node.poll() is None
-            os.close(controller)
-            node.send_signal(signal.SIGHUP)  # as the system does for the processes of a session
-            assert node.wait(60) in (0, 120)  # 120: Python could not write a last message
-        finally:
-            node.kill()
+    with dev_node(tmp_path, stderr=terminal) as (node, endpoint):
+        os.close(terminal)
+        with NameStore(endpoint, timeout=60) as names:
+            assert names.register("user:alice")
+            node.send_signal(signal.SIGHUP)
+            assert names.register("user:bob")
+            assert node.poll() is None
+        os.close(controller)
+        node.send_signal(signal.SIGHUP)  # as the system does for the processes of a session
+        assert node.wait(60) in (0, 120)  # 120: Python could not write a last message
