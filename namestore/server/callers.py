@@ -19,7 +19,7 @@ from namestore.config import CallersConfig, IssuerConfig, check_issuers, load
 from namestore.errors import ConfigError, NotInstalled, Overloaded, Unauthenticated
 from namestore.logs import get_logger
 from namestore.server.node import Node
-from namestore.server.quota import RegisterQuota
+from namestore.server.rate_limit import RateLimit
 from namestore.server.rights import Caller, GuardedNode, Rights
 
 if TYPE_CHECKING:
@@ -88,7 +88,7 @@ class Callers:
 
     def __init__(self, config: CallersConfig) -> None:
         self._log = RefusalLog()
-        self._quota = RegisterQuota()
+        self._rate_limit = RateLimit()
         self._next_look_at = -inf
         self._file_state: tuple[int, int] | None = None
         self._issuers: Issuers | None = None
@@ -176,7 +176,7 @@ class Callers:
         most = 0 if caller.source is None else caller.source.registers_per_second_max
         if most and names:
             try:
-                self._quota.take(caller.account, names, most)
+                self._rate_limit.take(caller.account, names, most)
             except Overloaded as error:
                 self._log.note(caller.name, error.message)
                 raise

@@ -23,7 +23,7 @@ from namestore.server.http.openapi import document
 from namestore.server.http.operations import METHODS, OPERATIONS, WATCH
 from namestore.server.limits import REQUEST_BYTES_MAX, CallerLimits
 from namestore.server.node import Node
-from namestore.server.quota import RegisterQuota
+from namestore.server.rate_limit import RateLimit
 from namestore.server.rights import Caller, GuardedNode, Rights
 from namestore.v1 import registry_pb2 as pb
 from tests.support.replica import FakeReplica
@@ -209,7 +209,7 @@ async def test_a_repeated_call_finds_its_generated_slug(client: httpx.AsyncClien
 
 async def test_a_search_for_a_slug_waits_for_its_caller_s_limit(node: Node) -> None:
     """A retry would begin with the slug that is taken, and reach the limit again."""
-    quota = RegisterQuota()
+    quota = RateLimit()
     quota.take("page", 5, per_second=5)
     caller = Caller("page", Rights(["register"]))
     limited = GuardedNode(node, caller, count_registers=partial(quota.take, "page", per_second=5))

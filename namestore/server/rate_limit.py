@@ -16,7 +16,7 @@ from namestore.errors import Overloaded
 _CALLERS_MIN = 1000
 
 
-class RegisterQuota:
+class RateLimit:
     """Counts the names that callers register.
 
     Args:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from namestore.errors import Overloaded
-from namestore.server.quota import RegisterQuota
+from namestore.server.rate_limit import RateLimit
 
 
 def test_a_second_s_worth_at_once_and_then_as_time_goes_by() -> None:
     """A large batch is not refused for ever: the names after it wait."""
     now = 100.0
-    quota = RegisterQuota(lambda: now)
+    quota = RateLimit(lambda: now)
     for _ in range(4):
         quota.take("ann", 1, 4)
     with pytest.raises(Overloaded, match="retry in 1 ms"):
