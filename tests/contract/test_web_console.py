@@ -295,7 +295,7 @@ def test_everybody_can_use_the_console(page: Any, tmp_path: Path) -> None:
 
     def check(view: str) -> None:
         for scheme in ("light", "dark"):
-            for width in (1100, 390):
+            for width in (390, 1100):
                 page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
                 page.set_viewport_size({"width": width, "height": 800})
                 violations = page.evaluate("axe.run()")["violations"]

@@ -125,7 +125,9 @@ def test_released_bytes_are_still_read(version: int) -> None:
     """A log of any version leads to the same state and decisions, byte by byte."""
     lines = (FOLDER / f"log-{version}.hex").read_text().splitlines()
     for name, text in _texts(list(map(bytes.fromhex, lines))).items():
-        assert text == (FOLDER / f"{name}-{version}.hex").read_text(), name
+        assert text == (FOLDER / f"{name}-{version}.hex").read_text(), (
+            f"{name} has other bytes: see 'Golden files' in CONTRIBUTING.md"
+        )
 
 
 def test_the_present_version_is_written_as_it_was() -> None:
