@@ -380,6 +380,8 @@ async def read_body(request: Request, bytes_max: int, read: Callable[[dict[str, 
             values = json.loads(data.decode(), object_pairs_hook=_checked_object)
             if not isinstance(values, dict):
                 raise InvalidRequest("the body is not a JSON object")
+            if b"\\u" in data:  # raises for lone surrogates, which protobuf cannot handle
+                json.dumps(values, ensure_ascii=False).encode()
             return read(values)
         except (ParseError, ValueError, KeyError, TypeError, RecursionError) as error:
             text = " ".join(str(error).split())

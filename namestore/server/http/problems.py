@@ -79,7 +79,9 @@ def response(members: Mapping[str, Any], headers: Mapping[str, str] | None = Non
     if status == HTTPStatus.UNAUTHORIZED:
         own["WWW-Authenticate"] = "Bearer"  # RFC 9110, section 11.6.1
     own["Cache-Control"] = "no-store"
-    return Response(json.dumps(members, ensure_ascii=False), status, own, MEDIA_TYPE)
+    # A problem can quote a body, and JSON allows lone surrogates, which UTF-8 does not.
+    body = json.dumps(members, ensure_ascii=False).encode(errors="replace")
+    return Response(body, status, own, MEDIA_TYPE)
 
 
 def as_event(members: Mapping[str, Any]) -> str:

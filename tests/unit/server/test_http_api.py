@@ -280,13 +280,15 @@ async def test_pages_of_other_sites_call_only_if_they_are_allowed(node: Node) ->
         (b"[]", "application/json", 400),
         (b'{"owner": "a", "owner": "b"}', "application/json", 400),
         (b'{"owner": "\\ud800"}', "application/json", 400),
+        (b'{"\\ud800": 1}', "application/json", 400),
+        (b'{"\\ud800": null}', "application/json", 400),
         (b'{"requestId": "YQ=="}', "application/json", 400),
         (b'{"payload": null}', "application/json", 400),
         (b"[" * 50_000, "application/json", 400),
         (b" " * 100_000, "application/json", 413),
         (b" " * (REQUEST_BYTES_MAX + 1), "application/json", 413),
     ),
-    ids=["form", "list", "twice", "surrogate", "request id", "null", "deep", "long", "too long"],
+    ids=lambda value: ascii(value)[:20],
 )
 async def test_what_is_not_understood_is_refused(
     body: bytes, kind: str, status: int, client: httpx.AsyncClient
