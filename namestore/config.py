@@ -612,7 +612,10 @@ def _callers(table: Table | None, file: Path) -> CallersConfig | None:
     )
     table.finish()
     _check_callers(table, callers)
-    return callers
+    if callers.allow_anonymous:
+        return callers
+    # `false` alone must lock them out: a running node keeps its rights if it refuses the file.
+    return replace(callers, tokens=tuple(each for each in callers.tokens if each.sha256))
 
 
 def _check_callers(table: Table, callers: CallersConfig) -> None:
@@ -630,11 +633,11 @@ def _check_callers(table: Table, callers: CallersConfig) -> None:
     if callers.certificates and callers.authority is None:
         table.refuse("authority", "is missing; name who signed the certificates of callers")
     has_anonymous = any(token.sha256 is None for token in callers.tokens)
-    if callers.allow_anonymous != has_anonymous:
+    if callers.allow_anonymous and not has_anonymous:
         table.refuse(
             "allow_anonymous",
             f'true needs the rights of these callers: add [[callers.tokens]] with name = "'
-            f'{ANONYMOUS}" and may = [...]; without them, leave both out',
+            f'{ANONYMOUS}" and may = [...]',
         )
     if not (callers.issuers or callers.tokens or callers.certificates):
         table.refuse(

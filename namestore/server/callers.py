@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 from hashlib import sha256
 from math import inf
+from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from namestore.config import CallersConfig, IssuerConfig, check_issuers, load
@@ -92,6 +93,8 @@ class Callers:
         self._next_look_at = -inf
         self._file_state: tuple[int, int] | None = None
         self._issuers: Issuers | None = None
+        self._tls_files = _tls_files(config)
+        self._warning = ""
         self._config = replace(config, issuers=(), tokens=(), certificates=())
         self._use(config)
 
@@ -99,6 +102,11 @@ class Callers:
     def refused(self) -> int:
         """The number of calls refused so far for lack of credentials or rights."""
         return self._log.refused
+
+    def warnings(self) -> Sequence[str]:
+        """Returns a warning if a change of the configuration file has not taken effect."""
+        self._update()
+        return (self._warning,) if self._warning else ()
 
     def _use(self, config: CallersConfig) -> None:
         if config.issuers != self._config.issuers:  # otherwise, keep the issuers' keys
@@ -130,11 +138,11 @@ class Callers:
             return
         self._next_look_at = now + _LOOK_EVERY_S
         try:
+            before, self._file_state = self._file_state, None  # None: it is missing
             about = file.stat()
-            state = about.st_ino, about.st_mtime_ns
-            if state == self._file_state:
+            self._file_state = about.st_ino, about.st_mtime_ns
+            if self._file_state == before:
                 return
-            self._file_state = state
             config = load(file).callers
             if config is None:
                 raise ConfigError("[callers] is missing; to remove it, restart the node")
@@ -142,8 +150,20 @@ class Callers:
             if config != self._config:
                 self._use(config)
                 _log.info("callers.reloaded", file=str(file))
+            self._warning = ""
+            if _tls_files(config) != self._tls_files:
+                _log.warning("server.restart_needed", changed=["callers"])
+                self._warning = (
+                    "certificate, key or authority in [callers] has changed, which takes effect "
+                    "only after a restart"
+                )
         except (OSError, ConfigError) as error:
             _log.warning("callers.not_reloaded", reason=str(error))
+            # Not the reason: it can quote the file, and every caller can read the status.
+            self._warning = (
+                "callers keep their earlier rights, because the configuration file cannot be used; "
+                "see callers.not_reloaded in the log"
+            )
 
     def _check(self, caller: Caller, is_endless: bool) -> None:
         self._update()
@@ -151,6 +171,8 @@ class Callers:
             raise Unauthenticated("the token has expired; retry with a new one")
         if caller.source not in self._sources:
             raise Unauthenticated("the rights of this caller have changed; retry")
+        if self._issuers is not None:
+            self._issuers.check_key(caller)
 
     def issuers(self) -> Sequence[IssuerConfig]:
         """Returns the providers whose tokens are accepted now."""
@@ -228,6 +250,11 @@ def _issuers(configs: Iterable[IssuerConfig], earlier: Issuers | None) -> Issuer
             "[[callers.issuers]] needs another package; run: pip install 'namestore[oidc]'"
         ) from error
     return Issuers(configs, earlier=earlier)
+
+
+def _tls_files(config: CallersConfig) -> tuple[Path | None, ...]:
+    """Returns the paths that a node reads from its configuration only when it starts."""
+    return config.certificate, config.key, config.authority
 
 
 def _names_of(proved: Mapping[str, Iterable[bytes]]) -> list[str]:

@@ -136,6 +136,11 @@ class GrpcServer:
                 reflection.aio.ReflectionServicer(names), by_name
             )
 
+    def warnings(self) -> Sequence[str]:
+        """Returns warnings about refused calls, and about rights that could not be reloaded."""
+        rights = () if self.callers is None else self.callers.warnings()
+        return (*self.caller_limits.warnings(), *rights)
+
     def reload(self) -> None:
         """Checks now whether the rights of callers or the certificate have changed."""
         if self.callers is not None:

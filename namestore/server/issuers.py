@@ -1,7 +1,8 @@
 """Tokens of identity providers (OAuth 2.0, OpenID Connect): JWTs signed with a provider's keys.
 
 If a provider is down, its known keys stay valid. Tokens with an unknown key wait until the node has
-asked the provider again. It does so at most every three seconds.
+asked the provider again. It does so at most every three seconds, and every 30 seconds for the same
+key. Keys in a file are read again every three seconds.
 
 Invariant: the algorithms are fixed here. A token selects its issuer and its key, but never how it
 is checked.
@@ -40,9 +41,9 @@ _ALGORITHMS = (
 # Maximum difference between the clocks of a provider and a node.
 LEEWAY_S = 60
 FETCH_EVERY_S = 30.0
-# For tokens with an unknown key, which anyone can make up. They wait this long at most, plus the
-# time to fetch the keys.
-_FETCH_UNKNOWN_EVERY_S = 3.0
+# Minimum time between two fetches. Tokens with an unknown key, which anyone can make up, wait this
+# long at most, plus the time to fetch the keys.
+_FETCH_INTERVAL_S_MIN = 3.0
 # Maximum number of calls that wait for new keys, so that strangers cannot take the places of all.
 _WAITING_MAX = 100
 # The keys are fetched again after this time, so that withdrawn keys disappear.
@@ -121,6 +122,8 @@ class Issuer:
         self._asked_at = self._loaded_at = -inf
         self._fetching: asyncio.Task[None] | None = None
         self._waiting = 0
+        # When the node last asked in vain for a key, by the hash of its id.
+        self._missed_at: dict[int, float] = {}
         # By the hash of their token, because checking a signature takes longer than looking up a
         # name.
         self._callers: dict[bytes, Caller] = {}
@@ -149,6 +152,8 @@ class Issuer:
             Overloaded: The token's key is unknown, and the provider does not answer.
         """
         digest = sha256(token.encode()).digest()
+        if isinstance(self._config.keys, Path) and self._is_fetch_due():
+            await asyncio.shield(self._begin_fetch())  # a file answers at once
         caller = self._callers.get(digest)
         if caller is None or caller.expires_at <= self._clock():
             caller = await self._checked(token)
@@ -156,8 +161,14 @@ class Issuer:
                 del self._callers[next(iter(self._callers))]
             self._callers[digest] = caller
         else:
-            await self._update_keys(None)  # the token's key may have been withdrawn
+            self._refresh()
         return caller
+
+    def check_key(self, caller: Caller) -> None:
+        """Raises `Unauthenticated` if the key of a caller's token has been withdrawn."""
+        self._refresh()
+        if any(key not in (self._keys or ()) for key in caller.keys):
+            raise Unauthenticated("the key of the token was withdrawn; retry with a new token")
 
     async def _checked(self, token: str) -> Caller:
         key_id = _part(token, 0).get("kid")
@@ -172,10 +183,11 @@ class Issuer:
         except (ValueError, TypeError, RecursionError) as error:
             reason = str(error)
         else:
-            return self._caller_of(claims)
+            keys = tuple(key for key in self._keys if key_id in (None, key.kid))
+            return self._caller_of(claims, keys)
         raise Unauthenticated(f"the token is not valid: {_valid(reason)}")
 
-    def _caller_of(self, claims: dict[str, Any]) -> Caller:
+    def _caller_of(self, claims: dict[str, Any], keys: tuple[object, ...]) -> Caller:
         config, owner = self._config, None
         if config.owner_claim:
             owner = claims.get(config.owner_claim)
@@ -186,7 +198,7 @@ class Issuer:
         name = _valid(str(name))
         if len(name) > _SUBJECT_CHARS_MAX:
             raise Unauthenticated(f"its subject has more than {_SUBJECT_CHARS_MAX} characters")
-        return Caller(name, Rights(rights), owner, claims["exp"] + LEEWAY_S, config)
+        return Caller(name, Rights(rights), owner, claims["exp"] + LEEWAY_S, config, keys)
 
     # -- keys -------------------------------------------------------------------------------------
 
@@ -196,11 +208,11 @@ class Issuer:
         If this key is unknown, waits for keys that are newer than the call: the provider may have
         begun to use it a moment ago.
         """
-        now = self._clock()
+        now, missing = self._clock(), hash(str(key_id))
         if self._knows(key_id):
-            is_old = now - self._loaded_at >= _KEYS_AGE_S_MAX
-            if is_old and now - self._asked_at >= FETCH_EVERY_S:
-                self._begin_fetch()
+            self._refresh()
+            return
+        if now - self._missed_at.get(missing, -inf) < FETCH_EVERY_S:
             return
         if self._waiting >= _WAITING_MAX:
             raise Overloaded(f"the keys of {self._config.issuer} are being fetched; try again")
@@ -210,6 +222,21 @@ class Issuer:
                 await asyncio.shield(self._begin_fetch())
         finally:
             self._waiting -= 1
+        if self._keys is not None and not self._knows(key_id):
+            missed = self._missed_at.items()
+            self._missed_at = {each: at for each, at in missed if now - at < FETCH_EVERY_S}
+            self._missed_at[missing] = now
+
+    def _refresh(self) -> None:
+        """Fetches old keys again in the background, so that withdrawn ones disappear."""
+        if self._is_fetch_due():
+            self._begin_fetch()
+
+    def _is_fetch_due(self) -> bool:
+        now = self._clock()
+        if isinstance(self._config.keys, Path):
+            return now - self._asked_at >= _FETCH_INTERVAL_S_MIN
+        return now - self._loaded_at >= _KEYS_AGE_S_MAX and now - self._asked_at >= FETCH_EVERY_S
 
     def _knows(self, key_id: object) -> bool:
         return self._keys is not None and (
@@ -224,7 +251,7 @@ class Issuer:
 
     async def _fetch(self) -> None:
         try:
-            wait = self._asked_at + _FETCH_UNKNOWN_EVERY_S - self._clock()
+            wait = self._asked_at + _FETCH_INTERVAL_S_MIN - self._clock()
             if wait > 0:
                 await self._sleep(wait)
             self._asked_at = self._clock()
@@ -274,6 +301,11 @@ class Issuers:
                 raise Unauthenticated("the token is unknown")
             raise Unauthenticated(f"the token's issuer {shown(str(name))} is not accepted")
         return await issuer.identify(token)
+
+    def check_key(self, caller: Caller) -> None:
+        """See `Issuer.check_key`. Other callers have no key."""
+        if isinstance(caller.source, IssuerConfig):
+            self._issuers[caller.source.issuer].check_key(caller)
 
 
 def _valid(text: str) -> str:

@@ -61,7 +61,7 @@ class Node:
         node_id: The id of this node.
         clock: Returns monotonic seconds.
         wall_clock: Returns seconds since the epoch.
-        refusals: Returns warnings about calls refused to protect other callers, for the status.
+        caller_warnings: Returns warnings about the limits and rights of callers, for the status.
 
     Attributes:
         reads: The read path.
@@ -80,13 +80,13 @@ class Node:
         *,
         clock: Callable[[], float] = time.monotonic,
         wall_clock: Callable[[], float] = time.time,
-        refusals: Callable[[], Sequence[str]] = tuple,
+        caller_warnings: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._replica = replica
         self._node_id = node_id
         self._history = config.history
         self._clock = clock
-        self._refusals = refusals
+        self._caller_warnings = caller_warnings
         callbacks = CallbackQueue()
         self.reads = ReadPath(replica, Admission(config.limits, clock), callbacks, clock)
         self.writes = WritePath(
@@ -282,7 +282,7 @@ class Node:
         del request, timeout
         status = self._replica.status()
         serving, warnings = self._health(status)
-        warnings = *warnings, *self._refusals()
+        warnings = *warnings, *self._caller_warnings()
         response = self._report.response(status, self.metrics.figures(), warnings)
         response.watchers = self._watches.count
         response.not_serving = not serving

@@ -109,7 +109,7 @@ class ServerProcess:
             own = replace(own, http=http.bind(own.http))
         config = _with_node(self._config, own)
         replica = self._open_replica(config, self._node_id, on_fatal=self._fatal)
-        node = Node(replica, config, self._node_id, refusals=server.caller_limits.warnings)
+        node = Node(replica, config, self._node_id, caller_warnings=server.warnings)
         server.add_services(node, self._health)
         self._listen_to_signals()
         access = NodeAccess(node, server.callers, config.callers)

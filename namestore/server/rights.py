@@ -91,6 +91,7 @@ class Caller:
         owner: The only owner that the caller may act for. None: any owner.
         expires_at: When the caller must identify itself again, in seconds since the epoch.
         source: The part of the configuration that admits the caller.
+        keys: The provider's keys that can have signed the caller's token.
     """
 
     name: str
@@ -98,6 +99,7 @@ class Caller:
     owner: str | None = None
     expires_at: float = inf
     source: IssuerConfig | TokenConfig | CertificateConfig | None = None
+    keys: tuple[object, ...] = ()
 
     @property
     def account(self) -> str:
@@ -164,7 +166,7 @@ class Rule:
         names: Returns the names in a request as written, or the prefixes that it concerns.
         are_names: True for names, which a policy may spell differently, and False for prefixes.
         owners: Returns the owners on whose behalf the request acts.
-        is_logged: True if operators want to know who made the call.
+        is_logged: True if operators want to know who made the call, and its result.
     """
 
     verbs: tuple[str, ...] = ()
@@ -266,6 +268,7 @@ class GuardedNode:
                 if row.owner != self._caller.owner:
                     refused[place] = self._not_for(row.owner)
         self._count_registers(len(ids) - len(refused))
+        _log.debug("caller.writes", caller=self._caller.name, call="register", names=command.names)
         if not refused:
             response = await self._node.register_columns(ids, command, timeout)
             self._redact_answers(response)
@@ -323,7 +326,16 @@ class GuardedNode:
     async def _answer(self, call: str, request: Any, timeout: float) -> Any:
         await self._check(call, request, timeout)
         caller = (self._caller.name,) if call in _WRITES else ()
-        answer = await getattr(self._node, call)(request, timeout, *caller)
+        result = "unknown"
+        try:
+            answer = await getattr(self._node, call)(request, timeout, *caller)
+            result = "done" if getattr(answer, "accepted", True) else "refused"
+        except NamestoreError as error:
+            result = type(error).__name__
+            raise
+        finally:
+            if RULES[call].is_logged:
+                self._log_operation("caller.operated", call, request, result=result)
         self._redact(answer)
         return answer
 
@@ -359,7 +371,18 @@ class GuardedNode:
         elif call == "rename":
             self._count_registers(1)
         if rule.is_logged:
-            _log.info("caller.operates", caller=caller.name, call=call)
+            self._log_operation("caller.operates", call, request)
+        elif call in _WRITES:
+            _log.debug("caller.writes", caller=caller.name, call=call, names=list(names))
+
+    def _log_operation(self, event: str, call: str, request: Any, **more: str) -> None:
+        """Logs an administrative call, with the namespace or node that it concerns."""
+        target: dict[str, object] = {}
+        if call == "put_namespace":
+            target = {"namespace": shown(request.namespace.name), "check_only": request.check_only}
+        elif node_id := getattr(getattr(request, "member", request), "node_id", ""):
+            target = {"member": shown(node_id)}
+        _log.info(event, caller=self._caller.name, call=call, **target, **more)
 
     async def _refused(
         self, rule: Rule, names: Sequence[str], timeout: float

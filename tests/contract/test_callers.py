@@ -32,6 +32,7 @@ from namestore.policy import Policy
 from namestore.server import grpc_server
 from namestore.server.callers import Callers
 from tests.support.certificates import Authority
+from tests.support.eventually import eventually
 from tests.support.proxy import Proxy
 from tests.support.served_node import ServedNode, served_node
 from tests.support.servers import closed_port
@@ -448,3 +449,32 @@ def test_calls_go_on_when_a_token_expires(
                 stale.register("user:late")
             with pytest.raises(errors.Unauthenticated):
                 list(ending)
+
+
+@pytest.mark.slow  # a node reads the keys every three seconds
+def test_a_withdrawn_key_ends_open_sessions(
+    authority: Authority, files: TlsConfig, tmp_path: Path
+) -> None:
+    """A thief of the key could otherwise go on with a token that never expires."""
+    old, new = (RSAKey.generate_key(2048, {"kid": kid}) for kid in ("old", "new"))
+    keys = tmp_path / "jwks.json"
+    keys.write_text(json.dumps(KeySet([old, new]).as_dict()))
+    issuer = IssuerConfig("https://login.example.com", "namestore", keys)
+    claims = {"iss": issuer.issuer, "aud": "namestore", "exp": 2**32, "scope": "*"}
+    callers = CallersConfig(files.certificate, files.key, issuers=(issuer,))
+
+    def signed(key: RSAKey) -> NameStore:
+        token = jwt.encode({"alg": "RS256", "kid": key.kid}, claims, key)
+        return opened(node, authority, token=token)
+
+    def is_refused() -> bool:
+        with suppress(errors.Unauthenticated):
+            return not thief.register("user:a", request_id=b"one request")
+        return True
+
+    with served_node(tmp_path / "node", callers) as node, signed(old) as thief:
+        assert not is_refused()
+        keys.write_text(json.dumps(KeySet([new]).as_dict()))
+        eventually(is_refused, "the session ends")
+        with signed(new) as honest:
+            assert honest.register("user:b")

@@ -171,19 +171,17 @@ async def test_other_settings_keep_the_keys_of_a_provider_that_is_down(provider:
     assert (await later.identify(provider.token())).source == config
 
 
-async def test_a_new_key_is_fetched_once(provider: Provider) -> None:
-    """However many tokens name it, or another one that does not exist."""
-    asked = len(provider.asked)
-    provider.keys.insert(0, ECKey.generate_key("P-256", {"kid": "two"}))
-    with pytest.raises(Unauthenticated):  # the keys were fetched a moment ago
-        await provider.caller(algorithm="ES256")
-    provider.now += FETCH_EVERY_S
-    assert await provider.caller(algorithm="ES256")
-    unknown = ECKey.generate_key("P-256", {"kid": "three"})
-    for _ in range(9):
+async def test_an_unknown_key_causes_one_fetch_in_30_seconds(provider: Provider) -> None:
+    """However many tokens name it."""
+    provider.asked.clear()
+    for _ in range(int(FETCH_EVERY_S) - 5):
+        provider.now += 1
         with pytest.raises(Unauthenticated):
-            await provider.caller(key=unknown, algorithm="ES256")
-    assert len(provider.asked) == asked + 2
+            await provider.caller(key=NEXT_KEY)
+    assert provider.asked.count(f"{ISSUER}/jwks") == 1
+    provider.keys.append(NEXT_KEY)
+    provider.now += 5
+    assert await provider.caller(key=NEXT_KEY)
 
 
 async def test_a_new_key_is_accepted_at_once(provider: Provider) -> None:
@@ -238,6 +236,17 @@ async def test_a_withdrawn_key_is_forgotten() -> None:
     provider.keys[0] = NEXT_KEY
     provider.now += FETCH_EVERY_S
     await provider.caller()
+    with pytest.raises(Unauthenticated):
+        await provider.issuers.identify(token)
+
+
+async def test_a_changed_file_of_keys_counts_within_seconds() -> None:
+    """Also for the first call after the change, and for a token that was accepted before."""
+    provider = Provider(keys=Path("keys.json"))
+    token = provider.token()
+    await provider.issuers.identify(token)
+    provider.keys[0] = NEXT_KEY
+    provider.now += 3
     with pytest.raises(Unauthenticated):
         await provider.issuers.identify(token)
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
 from hashlib import sha256
-from itertools import product
+from itertools import count, product
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 from unittest.mock import AsyncMock
 
 import httpx
@@ -25,11 +27,12 @@ from namestore.config import (
     LimitsConfig,
     TokenConfig,
     dev_config,
+    load,
 )
 from namestore.core.commands import PutNamespace, Wanted, register
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import encode_policy
-from namestore.errors import InvalidRequest, NameNotFound, PermissionDenied
+from namestore.errors import InvalidRequest, NameNotFound, PermissionDenied, Unauthenticated
 from namestore.rpc.errors import Code
 from namestore.server.callers import Callers
 from namestore.server.http import console, metrics
@@ -40,7 +43,7 @@ from namestore.server.limits import CallerLimits
 from namestore.server.node import Node, method_of
 from namestore.server.rights import Caller, GuardedNode, Rights
 from namestore.server.servicers import SERVICES, Servicers
-from namestore.v1 import namespaces_pb2
+from namestore.v1 import cluster_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.replica import FakeReplica
 from tests.unit.server.conftest import Aborted, Call
@@ -395,3 +398,48 @@ async def test_a_caller_may_be_bound_to_one_owner(node: Node) -> None:
     ):
         with pytest.raises(PermissionDenied, match="may not act for"):
             await getattr(ann, call)(request, 5)
+
+
+async def test_the_log_says_who_did_what(caplog: pytest.LogCaptureFixture) -> None:
+    """Administrative calls with their target and result; changes of names only for `debug`."""
+    caplog.set_level("DEBUG", "namestore.server.rights")
+    node: Any = Reached()
+    with pytest.raises(NameNotFound):
+        await guarded(node, "*").remove_member(cluster_pb2.RemoveMemberRequest(node_id="n3"), 5)
+    with pytest.raises(NameNotFound):
+        await guarded(node, "*").release(pb.ReleaseRequest(name="user:a"), 5)
+    began, ended, released = (cast("Any", record.msg) for record in caplog.records)
+    assert (began["caller"], began["call"], began["member"]) == ("page", "remove_member", "'n3'")
+    assert (ended["event"], ended["result"]) == ("caller.operated", "NameNotFound")
+    assert (released["caller"], released["names"]) == ("page", ["user:a"])
+    assert released["level"] == "debug"
+
+
+def test_changes_of_the_file_count_or_are_warned_of(tmp_path: Path) -> None:
+    """Operators must not believe that they have locked someone out."""
+    path = tmp_path / "cluster.toml"
+
+    def write(settings: str) -> None:
+        path.unlink(missing_ok=True)
+        path.write_text(
+            '[cluster]\nname = "dev"\n[[nodes]]\nid = "dev"\ngrpc = "127.0.0.1:1"\n'
+            'raft = "127.0.0.1:2"\ndata_dir = "unused"\n[callers]\nkey = "a"\ncertificate = "b"\n'
+            f'{settings}\n[[callers.tokens]]\nname = "anonymous"\nmay = ["read"]\n'
+        )
+        os.utime(path, ns=(0, next(moments)))
+
+    moments = count()
+    write("allow_anonymous = true")
+    config = load(path).callers
+    assert config is not None
+    callers = Callers(config)
+    for settings, warning in (
+        ("allow_anonymous = maybe", "keep their earlier rights"),
+        ('authority = "c"', "only after a restart"),
+        ("allow_anonymous = false", None),
+    ):
+        write(settings)
+        callers.reload()
+        assert [warning in each for each in callers.warnings()] == ([True] if warning else [])
+    with pytest.raises(Unauthenticated):
+        asyncio.run(callers.identify(Context("anonymous")))
