@@ -30,6 +30,9 @@ from namestore.errors import (
 
 BACKOFF_SECONDS_MIN = 0.02
 BACKOFF_SECONDS_MAX = 1.0
+# No attempt follows a wait with less time than this. It would probably time out, and so turn
+# "not applied" into "unknown".
+_ATTEMPT_SECONDS_MIN = 0.02
 
 _log = logging.getLogger("namestore.client")
 
@@ -114,7 +117,7 @@ class Attempts:
             wait = self._backoff.next_wait()
         if everywhere:
             self.tried.clear()
-        if wait >= left:
+        if left <= (wait + _ATTEMPT_SECONDS_MIN if wait else 0.0):
             raise self.conclusion(failure)
         return wait
 

@@ -258,6 +258,16 @@ def test_an_overloaded_node_is_asked_again_after_a_wait() -> None:
     assert all(b - a >= 0.02 for a, b in itertools.pairwise(times))
 
 
+def test_no_attempt_begins_just_before_the_deadline() -> None:
+    """It would time out, and the outcome of a refused call would become unknown."""
+    for milliseconds in range(25, 200, 5):
+        scene = Scene(1)
+        scene.always(errors.Overloaded("no"))
+        with pytest.raises(errors.Overloaded):
+            scene.run(scene.names.register("user:alice", timeout=milliseconds / 1000))
+        assert scene.passed <= milliseconds / 1000 - 0.019
+
+
 def test_a_method_that_no_node_knows_is_reported_at_once(scene: Scene) -> None:
     """Waiting would not help."""
     scene.nodes["a:1"].script = [Silence.FOREIGN]
