@@ -53,7 +53,7 @@ def leads(*connected: str) -> EndpointStatus:
     return status_of("n1", NodeRole.LEADER, members=members, peers=peers)
 
 
-NOBODY = status_of("n1", NodeRole.CANDIDATE, has_quorum=False)
+CANDIDATE = status_of("n1", NodeRole.CANDIDATE, has_quorum=False)
 
 
 Leave = Callable[..., bool]
@@ -74,7 +74,9 @@ def leave(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Leave:
     return leave_and_wipe
 
 
-@pytest.mark.parametrize("before", ((NOBODY, NOBODY), (leads(),)), ids=("election", "restart"))
+@pytest.mark.parametrize(
+    "before", ((CANDIDATE, CANDIDATE), (leads(),)), ids=("election", "restart")
+)
 def test_a_majority_is_waited_for(leave: Leave, before: tuple[EndpointStatus, ...]) -> None:
     """The others may need a moment to elect a leader, or to connect after a restart."""
     others = Others(*before, leads("n3"))
@@ -82,7 +84,7 @@ def test_a_majority_is_waited_for(leave: Leave, before: tuple[EndpointStatus, ..
     assert others.removed == ["n2"]
 
 
-@pytest.mark.parametrize("look", (NOBODY, leads("n2")), ids=("nobody leads", "one is left"))
+@pytest.mark.parametrize("look", (CANDIDATE, leads("n2")), ids=("no leader", "one is left"))
 def test_without_a_majority_nothing_is_removed(leave: Leave, look: EndpointStatus) -> None:
     """It is not waited for longer than an election takes."""
     others = Others(look)
@@ -103,7 +105,7 @@ def test_another_cluster_is_not_waited_for(leave: Leave) -> None:
 def test_data_stays_unless_the_member_is_removed(
     leave: Leave, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It stays if nobody confirms, and if the outcome of the removal is unknown."""
+    """The data stays if the operator declines, or if the outcome of the removal is unknown."""
     monkeypatch.setattr(rejoin, "wipe", lambda path: pytest.fail("the data was removed"))
     others = Others(leads("n3"))
     assert not leave(others, confirmed=False)
