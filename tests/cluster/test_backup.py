@@ -17,6 +17,7 @@ from namestore.localcluster.process import SERVER_COMMAND, NodeProcess
 from namestore.server import EXIT_STORAGE
 from tests.support.cluster import SERVE_SECONDS, running_cluster
 from tests.support.eventually import eventually
+from tests.support.programs import run_program
 
 pytestmark = pytest.mark.cluster
 
@@ -35,9 +36,7 @@ def test_the_survivor_of_a_lost_majority_goes_on_alone(tmp_path: Path) -> None:
         for node_ids, words in ((["n1", "n2"], "n3 runs"), (["n3"], "with 20 names")):
             for node_id in node_ids:
                 cluster.kill(node_id)
-            refused = subprocess.run(
-                command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
-            )
+            refused = run_program(*command, stdin=subprocess.DEVNULL)
             assert refused.returncode in (1, 2)
             assert words in refused.stderr
         alone = NodeProcess("n1", path, [*SERVER_COMMAND, "--recover-alone", "--yes"])

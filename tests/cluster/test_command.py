@@ -17,6 +17,7 @@ from namestore.localcluster import LocalCluster
 from namestore.localcluster.cli import main
 from namestore.localcluster.process import free_ports
 from tests.support.eventually import eventually
+from tests.support.programs import run_program
 
 pytestmark = pytest.mark.cluster
 
@@ -29,14 +30,7 @@ def run(tmp_path: Path) -> Iterator[Run]:
     """Runs the command in a directory of the test's, and ends what is left."""
 
     def run_command(*arguments: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [*COMMAND, *arguments],
-            cwd=tmp_path,
-            capture_output=True,
-            text=True,
-            timeout=100,
-            check=False,
-        )
+        return run_program(*COMMAND, *arguments, cwd=tmp_path)
 
     yield run_command
     if (tmp_path / ".namestore").exists():
@@ -52,8 +46,7 @@ def _rows(run: Run, exit_code: int | None = 0) -> list[dict[str, Any]]:
 
 def _register(cluster: LocalCluster, owner: str) -> int:
     cli = [sys.executable, "-m", "namestore", "cli", "--endpoints", cluster.endpoints]
-    asked = [*cli, "register", "user:alice", "--owner", owner]
-    return subprocess.run(asked, capture_output=True, check=False).returncode
+    return run_program(*cli, "register", "user:alice", "--owner", owner).returncode
 
 
 def test_life_of_a_cluster(run: Run, tmp_path: Path) -> None:

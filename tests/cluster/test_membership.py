@@ -19,6 +19,7 @@ from tests.support.callers import Load
 from tests.support.cluster import SERVE_SECONDS, endpoints_of, judge, running_cluster
 from tests.support.eventually import eventually
 from tests.support.history import History
+from tests.support.programs import run_program
 
 pytestmark = pytest.mark.cluster
 
@@ -147,9 +148,7 @@ def _refused(cluster: LocalCluster, node_id: str, options: Sequence[str] = ()) -
     """The exit code of a refused rejoin."""
     config = cluster.process(node_id).config_path
     command = [*SERVER_COMMAND, "--config", str(config), "--node", node_id, REJOIN, *options]
-    return subprocess.run(
-        command, stdin=subprocess.DEVNULL, capture_output=True, timeout=SERVE_SECONDS, check=False
-    ).returncode
+    return run_program(*command, stdin=subprocess.DEVNULL).returncode
 
 
 def test_an_emptied_node_neither_votes_nor_serves_until_it_rejoins(

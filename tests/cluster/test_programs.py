@@ -14,6 +14,7 @@ from benchmarks.machine import is_memory
 from benchmarks.samples import P50, RATE, Results
 from namestore import NameStore
 from tests.cluster.conftest import dev_node
+from tests.support.programs import run_program
 
 pytestmark = pytest.mark.cluster
 
@@ -51,15 +52,8 @@ def test_benchmarks_of_namestore_alone(tmp_path: Path) -> None:
         pytest.skip("the benchmarks refuse directories in memory")
     (tmp_path / "data").mkdir()
     places = ["--directory", str(tmp_path / "data"), "--output", str(tmp_path / "out")]
-    size = ["--workloads", "64,lookup", "--rounds", "1", "--seconds", "0.3"]
-    run = subprocess.run(
-        [sys.executable, "-m", "benchmarks", "--peers", "namestore", *places, *size],
-        cwd=CLONE,
-        capture_output=True,
-        text=True,
-        timeout=100,
-        check=False,
-    )
+    size = ["--peers", "namestore", "--workloads", "64,lookup", "--rounds", "1", "--seconds", "0.3"]
+    run = run_program(sys.executable, "-m", "benchmarks", *places, *size, cwd=CLONE)
     assert run.returncode == 0, run.stdout + run.stderr
     results = Results.load(tmp_path / "out" / "benchmarks.json")
     assert not any(sample.error for sample in results.samples)

@@ -1,8 +1,9 @@
-"""Every program ends by a code, without a traceback, when nobody can have its output."""
+"""Standard streams of the programs: results only, and no traceback if they are closed or full."""
 
 from __future__ import annotations
 
 import errno
+import json
 import os
 import subprocess
 import sys
@@ -10,9 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.programs import run_program, run_python
+
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
+CLI = (sys.executable, "-m", "namestore", "cli")
 EXAMPLE = str(ROOT / "cluster.example.toml")
 
 # No file may grow: that is what a full disk is like to whoever writes.
@@ -49,15 +53,7 @@ PRINTING = (
 
 def ended(program: str, directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     with (directory / "output").open("wb") as output:
-        return subprocess.run(
-            [sys.executable, "-c", program, *arguments],
-            stdout=output,
-            stderr=subprocess.PIPE,
-            text=True,
-            cwd=ROOT,
-            check=False,
-            timeout=60,
-        )
+        return run_python(program, *arguments, stdout=output, cwd=ROOT)
 
 
 @pytest.mark.parametrize(("command", "code"), PRINTING)
@@ -87,3 +83,20 @@ def test_closed_output_is_said(tmp_path: Path) -> None:
     gone = ("local-cluster", "status", "--dir", str(tmp_path / "none"))
     done = ended(CLOSED, tmp_path, *gone)
     assert (done.returncode, "no local cluster in" in done.stderr) == (2, True)
+
+
+def test_embedded_registry_prints_results_only(tmp_path: Path) -> None:
+    """No server needed, and standard output holds one object: what a node logs is not a result."""
+    command = (*CLI, "--json", "--data-dir", tmp_path / "r")
+    for registered in (True, False):
+        done = run_program(*command, "register", "user:alice", "--owner", "o", cwd=ROOT)
+        assert json.loads(done.stdout)["registered"] is registered
+        assert (done.returncode, done.stderr) == (0 if registered else 1, "")
+
+
+@pytest.mark.parametrize(("closed", "codes"), ((">&- 2>&-", [4, 3]), ("2>&-", [0, 0])))
+def test_process_starts_with_closed_streams(tmp_path: Path, closed: str, codes: list[int]) -> None:
+    """The real registry, whose files get none of their numbers: it opens again afterwards."""
+    shell = ("/bin/sh", "-c", f'exec "$@" <&- {closed}', "sh", *CLI, "--data-dir", tmp_path / "r")
+    done = [run_program(*shell, verb, "user:a", cwd=ROOT) for verb in ("register", "lookup")]
+    assert [each.returncode for each in done] == codes

@@ -8,6 +8,7 @@ import signal
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -137,10 +138,7 @@ async def test_an_unforeseen_error_under_a_write_is_unknown(
     running: RunningNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It may have come after the write was handed on; the log holds the traceback."""
-
-    def explode(*_: object) -> None:
-        raise ZeroDivisionError("surprise")
-
+    explode = Mock(side_effect=ZeroDivisionError("surprise"))
     monkeypatch.setattr(running.replica, "propose", explode)
     monkeypatch.setattr(running.replica, "read_barrier", lambda *_: None)
     monkeypatch.setattr(running.replica, "view", explode)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -14,6 +13,7 @@ import pytest
 from namestore import errors, testing
 from namestore.client.values import Refusal
 from namestore.policy import policy_from
+from tests.support.programs import run_program
 
 _PYTHON = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 GUIDE = Path(__file__).parents[2] / "docs/guides/testing-your-application.md"
@@ -35,14 +35,7 @@ def test_the_guide_works_as_it_is_written(tmp_path: Path) -> None:
     # By name, as this environment may be older than the entry point.
     options = ("-p", "namestore.pytest_plugin", "-W", "error", "--rootdir", tmp_path)
     loop_scope = "asyncio_default_fixture_loop_scope=function"
-    ran = subprocess.run(
-        [sys.executable, "-m", "pytest", *map(str, options), "-o", loop_scope],
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
+    ran = run_program(sys.executable, "-m", "pytest", *options, "-o", loop_scope, cwd=tmp_path)
     assert "7 passed" in ran.stdout, ran.stdout + ran.stderr
 
 

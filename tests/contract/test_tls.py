@@ -8,6 +8,7 @@ import ssl
 import stat
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -129,15 +130,11 @@ def test_a_certificate_that_is_not_valid_yet_is_used_later(
     old = certificate.current()
     authority.issue("n1")
     with monkeypatch.context() as patch:
-        patch.setattr(tls, "load_contexts", _refuse)
+        patch.setattr(tls, "load_contexts", Mock(side_effect=ConfigError("not valid yet")))
         assert certificate.current() is old
     assert certificate.current() is old
     monkeypatch.setattr(time, "monotonic", lambda: now + 120)
     assert certificate.current() is not old
-
-
-def _refuse(*_: object) -> None:
-    raise ConfigError("not valid yet")
 
 
 def test_a_node_uri_escapes_what_separates() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import threading
 from collections.abc import Callable
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -153,10 +154,7 @@ def test_a_name_is_looked_up_again_where_no_thread_was_to_be_had(
     b = stage.station("n2")
     sockets = Sockets(lambda host, port: [SocketAddress(socket.AF_INET, ("127.0.0.1", b.port))])
     a = stage.station("n1", sockets=sockets)
-
-    def fail(_: threading.Thread) -> None:
-        raise RuntimeError("can't start new thread")
-
+    fail = Mock(side_effect=RuntimeError("can't start new thread"))
     with monkeypatch.context() as broken:
         broken.setattr(threading.Thread, "start", fail)
         a.transport.set_address("n2", "example.test:1")

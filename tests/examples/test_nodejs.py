@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.programs import run_program
 from tests.support.served_node import served_node
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -30,10 +31,7 @@ def test_nodejs_registers_names(tmp_path: Path) -> None:
     subprocess.run(install, cwd=example, check=True, timeout=200, capture_output=True)
 
     def register(endpoint: str, name: str, owner: str) -> str:
-        command = ["node", "register.js", endpoint, name, owner]
-        return subprocess.run(
-            command, cwd=example, check=False, timeout=60, capture_output=True, text=True
-        ).stdout
+        return run_program("node", "register.js", endpoint, name, owner, cwd=example).stdout
 
     with served_node(tmp_path / "node") as node:
         assert register(node.endpoint, "user:alice", "ann") == "granted user:alice\n"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any
 import pytest
 
 from namestore import embedded
+from tests.support.programs import run_program
 
 README = Path(__file__).resolve().parents[2] / "README.md"
 
@@ -95,12 +95,7 @@ def test_examples_pass_a_strict_type_checker(tmp_path: Path) -> None:
         *("--allow-untyped-defs", "--allow-untyped-calls", "--allow-incomplete-defs"),
         *("--disable-error-code=no-redef", "--follow-imports=silent"),
     )
-    checked = subprocess.run(
-        [sys.executable, "-m", "mypy", "--strict", *lenient, "."],
-        cwd=tmp_path,
-        env={**os.environ, "MYPYPATH": str(README.parent)},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    mypy = (sys.executable, "-m", "mypy", "--strict", *lenient, ".")
+    environment = os.environ | {"MYPYPATH": str(README.parent)}
+    checked = run_program(*mypy, cwd=tmp_path, env=environment, timeout=250)
     assert checked.returncode == 0, checked.stdout

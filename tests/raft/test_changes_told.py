@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 from tests.raft.cluster import Cluster, led_by_a
 
 
@@ -32,10 +34,9 @@ def test_a_listener_that_fails_changes_nothing() -> None:
     """What it does is its own affair: the replica goes on."""
     cluster = led_by_a("a")
 
-    def fail() -> None:
-        raise RuntimeError("the listener's loop is closed")
-
-    cluster.engines["a"].apply.changed = fail
+    cluster.engines["a"].apply.changed = Mock(
+        side_effect=RuntimeError("the listener's loop is closed")
+    )
     write = cluster.write("a", "n:alice", "u")
     cluster.settle()
     assert write.heard == [True]

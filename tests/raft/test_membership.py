@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -219,15 +220,8 @@ def test_a_node_gets_its_removal_only_after_the_commit() -> None:
     cluster = led_by_a("ab")
     log = cluster.disks["a"].log
     cluster.order("a", Remove("b"))
-    synced = log.sync
-
-    def fail() -> None:
-        raise Killed
-
-    log.sync = fail  # type: ignore[method-assign]
-    with pytest.raises(Killed):
+    with patch.object(log, "sync", side_effect=Killed), pytest.raises(Killed):
         cluster.turn("a")
-    log.sync = synced  # type: ignore[method-assign]
     cluster.deliver("a", "b")
     cluster.crash("a")
     assert cluster.engines["b"].raft.membership.get("b") is not None

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import shutil
-import subprocess
 import sys
 from pathlib import Path
+
+from tests.support.programs import run_program
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -20,17 +21,8 @@ def build_wheel(directory: Path) -> Path:
         shutil.copytree(ROOT / name, directory / name)
     for name in ("pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, directory)
-    command = [
-        sys.executable,
-        "-m",
-        "pip",
-        "wheel",
-        "--no-deps",
-        directory,
-        "-w",
-        directory / "dist",
-    ]
-    built = subprocess.run(command, capture_output=True, text=True, timeout=250, check=False)
+    pip = (sys.executable, "-m", "pip", "wheel", "--no-deps")
+    built = run_program(*pip, directory, "-w", directory / "dist", timeout=250)
     assert built.returncode == 0, built.stdout + built.stderr
     (wheel,) = (directory / "dist").glob("*.whl")
     return wheel

@@ -6,6 +6,7 @@ import socket
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -73,10 +74,9 @@ def test_certificates_are_followed_when_a_link_changes(tmp_path: Path) -> None:
 
 def test_a_node_waits_for_its_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a power failure it may start later. A supervisor restarts the node until then."""
-
-    def fail(*_: Any, **__: Any) -> None:
-        raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
-
+    fail = Mock(
+        side_effect=socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+    )
     monkeypatch.setattr(socket, "getaddrinfo", fail)
     with ExitStack() as claims, pytest.raises(Unavailable, match="cannot be resolved yet"):
         claim("n1.example.org:7101", claims)

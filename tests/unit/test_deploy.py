@@ -17,6 +17,7 @@ from namestore import __version__
 from namestore.config import ClusterConfig, load
 from namestore.server import EXIT_REMOVED, EXIT_STORAGE, EXIT_USAGE
 from namestore.server.http.metrics import METRICS
+from tests.support.programs import run_program
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
@@ -36,9 +37,7 @@ def run(program: str, *arguments: object) -> subprocess.CompletedProcess[str]:
     path = shutil.which(program)
     if path is None:
         pytest.skip(f"{program} is not installed")
-    result = subprocess.run(
-        [path, *map(str, arguments)], capture_output=True, text=True, timeout=60, check=False
-    )
+    result = run_program(path, *arguments)
     assert result.returncode == 0, result.stdout + result.stderr
     return result
 

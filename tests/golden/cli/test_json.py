@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -179,10 +180,7 @@ def test_json_errors_are_as_they_were_released(
 ) -> None:
     """An error is an object with `error`, its reason, and `message`."""
 
-    def fail(method: str, asked: object) -> None:
-        raise error
-
-    store.before = fail
+    store.before = Mock(side_effect=error)
     check(case, store, "register", "user:a", "user:b", code=code)
 
 

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -63,11 +64,8 @@ async def test_a_node_does_not_start_with_a_part_of_a_backup(
     """It would grant the names that are missing. A supervisor starts it without --restore."""
     await registry.begun()
 
-    async def die(*_: object) -> None:
-        raise SystemExit
-
     with monkeypatch.context() as patch:
-        patch.setattr("namestore.server.restore.begin", die)
+        patch.setattr("namestore.server.restore.begin", Mock(side_effect=SystemExit))
         with pytest.raises(SystemExit):
             await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
     with pytest.raises(StorageError, match="with --restore again"):

@@ -13,15 +13,6 @@ from tests.support.observed_store import ObservedStore, observed_store, run_cli
 Run = Callable[..., Result]
 
 
-def raising(error: BaseException) -> Callable[..., None]:
-    """Returns a function that raises this error, whatever its arguments are."""
-
-    def fail(*_: object) -> None:
-        raise error
-
-    return fail
-
-
 @pytest.fixture
 def store() -> Iterator[ObservedStore]:
     with observed_store() as made:

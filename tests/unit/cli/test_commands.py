@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
 import pytest
 
@@ -51,10 +52,9 @@ def test_unusable_request_id_is_bad_usage(
 
 def test_unknown_outcome_says_how_to_ask_again(run: Run, store: ObservedStore) -> None:
     """The error shows the request id that was sent."""
-
-    def lose(method: str, asked: object) -> None:
-        raise errors.OutcomeUnknown("the answer was lost", request_id="00ff", name="post:a")
-
+    lose = Mock(
+        side_effect=errors.OutcomeUnknown("the answer was lost", request_id="00ff", name="post:a")
+    )
     store.after = lose
     for command, advice in (
         (("register", "post:a"), "run the same command with this --request-id"),

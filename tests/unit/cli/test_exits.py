@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
 from namestore import errors
 from namestore.cli.output import exit_code, reason
 from tests.support.observed_store import ObservedStore
-from tests.unit.cli.conftest import Run, raising
+from tests.unit.cli.conftest import Run
 
 EXPECTED = {
     errors.InvalidRequest: 2,
@@ -59,7 +60,7 @@ def test_error_ends_the_command_with_its_code(
     kind: type[Exception], code: int, run: Run, store: ObservedStore
 ) -> None:
     """1 refused, 2 bad request, 3 certainly not done, 4 may have been done."""
-    store.before = raising(kind("it went wrong"))
+    store.before = Mock(side_effect=kind("it went wrong"))
     result = run("list")
     assert result.exit_code == code
     assert "it went wrong" in result.stderr

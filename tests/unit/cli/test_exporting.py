@@ -10,13 +10,14 @@ from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from namestore import errors
 from namestore.client.values import NameRecord
 from tests.support.observed_store import ObservedStore, observed_store, run_cli
-from tests.unit.cli.conftest import Run, raising
+from tests.unit.cli.conftest import Run
 
 AWKWARD = {
     "user:a,b": "o",
@@ -101,7 +102,9 @@ def test_an_output_file_that_cannot_be_written_is_reported(
 ) -> None:
     """The exit code is 3. The error names the given file, not the temporary one."""
     fill(store)
-    monkeypatch.setattr(os, "fsync", raising(OSError(errno.ENOSPC, "No space left on device")))
+    monkeypatch.setattr(
+        os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
+    )
     path = tmp_path / "names"
     result = run("export", "--output", str(path))
     assert result.exit_code == 3

@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,7 +15,7 @@ from namestore import errors
 from namestore.cli.name_files import seekable
 from namestore.policy import Policy
 from tests.support.observed_store import ObservedStore, observed_store, run_cli
-from tests.unit.cli.conftest import Run, raising
+from tests.unit.cli.conftest import Run
 
 TWO = {"user:alice": "account-1", "user:zo\u00e9": "account-2"}
 
@@ -108,7 +109,7 @@ def test_a_name_that_is_only_reserved_is_not_yours_yet(run: Run, store: Observed
 def test_a_pipe_needs_room_for_its_copy(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing was registered, and the error says what to do."""
     monkeypatch.setattr(
-        shutil, "copyfileobj", raising(OSError(errno.ENOSPC, "No space left on device"))
+        shutil, "copyfileobj", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
     )
     reader, writer = os.pipe()
     os.close(writer)

@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,7 +15,7 @@ from namestore.cli import streams
 from namestore.client.values import NameEvent
 from namestore.policy import Policy
 from tests.support.observed_store import ObservedStore
-from tests.unit.cli.conftest import Run, raising
+from tests.unit.cli.conftest import Run
 
 NOW, LATER = "2030-01-01T00:00:00.000Z", "2030-01-01T00:01:00.000Z"
 
@@ -82,7 +83,7 @@ def test_a_watch_continues_with_a_change_that_was_not_printed(
     run: Run, filled: ObservedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An interrupt in the middle of a line does not lose the change."""
-    monkeypatch.setattr(streams, "_event_line", raising(KeyboardInterrupt()))
+    monkeypatch.setattr(streams, "_event_line", Mock(side_effect=KeyboardInterrupt()))
     result = run("watch", "--from-revision", "3")
     assert (result.exit_code, result.stdout) == (130, "")
     assert "--from-revision 3\n" in result.stderr
@@ -90,7 +91,7 @@ def test_a_watch_continues_with_a_change_that_was_not_printed(
 
 def test_a_feed_that_cannot_go_on_says_why(run: Run, store: ObservedStore) -> None:
     """The error names the oldest revision that is still kept."""
-    store.before = raising(errors.RevisionCompacted("not kept", oldest_revision="77"))
+    store.before = Mock(side_effect=errors.RevisionCompacted("not kept", oldest_revision="77"))
     result = run("watch", "--json")
     assert result.exit_code == 1
     last = json.loads(result.stdout.splitlines()[-1])

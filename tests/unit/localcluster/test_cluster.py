@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Mapping
+from unittest.mock import Mock
 
 import pytest
 
@@ -68,10 +69,7 @@ def test_a_failed_up_ends_what_it_started(
     assert "this is why it failed" in failure.value.log_tail
     assert cluster.running() == ["n1"]
 
-    def interrupted() -> dict[str, NodeStatus]:
-        raise KeyboardInterrupt
-
-    cluster.statuses = interrupted  # type: ignore[method-assign]
+    cluster.statuses = Mock(side_effect=KeyboardInterrupt)  # type: ignore[method-assign]
     with pytest.raises(KeyboardInterrupt):
         cluster.bring_up(10)
     assert cluster.running() == ["n1"]

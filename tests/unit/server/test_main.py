@@ -11,6 +11,7 @@ import socket
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import click
 import pytest
@@ -129,11 +130,7 @@ def test_main_tells_why_a_node_does_not_start(
     run: Run, monkeypatch: pytest.MonkeyPatch, error: Exception, code: int
 ) -> None:
     """A sentence for people; one JSON object for machines."""
-
-    def serve(config: ClusterConfig, node_id: str) -> int:
-        raise error
-
-    monkeypatch.setattr(server_main, "serve", serve)
+    monkeypatch.setattr(server_main, "serve", Mock(side_effect=error))
     assert run("--dev") == (code, f"namestore-server: {error}\n")
     exit_code, output = run("--dev", "--log-format", "json")
     event = json.loads(output)
@@ -165,17 +162,10 @@ def test_serve_logs_what_nobody_foresaw(
     """Exit code 1, and the traceback in the log; storage errors are the caller's to tell."""
     config = server_main.dev_config("unused", "127.0.0.1:0")
     monkeypatch.setattr(server_main.sys, "setswitchinterval", lambda _: None)
-
-    def failing(error: Exception) -> Callable[..., None]:
-        def run(_: object) -> None:
-            raise error
-
-        return run
-
-    monkeypatch.setattr(ServerProcess, "run", failing(InvariantViolation("surprise")))
+    monkeypatch.setattr(ServerProcess, "run", Mock(side_effect=InvariantViolation("surprise")))
     assert server_main.serve(config, "dev") == 1
     assert "surprise" in caplog.text
-    monkeypatch.setattr(ServerProcess, "run", failing(DirectoryInUse("lock")))
+    monkeypatch.setattr(ServerProcess, "run", Mock(side_effect=DirectoryInUse("lock")))
     with pytest.raises(DirectoryInUse):
         server_main.serve(config, "dev")
 

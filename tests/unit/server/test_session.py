@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from typing import Any
+from unittest.mock import AsyncMock
 
 import grpc
 import pytest
@@ -155,10 +156,7 @@ async def test_an_unexpected_error_is_an_unknown_outcome(
     caller: Caller, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It is logged, and the other calls of the message are answered."""
-
-    async def fails(*_: object) -> None:
-        raise ZeroDivisionError("surprise")
-
+    fails = AsyncMock(side_effect=ZeroDivisionError("surprise"))
     monkeypatch.setattr(caller.node, "release", fails)
     release = Item(id=1, release=pb.ReleaseRequest(name="user:a"))
     caller.say(release, registers=registers({2: "user:b"}))

@@ -9,6 +9,7 @@ import signal
 import time
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -169,11 +170,8 @@ def test_a_disk_that_fails_while_closing_leaves_no_lock(
     log.save_vote(log.term + 1, "n1")
     log.sync()
 
-    def fails(*_: object) -> None:
-        raise OSError(5, "Input/output error")
-
     with monkeypatch.context() as patch:
-        patch.setattr(os, "pwrite", fails)
+        patch.setattr(os, "pwrite", Mock(side_effect=OSError(5, "Input/output error")))
         with pytest.raises(DiskFailed, match="closing the log failed"):
             held.close()
     held = _open(used)

@@ -7,7 +7,7 @@ import os
 import shutil
 from collections import namedtuple
 from pathlib import Path
-from typing import Any, NoReturn
+from unittest.mock import Mock
 
 import pytest
 
@@ -55,11 +55,8 @@ def test_a_node_killed_while_installing_fetches_the_snapshot_again(
     _fetch(incoming, checkpoint)
     assert incoming.verify()
 
-    def die(*_: Any) -> NoReturn:
-        raise Killed
-
     with monkeypatch.context() as patch:
-        patch.setattr(state_store, "_make_current", die)
+        patch.setattr(state_store, "_make_current", Mock(side_effect=Killed))
         with pytest.raises(Killed):
             follower.install(incoming.directory)
     follower.close()
@@ -81,11 +78,8 @@ def test_files_whose_sync_failed_are_fetched_again(
     first = incoming.wanted()
     _fetch(incoming, checkpoint)
 
-    def fail(_: int) -> NoReturn:
-        raise OSError(errno.EIO, "Input/output error")
-
     with monkeypatch.context() as patch:
-        patch.setattr(os, "fsync", fail)
+        patch.setattr(os, "fsync", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
         with pytest.raises(DiskFailed, match="reading back"):
             incoming.verify()
     incoming = IncomingDirectory(tmp_path / "incoming")

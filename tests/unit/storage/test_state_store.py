@@ -10,6 +10,7 @@ import zlib
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -253,10 +254,7 @@ def test_after_a_failed_write_every_call_is_refused(
     state: RocksState, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Closing flushes nothing more."""
-
-    def fail(*_: object, **__: object) -> None:
-        raise DiskFailed("IO error: No space left on device")
-
+    fail = Mock(side_effect=DiskFailed("IO error: No space left on device"))
     with monkeypatch.context() as patch:
         patch.setattr(rocksdb, "write", fail)
         with pytest.raises(DiskFailed):
@@ -380,18 +378,10 @@ def test_a_stalled_write_waits_without_the_interpreter_lock(
     """RocksDB is told not to wait for its compaction, and the write is repeated."""
     naps: list[float] = []
     monkeypatch.setattr(rocksdb.time, "sleep", naps.append)
-
-    class Stalling:
-        calls = 0
-
-        def write(self, *_: object) -> None:
-            self.calls += 1
-            if self.calls < 3:
-                raise RuntimeError("Result incomplete: Write stall")
-
-    database = Stalling()
-    rocksdb.write(database, home, {b"n": b"1"}, threading.Lock())  # type: ignore[arg-type]
-    assert (database.calls, len(naps)) == (3, 2)
+    stall = RuntimeError("Result incomplete: Write stall")
+    database = Mock(write=Mock(side_effect=[stall, stall, None]))
+    rocksdb.write(database, home, {b"n": b"1"}, threading.Lock())
+    assert (database.write.call_count, len(naps)) == (3, 2)
 
 
 def test_a_reopened_state_keeps_its_filters_and_limits(home: Path, state: RocksState) -> None:

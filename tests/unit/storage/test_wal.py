@@ -10,6 +10,7 @@ import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -472,18 +473,13 @@ def test_writes_names_and_truncations_are_synced(
 
 def test_a_file_system_without_fallocate(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The log works, slower. A full disk is reported as one."""
-
-    def refuses(code: int) -> Callable[..., None]:
-        def fallocate(*_: object) -> None:
-            raise OSError(code, os.strerror(code))
-
-        return fallocate
-
     log = Wal.open(directory, WalLimits(segment_bytes=1 << 20))
-    monkeypatch.setattr(os, "posix_fallocate", refuses(errno.EOPNOTSUPP))
+    monkeypatch.setattr(
+        os, "posix_fallocate", Mock(side_effect=OSError(errno.EOPNOTSUPP, "refused"))
+    )
     log.append([LogEntry(b"y" * 3000, 81, 1)])
     log.sync()
-    monkeypatch.setattr(os, "posix_fallocate", refuses(errno.ENOSPC))
+    monkeypatch.setattr(os, "posix_fallocate", Mock(side_effect=OSError(errno.ENOSPC, "refused")))
     log.append([LogEntry(b"y" * 600_000, 82, 1)])
     with pytest.raises(DiskFailed, match="the disk is full"):
         log.sync()
@@ -501,10 +497,7 @@ def test_after_a_failure_every_call_is_refused(
     if call != "sync":
         log.sync()
         log.save_vote(1000, None)
-
-    def fails(*_: object) -> None:
-        raise OSError(errno.EIO, "Input/output error")
-
+    fails = Mock(side_effect=OSError(errno.EIO, "Input/output error"))
     with monkeypatch.context() as patch:
         patch.setattr(os, "pwrite", fails)
         patch.setattr(os, "pread", fails)
