@@ -38,6 +38,8 @@ ELECTION_S = 1.5
 # A little longer than a heartbeat of either.
 BEAT_S = 0.11
 FOREVER_S = 10**6
+# Proposals are not joined into one entry.
+UNJOINED = Bounds(message_bytes=65536, entry_names=1)
 
 
 class Answer:
@@ -126,7 +128,9 @@ class Disk:
 
 
 class Cluster:
-    """Nodes named by single letters. After `start` all are connected, and none leads.
+    """Nodes named by single letters. At first all run and are connected, and none leads.
+
+    If `members` are given, the other nodes only run beside them.
 
     Attributes:
         engines: The nodes that run.
@@ -135,7 +139,7 @@ class Cluster:
         formats: Of the release on a node, by node.
     """
 
-    def __init__(self, nodes: str, bounds: Bounds | None = None) -> None:
+    def __init__(self, nodes: str, bounds: Bounds | None = None, members: str = "") -> None:
         self.nodes = list(nodes)
         self.now = 1000.0
         self.running: set[str] = set()
@@ -143,7 +147,7 @@ class Cluster:
         self._cut: set[frozenset[str]] = set()
         self._live: set[frozenset[str]] = set()
         self.bounds = bounds or Bounds()
-        self.membership = Membership(tuple(Member(n, f"{n}:1", f"{n}:2") for n in self.nodes))
+        self.membership = Membership(tuple(Member(n, f"{n}:1", f"{n}:2") for n in members or nodes))
         self.disks = {node: Disk(f"disk-{node}") for node in self.nodes}
         self.engines: dict[str, RaftNode] = {}
         self.wires: dict[str, Wire] = {}
@@ -154,6 +158,10 @@ class Cluster:
         self.hold_jobs = False
         self.skew_ms: dict[str, int] = {}
         self._lives = self._requests = self._wipes = 0
+        for node in self.nodes:
+            self.boot(node)
+            self.running.add(node)
+        self._connect_all()
 
     def wipe(self, node: str) -> None:
         """The disk of a node that is down is replaced by an empty one."""
@@ -243,6 +251,10 @@ class Cluster:
         assert refused is None
         return answer
 
+    def write_many(self, node: str, count: int, prefix: str = "n:") -> list[Answer]:
+        """Proposes so many numbered names for the owner u."""
+        return [self.write(node, f"{prefix}{number}", "u") for number in range(count)]
+
     def owner(self, node: str, name: str) -> str | None:
         (data,) = self.disks[node].state.get_many([name_key(name)])
         return None if data is None else decode_record(data).owner
@@ -256,19 +268,7 @@ class Cluster:
         disk.log.drop_through(self.engines[node].apply.applied_index)
         disk.log.sync()
 
-    def terms(self, node: str) -> list[int]:
-        log = self.disks[node].log
-        indexes = range(log.first_index, log.last_index + 1)
-        return [term for index in indexes if (term := log.term_at(index)) is not None]
-
     # -- processes and links ----------------------------------------------------------------
-
-    def start(self) -> None:
-        """Boots and connects everybody."""
-        for node in self.nodes:
-            self.boot(node)
-            self.running.add(node)
-        self._connect_all()
 
     def crash(self, *nodes: str) -> None:
         """Power off: connections break, what is under way to and from the node is lost."""
@@ -365,6 +365,12 @@ class Cluster:
             queue = self.links.get((source, target))
         return delivered
 
+    def talk(self, one: str, other: str, rounds: int = 1) -> None:
+        """Delivers what one has sent, and then the other's answers."""
+        for _ in range(rounds):
+            self.deliver(one, other)
+            self.deliver(other, one)
+
     def flush(self, among: str = "") -> None:
         """Delivers and ticks until nobody has anything to say, in no time."""
         for _ in range(200):
@@ -410,8 +416,7 @@ class Cluster:
     def elect(self, node: str, among: str = "") -> None:
         """Makes the node lead by the votes of those, without touching the others."""
         for peer in among or self.nodes:  # what is under way would look like a leader's word
-            self.deliver(peer, node)
-            self.deliver(node, peer)
+            self.talk(peer, node)
         self.pass_time(ELECTION_S)
         self.turn(node, campaign=True)
         followers = [peer for peer in (among or self.nodes) if peer != node]
@@ -419,21 +424,9 @@ class Cluster:
         for _ in range(3):  # before a leader that is still there can speak
             for peer in followers:
                 if not self.leads(node):
-                    self.deliver(node, peer)
-                    self.deliver(peer, node)
+                    self.talk(node, peer)
         self.flush(among)
         assert self.leads(node), f"{node} was not elected"
-
-    def elect_any(self, among: str) -> str:
-        """Makes one of them lead that can; says who."""
-        for _ in range(3):
-            for node in among:
-                self.pass_time(ELECTION_S)
-                self.turn(node, campaign=True)
-                self.flush(among)
-                if self.leads(node):
-                    return node
-        raise AssertionError(f"none of {among} was elected")
 
     def first_leader(self, node: str) -> None:
         """As `elect`, and everybody has heard of it."""
@@ -441,16 +434,8 @@ class Cluster:
         self.settle()
 
 
-def started(nodes: str, bounds: Bounds | None = None) -> Cluster:
-    """A cluster without a leader. Proposals are not joined into one entry."""
-    cluster = Cluster(nodes, bounds or Bounds(message_bytes=65536, entry_names=1))
-    cluster.start()
-    return cluster
-
-
 def led_by_a(nodes: str = "abc", bounds: Bounds | None = None) -> Cluster:
     """a leads, and everybody has heard of it."""
     cluster = Cluster(nodes, bounds)
-    cluster.start()
     cluster.first_leader("a")
     return cluster

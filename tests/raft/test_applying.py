@@ -1,6 +1,8 @@
-"""What happens when an entry cannot be applied, means something else, or does not fit."""
+"""Applying entries: who hears of it, what cannot be applied, and when a node serves again."""
 
 from __future__ import annotations
+
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,14 +12,13 @@ from namestore.raft import apply
 from namestore.raft.config import Bounds
 from namestore.raft.raft import KIND_COMMANDS
 from namestore.storage.interfaces import LogEntry
-from tests.raft.cluster import Cluster, led_by_a, started
+from tests.raft.cluster import UNJOINED, Cluster, led_by_a
 
 
 def test_a_callback_that_raises_changes_nothing() -> None:
     """Every replica applies every entry once, even if a caller's callback raises. PySyncObj applies
     the entry again on that node."""
-    cluster = started("abc")
-    cluster.first_leader("a")
+    cluster = led_by_a("abc", UNJOINED)
     cluster.write("a", "n:alice", "bob", fails=True)
     cluster.settle()
     cluster.grant("a", "n:zoe", "zoe")
@@ -47,8 +48,7 @@ def test_a_node_serves_once_it_has_applied_what_it_replays() -> None:
     """After a crash, a node may have to apply thousands of entries again. If it served earlier,
     callers would wait for all of them."""
     cluster = led_by_a("abc", Bounds(entry_names=1, apply_bytes=1))  # one entry a turn
-    for number in range(100):
-        cluster.write("a", f"n:{number}", "x")
+    cluster.write_many("a", 100)
     cluster.settle(seconds=20)
     committed = cluster.engines["a"].raft.commit_index
     cluster.crash("b", "c")
@@ -72,12 +72,10 @@ def test_a_node_that_was_away_serves_once_little_is_left(
     monkeypatch.setattr(apply, "_BEHIND_ENTRIES", 5)
     cluster = led_by_a("abc", Bounds(entry_names=1, apply_bytes=1))  # one entry a turn
     cluster.isolate("c")
-    for number in range(10):
-        cluster.write("a", f"n:{number}", "x")
+    cluster.write_many("a", 10)
     for _ in range(20):
         cluster.turn("a")
-        cluster.deliver("a", "b")
-        cluster.deliver("b", "a")
+        cluster.talk("a", "b")
     committed = cluster.engines["a"].raft.commit_index
     cluster.settle("ab", seconds=away_s)
     if restarts:
@@ -99,3 +97,37 @@ def _applied_when_it_serves(cluster: Cluster, node: str) -> int:
         if told.status().serving:
             return told.apply.applied_index
     raise AssertionError(f"{node} does not serve")
+
+
+def _told(cluster: Cluster, node: str) -> list[int]:
+    """The revisions at which somebody is told, from now on."""
+    told: list[int] = []
+    state = cluster.disks[node].state
+    cluster.engines[node].apply.changed = lambda: told.append(state.meta.revision)
+    return told
+
+
+def test_changes_of_one_turn_are_told_once() -> None:
+    """When they are visible; a turn in which nothing changed tells nothing."""
+    cluster = led_by_a()
+    told = {node: _told(cluster, node) for node in "abc"}
+    cluster.write_many("a", 10)
+    cluster.settle()
+    assert [each[-1] for each in told.values()] == [10, 10, 10]
+    for each in told.values():
+        assert each == sorted(set(each))
+        assert len(each) < 10
+    cluster.settle(seconds=5)
+    assert [each[-1] for each in told.values()] == [10, 10, 10]
+
+
+def test_a_listener_that_fails_changes_nothing() -> None:
+    """What it does is its own affair: the replica goes on."""
+    cluster = led_by_a("a")
+
+    cluster.engines["a"].apply.changed = Mock(
+        side_effect=RuntimeError("the listener's loop is closed")
+    )
+    write = cluster.write("a", "n:alice", "u")
+    cluster.settle()
+    assert write.heard == [True]

@@ -11,7 +11,7 @@ from namestore.raft.config import Bounds
 from namestore.raft.proposals import Proposal
 from namestore.raft.replica import Step
 from namestore.raft.transport.messages import decode
-from tests.raft.cluster import Answer, Cluster, led_by_a, started
+from tests.raft.cluster import UNJOINED, Answer, Cluster, led_by_a
 from tests.support.registry_driver import register, register_all, register_each
 
 
@@ -19,8 +19,7 @@ from tests.support.registry_driver import register, register_all, register_each
 def test_a_forwarded_command_survives_its_connection(lost: str) -> None:
     """Question or answer lost with a connection while the leader stays: it is asked again, under
     the same request_id, and the caller is answered once."""
-    cluster = started("abc")
-    cluster.first_leader("a")
+    cluster = led_by_a("abc", UNJOINED)
     answer = cluster.write("b", "n:alice", "bob")
     cluster.turn("b")
     if lost == "answer":
@@ -35,7 +34,7 @@ def test_a_forwarded_command_survives_its_connection(lost: str) -> None:
 def test_a_change_of_leader_does_not_mean_not_applied() -> None:
     """Forwarded and in the leader's log when that dies, and committed by the next: the library says
     "leader changed, without command commit"; namestore asks the next leader and tells the truth."""
-    cluster = started("abc")
+    cluster = Cluster("abc", UNJOINED)
     cluster.first_leader("b")
     dave = cluster.write("c", "n:dave", "dave")
     cluster.turn("c")
@@ -68,8 +67,7 @@ def test_overloaded_is_said_only_of_what_was_never_handed_on() -> None:
         assert full is None
     for _ in "two":
         cluster.turn("b")  # asks again
-        cluster.deliver("b", "a")
-        cluster.deliver("a", "b")
+        cluster.talk("b", "a")
     assert not any(isinstance(heard, Unavailable) for heard in alice.heard)
     cluster.heal("a", "c")
     cluster.settle()
@@ -100,8 +98,7 @@ def test_a_forward_that_the_network_repeats_is_taken_once() -> None:
     messages = cluster.take("b", "a")
     cluster.put("b", "a", [message for message in messages for _ in "twice"])
     cluster.cut("a", "c")
-    cluster.deliver("b", "a")
-    cluster.deliver("a", "b")
+    cluster.talk("b", "a")
     assert not any(isinstance(heard, Unavailable) for heard in alice.heard)
     cluster.heal("a", "c")
     cluster.settle()
@@ -159,8 +156,7 @@ def test_a_leader_says_what_took_how_long_if_it_can(is_new: bool) -> None:
     cluster.pass_time(0.1)
     cluster.deliver("b", "a")
     cluster.pass_time(0.2)
-    cluster.deliver("a", "c")
-    cluster.deliver("c", "a")
+    cluster.talk("a", "c")
     cluster.pass_time(0.1)
     cluster.deliver("a", "b")
     assert len(answer.heard) == 1

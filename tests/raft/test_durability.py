@@ -90,14 +90,14 @@ def test_an_emptied_node_does_not_vote_under_its_identity() -> None:
     cluster.restart("b")
     cluster.heal("b", "c")
     assert not cluster.connected("b", "c")
-    with pytest.raises(AssertionError, match="was elected"):
-        cluster.elect_any("cb")
+    for node in "cb" * 3:
+        with pytest.raises(AssertionError, match="was not elected"):
+            cluster.elect(node, among="bc")
 
 
 def test_a_vote_outlives_every_crash() -> None:
     """One vote per term, also across a crash (paper, 5.2): the vote leaves after its sync."""
     cluster = Cluster("abc")
-    cluster.start()
     cluster.turn("a", campaign=True)
     cluster.deliver("a", "b")  # pre-vote
     cluster.deliver("b", "a")
@@ -116,22 +116,19 @@ def test_a_vote_outlives_every_crash() -> None:
 def _lagging(divergent: bool) -> Cluster:
     """c lags behind a snapshot of a, and may have a long tail of its own."""
     cluster = led_by_a("abc", Bounds(chunk_bytes=200, entry_names=1))
-    for number in range(5):
-        cluster.write("a", f"n:{number}", "u")
+    cluster.write_many("a", 5)
     cluster.settle()
     cluster.compact("c")
     if divergent:
         cluster.elect("c")
         cluster.settle()
         cluster.isolate("c")
-        for number in range(200):
-            cluster.write("c", f"n:ghost{number}", "u")
+        cluster.write_many("c", 200, "n:ghost")
         cluster.turn("c")
         cluster.elect("a", among="ab")
     else:
         cluster.isolate("c")
-    for number in range(30):
-        cluster.write("a", f"n:more{number}", "u")
+    cluster.write_many("a", 30, "n:more")
     cluster.settle("ab")
     cluster.compact("a")
     cluster.heal("a", "c")
@@ -150,8 +147,7 @@ def test_a_snapshot_arrives_whole_or_not_at_all(harm: str, divergent: bool) -> N
         cluster.turn("a")
         if _is_chunk(cluster.in_flight("a", "c")):
             break
-        cluster.deliver("a", "c")
-        cluster.deliver("c", "a")
+        cluster.talk("a", "c")
         if _is_chunk(cluster.in_flight("a", "c")):
             break
     chunks = [m for m in cluster.take("a", "c") if decode(m)["type"] == "snapshot_chunk"]

@@ -9,22 +9,15 @@ from namestore.raft.transport.messages import decode
 from tests.raft.cluster import Cluster
 
 
-def _talk(cluster: Cluster, one: str, other: str, rounds: int = 5) -> None:
-    for _ in range(rounds):
-        cluster.deliver(one, other)
-        cluster.deliver(other, one)
-
-
 def test_an_old_greeting_does_not_start_a_second_cluster() -> None:
     """c's last greeting from b says that b is new, but b has received entries since. c and an
     emptied a, which b refuses, must not start the cluster again."""
     cluster = Cluster("abc")
-    cluster.start()
     cluster.pass_time(1.5)
     cluster.turn("a", campaign=True)
     for peer in "bcbcbc":
         if not cluster.leads("a"):
-            _talk(cluster, "a", peer, 1)
+            cluster.talk("a", peer)
     assert cluster.leads("a")
     cluster.cut("a", "c")
     cluster.grant("a", "n:alice", "ann", among="ab")
@@ -36,7 +29,7 @@ def test_an_old_greeting_does_not_start_a_second_cluster() -> None:
     cluster.take("b", "c")  # b is silent for a moment
     cluster.pass_time(1.5)
     cluster.turn("c", campaign=True)
-    _talk(cluster, "c", "a")
+    cluster.talk("c", "a", rounds=5)
     assert not cluster.leads("c")
 
 
@@ -44,7 +37,6 @@ def test_an_emptied_node_is_dropped_before_it_is_asked_for_its_vote() -> None:
     """p accepts the emptied a while its log contains an uncommitted removal of a. The name that q
     granted with the help of a's old disk must stay granted."""
     cluster = Cluster("apq")
-    cluster.start()
     cluster.first_leader("p")
     cluster.settle()
     cluster.order("p", Remove("a"), timeout=10.0)
@@ -60,11 +52,11 @@ def test_an_emptied_node_is_dropped_before_it_is_asked_for_its_vote() -> None:
     cluster.take("a", "q")
     cluster.pass_time(1.5)
     cluster.turn("q", campaign=True)
-    _talk(cluster, "q", "a")
+    cluster.talk("q", "a", rounds=5)
     first = cluster.write("q", "n:alice", "ann")
     for _ in range(5):
         cluster.turn("q")
-        _talk(cluster, "q", "a", 1)
+        cluster.talk("q", "a")
     assert first.granted
     cluster.crash("a")
     cluster.wipe("a")
@@ -74,7 +66,7 @@ def test_an_emptied_node_is_dropped_before_it_is_asked_for_its_vote() -> None:
     cluster.crash("q")
     cluster.pass_time(1.5)
     cluster.turn("p", campaign=True)
-    _talk(cluster, "p", "a")
+    cluster.talk("p", "a", rounds=5)
     assert not cluster.leads("p")
 
 
@@ -88,16 +80,15 @@ def test_a_vote_is_that_of_a_disk_where_a_cluster_begins() -> None:
     late, and would have made two leaders of one term, who both gave a name away: whoever begins a
     cluster needs every vote."""
     cluster = Cluster("abcde")
-    cluster.start()
     cluster.flush()
     cluster.pass_time(1.5)
     cluster.turn("b", campaign=True)
     for peer in "cd":
-        _talk(cluster, "b", peer, 1)
+        cluster.talk("b", peer)
     assert cluster.engines["b"].raft.term == 1
     for peer in "ae":
         cluster.take("b", peer)
-    _talk(cluster, "b", "c", 1)
+    cluster.talk("b", "c")
     cluster.deliver("b", "d")
     late = cluster.take("d", "b")
     cluster.crash("c")
@@ -108,7 +99,7 @@ def test_a_vote_is_that_of_a_disk_where_a_cluster_begins() -> None:
     cluster.turn("a", campaign=True)
     for _ in range(3):
         for peer in "ce":
-            _talk(cluster, "a", peer, 1)
+            cluster.talk("a", peer)
     cluster.put("d", "b", late)
     cluster.deliver("d", "b")
     assert [node for node in "ab" if cluster.leads(node)] == []

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
+import pytest
+
+from namestore.errors import DiskFailed
 from namestore.raft.admin import Transfer
 from namestore.raft.config import Bounds
 from namestore.raft.raft import CAUGHT_UP_ENTRIES
@@ -54,8 +59,7 @@ def test_names_are_granted_while_the_next_leader_catches_up() -> None:
     it receives the last few."""
     cluster = led_by_a("abc", Bounds(entry_names=1))
     cluster.isolate("c")
-    for number in range(2 * CAUGHT_UP_ENTRIES):
-        cluster.write("a", f"n:{number}", "u")
+    cluster.write_many("a", 2 * CAUGHT_UP_ENTRIES)
     cluster.settle("ab")
     heard = cluster.order("a", Transfer("c"), timeout=100)
     cluster.settle("ab")
@@ -84,21 +88,13 @@ def test_no_snapshot_is_made_for_a_follower_that_is_away() -> None:
     cluster.heal("a", "c")
     while not cluster.disks["a"].state.checkpoints_held:
         cluster.settle("a", seconds=0.1)
-        cluster.deliver("a", "c")
-        cluster.deliver("c", "a")
+        cluster.talk("a", "c")
     cluster.crash("c")
     cluster.settle("ab", seconds=40)
-    made = []
     state = cluster.disks["a"].state
-    real = state.checkpoint
-
-    def checkpoint() -> object:
-        made.append(cluster.now)
-        return real()
-
-    state.checkpoint = checkpoint  # type: ignore[method-assign,assignment]
-    cluster.settle("ab", seconds=70)
-    assert made == []
+    with patch.object(state, "checkpoint", wraps=state.checkpoint) as checkpoint:
+        cluster.settle("ab", seconds=70)
+    checkpoint.assert_not_called()
     cluster.restart("c")
     cluster.settle(seconds=10)
     assert cluster.owner("c", "n:29") == "u"
@@ -108,12 +104,10 @@ def test_followers_wait_for_a_first_leader_whose_entries_they_never_got() -> Non
     """They cannot know whether it granted a name. When it returns, it leads again, and they
     continue from its log."""
     cluster = Cluster("abc")
-    cluster.start()
     cluster.turn("a", campaign=True)
     for peer in "bcbcbc":
         if not cluster.leads("a"):
-            cluster.deliver("a", peer)
-            cluster.deliver(peer, "a")
+            cluster.talk("a", peer)
     assert cluster.leads("a")
     cluster.crash("a")
     cluster.settle("bc")
@@ -133,3 +127,14 @@ def test_a_node_whose_disk_hangs_says_that_it_does_not_serve() -> None:
     cluster.pass_time(1.0)
     cluster.turn("b")
     assert [cluster.engines[node].status().serving for node in "abc"] == [False, True, False]
+
+
+def test_a_full_disk_does_not_end_a_node_at_rest(monkeypatch: pytest.MonkeyPatch) -> None:
+    """All nodes come to rest at the same time, and would end together, though nobody writes."""
+    cluster = led_by_a()
+    # What a job raised is handed to whoever began it.
+    monkeypatch.setattr(cluster.disks["b"].state, "tidy", lambda: DiskFailed("no room"))
+    cluster.settle(seconds=12.0)
+    cluster.write("a", "n:alice", "ann")
+    cluster.settle(seconds=1.0)
+    assert cluster.owner("b", "n:alice") == "ann"

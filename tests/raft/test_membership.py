@@ -19,9 +19,7 @@ from tests.support.memory_files import Killed
 
 def _one_voter() -> Cluster:
     """A cluster of a alone, with another process beside it that is no member yet."""
-    cluster = Cluster("ab", Bounds(entry_names=1, message_bytes=512 * 1024))
-    cluster.membership = Membership((Member("a", "a:1", "a:2"),))
-    cluster.start()
+    cluster = Cluster("ab", Bounds(entry_names=1, message_bytes=512 * 1024), members="a")
     cluster.elect("a")
     return cluster
 
@@ -32,9 +30,7 @@ def _add(cluster: Cluster, node: str, leader: str = "a") -> list[Any]:
 
 def _three_voters() -> Cluster:
     """A cluster of a, b and c, led by a. Node d runs, but is not a member yet."""
-    cluster = Cluster("abcd")
-    cluster.membership = Membership(tuple(Member(n, f"{n}:1", f"{n}:2") for n in "abc"))
-    cluster.start()
+    cluster = Cluster("abcd", members="abc")
     cluster.first_leader("a")
     return cluster
 
@@ -68,12 +64,10 @@ def test_a_leader_by_its_own_vote_speaks_after_it_is_durable() -> None:
             raise Killed
         synced()
 
-    log.sync = fail  # type: ignore[method-assign]
     cluster.write("a", "n:alice", "bob")
-    with pytest.raises(Killed):
+    with patch.object(log, "sync", fail), pytest.raises(Killed):
         cluster.turn("a", campaign=True)
     spoken = {decode(message)["term"] for message in cluster.in_flight("a", "b")}
-    log.sync = synced  # type: ignore[method-assign]
     assert all(term <= log.durable_vote[0] for term in spoken)
 
 
@@ -139,8 +133,7 @@ def _is_told(cluster: Cluster, leader: str, newcomer: str) -> None:
 
 def _goes_on(cluster: Cluster, leader: str, among: str) -> None:
     """Who is away needs a snapshot from now on."""
-    for number in range(10):
-        cluster.write(leader, f"n:{number}", "u")
+    cluster.write_many(leader, 10)
     cluster.settle(among)
     cluster.compact(leader)
 

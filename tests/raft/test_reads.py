@@ -7,14 +7,13 @@ from typing import Any
 import pytest
 
 from namestore.raft.transport.messages import encode
-from tests.raft.cluster import Cluster, led_by_a, started
+from tests.raft.cluster import UNJOINED, Cluster, led_by_a
 
 
 def test_a_leader_that_is_cut_off_answers_no_read_meanwhile() -> None:
     """Also before it knows that it was deposed: a read waits for a round of heartbeats that began
     after it came (thesis, 6.4)."""
-    cluster = started("abc")
-    cluster.first_leader("a")
+    cluster = led_by_a("abc", UNJOINED)
     cluster.isolate("a")
     assert cluster.leads("a")
     read = cluster.read("a")

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.raft.cluster import Answer, started
+from tests.raft.cluster import UNJOINED, Answer, led_by_a
 
 
 def _compacted_behind_a_deposed_leader() -> tuple[Any, Answer, Answer]:
     """a asks in vain for alice to be mallory's; b grants her to bob, and forgets those entries."""
-    cluster = started("abc")
-    cluster.first_leader("a")
+    cluster = led_by_a("abc", UNJOINED)
     cluster.isolate("a")
     mallory = cluster.write("a", "n:alice", "mallory")
     cluster.turn("a")
     cluster.elect("b", among="bc")
     bob = cluster.write("b", "n:alice", "bob")
-    for number in range(5):
-        cluster.write("b", f"n:{number}", "x")
+    cluster.write_many("b", 5)
     cluster.settle("bc")
     assert bob.granted
     cluster.compact("b")
@@ -41,8 +39,7 @@ def test_snapshot_messages_commit_nothing_of_our_log() -> None:
 def test_late_answers_meet_nobody_after_a_restart() -> None:
     """An answer meant for the process before is not an answer to this one's question: request
     numbers begin anywhere, and are not reused (compare paper, section 8)."""
-    cluster = started("abc")
-    cluster.first_leader("a")
+    cluster = led_by_a("abc", UNJOINED)
     assert not cluster.write("a", "n:alice", "bob").granted
     cluster.settle()
     cluster.write("b", "n:zoe", "zoe")

@@ -88,32 +88,33 @@ def _leave_behind(cluster: Cluster) -> None:
         cluster.flush("ab")
 
 
+def _catch_up_slowly(cluster: Cluster, bytes_per_s: int, seconds_max: int) -> list[int]:
+    """Limits the link from a to c until c has caught up. Returns the offset of each piece."""
+    room, pieces, end = 0.0, [], cluster.now + seconds_max
+    while cluster.engines["c"].apply.applied_index < 300:
+        assert cluster.now < end, "c does not catch up"
+        cluster.pass_time(0.05)
+        room = room + 0.05 * bytes_per_s if cluster.in_flight("a", "c") else 0.0
+        while (link := cluster.in_flight("a", "c")) and room >= len(link[0]):
+            room -= len(link[0])
+            told = decode(link[0])
+            if told["type"] == "snapshot_chunk":
+                pieces.append(told["offset"])
+            cluster.deliver("a", "c", 1)
+        for source, target in sorted(cluster.links.keys() - {("a", "c")}):
+            cluster.deliver(source, target)
+        for node in "abc":
+            cluster.turn(node)
+    return pieces
+
+
 def test_a_snapshot_gets_through_a_slow_link() -> None:
     """A piece takes longer than the leader waits before it repeats its offer. Each repetition asked
     for the piece again, until nothing else was on the way."""
     cluster = led_by_a("abc", Bounds(log_entries=20, entry_names=1, chunk_bytes=8192))
     _leave_behind(cluster)
     cluster.rejoin("c")
-    room, pieces = 0.0, []
-    for _ in range(8000):
-        cluster.now += 0.05
-        link = cluster.links.get(("a", "c"))
-        room = room + 0.05 * 6000 if link else 0.0  # 6000 bytes a second
-        while link and room >= len(link[0]):
-            room -= len(link[0])
-            told = decode(link[0])
-            if told["type"] == "snapshot_chunk":
-                pieces.append(told["offset"])
-            cluster.deliver("a", "c", 1)
-            link = cluster.links.get(("a", "c"))
-        for source, target in sorted(cluster.links):
-            if (source, target) != ("a", "c"):
-                cluster.deliver(source, target)
-        for node in "abc":
-            cluster.turn(node)
-        if cluster.engines["c"].apply.applied_index >= 300:
-            break
-    assert cluster.engines["c"].apply.applied_index >= 300
+    pieces = _catch_up_slowly(cluster, bytes_per_s=6000, seconds_max=400)
     assert len(pieces) < 2 * len(set(pieces))
 
 
@@ -130,21 +131,7 @@ def test_a_snapshot_reaches_a_node_that_the_majority_needs(
     cluster.isolate("b")
     cluster.rejoin("c")
     cluster.cut("b", "a", "c")
-    room = 0.0
-    for _ in range(2000):
-        cluster.now += 0.05
-        link = cluster.links.get(("a", "c"))
-        room = room + 0.05 * 20_000 if link else 0.0  # 20,000 bytes a second
-        while link and room >= len(link[0]):
-            room -= len(link[0])
-            cluster.deliver("a", "c", 1)
-            link = cluster.links.get(("a", "c"))
-        cluster.deliver("c", "a")
-        for node in "ac":
-            cluster.turn(node)
-        if cluster.engines["c"].apply.applied_index >= 300:
-            break
-    assert cluster.engines["c"].apply.applied_index >= 300
+    _catch_up_slowly(cluster, bytes_per_s=20_000, seconds_max=100)
 
 
 def test_what_no_message_could_hold_is_refused() -> None:

@@ -11,7 +11,7 @@ from namestore.core.commands import ENTRY_VERSION, Entry, decode_entry, encode_e
 from namestore.errors import StorageError
 from namestore.raft import apply, proposals
 from namestore.raft.config import Formats
-from tests.raft.cluster import Cluster, started
+from tests.raft.cluster import UNJOINED, Cluster
 
 OLD, NEW = ENTRY_VERSION, ENTRY_VERSION + 1
 # Three releases after each other: the second one reads the next format, the third one prefers it.
@@ -21,7 +21,7 @@ FIRST, SECOND, THIRD = Formats(OLD, OLD, OLD), Formats(OLD, NEW, OLD), Formats(O
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     """Three nodes of the first release."""
-    made = started("abc")
+    made = Cluster("abc", UNJOINED)
     at_work: list[str] = []
     turn = made.turn
 

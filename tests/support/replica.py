@@ -7,14 +7,14 @@ or only on request (`hold`).
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
 from namestore.core.commands import Entry, encode_entry
-from namestore.core.values import StateMeta, decode_meta
+from namestore.core.values import StateMeta
 from namestore.errors import NamestoreError, NoLeader, NoQuorum, Overloaded, ShuttingDown
 from namestore.raft.replica import (
     BarrierDone,
@@ -26,7 +26,7 @@ from namestore.raft.replica import (
     Role,
 )
 from namestore.storage.interfaces import StateView
-from tests.support.registry_driver import DictState, RegistryDriver
+from tests.support.registry_driver import RegistryDriver
 
 
 @dataclass
@@ -54,19 +54,6 @@ class Switches:
     hold: bool = False
     delay: float = 0.0
     slow_disk: bool = False
-
-
-class MemoryView(DictState):
-    """A copy of the state."""
-
-    def __init__(self, content: dict[bytes, bytes]) -> None:
-        super().__init__()
-        self.content = dict(content)
-
-    @property
-    def meta(self) -> StateMeta:
-        """Metadata of the state."""
-        return decode_meta(self.content.get(b"m"))
 
 
 def _nothing() -> None:
@@ -103,7 +90,6 @@ class FakeReplica:
         self.warnings: tuple[str, ...] = ()
         self.order_error: NamestoreError | None = None
         self.on_fatal: Callable[[Exception], None] | None = None
-        self.start_error: NamestoreError | None = None
         self.changed: Callable[[], None] | None = None
         self.before: Callable[[], object] = _nothing
         self.after: Callable[[], object] = _nothing
@@ -130,8 +116,7 @@ class FakeReplica:
     # -- Replica ----------------------------------------------------------------------------
 
     def start(self) -> None:
-        if self.start_error is not None:
-            raise self.start_error
+        """There is nothing to open."""
 
     def propose(self, commands: Sequence[bytes], timeout: float, done: Any, *_: Any) -> None:
         self.calls.proposals.append(list(commands))
@@ -171,7 +156,7 @@ class FakeReplica:
         self._run(lambda: self._answer(lambda: done(None)))
 
     def view(self, keys: Sequence[bytes] | None = None) -> AbstractContextManager[StateView]:
-        return self._view()
+        return nullcontext(self.registry.view())
 
     @property
     def meta(self) -> StateMeta:
@@ -263,7 +248,3 @@ class FakeReplica:
             self._held.append(answer)
         else:
             answer()
-
-    @contextmanager
-    def _view(self) -> Iterator[StateView]:
-        yield MemoryView(self.registry.state.content)

@@ -19,8 +19,9 @@ is synced after every step.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 from namestore.raft.config import Identity, Seams, Settings, Timing
 from namestore.raft.membership import Member, Membership
@@ -51,38 +52,19 @@ _PLACES = {
 }
 
 
-class _Peers:
-    """Everybody is connected unless the script says otherwise."""
-
-    def __init__(self) -> None:
-        self.lost: set[str] = set()
-
-    def keep(self, addresses: Mapping[str, str]) -> None:
-        """The script decides."""
-
-    def drop(self, node_id: str) -> None:
-        """The script decides."""
-
-    def recheck(self, reason_to_refuse: Callable[[Any], str | None]) -> None:
-        """Nobody is refused."""
-
-    def is_connected(self, node_id: str) -> bool:
-        return node_id not in self.lost
-
-    def greetings_of(self, node_id: str) -> list[Any]:
-        return []
-
-    def has_ended(self, node_id: str) -> bool:
-        return False
-
-
 class _Player:
     def __init__(self) -> None:
         self.now = 1000.0
         self.answered = 0
 
     def start(self, log: str, of: str = "abc") -> None:
-        self.log, self.peers = MemoryLog(), _Peers()
+        self.log, self.lost = MemoryLog(), set[str]()
+        # Everybody is connected unless the script says otherwise.
+        peers = Mock(
+            is_connected=lambda node_id: node_id not in self.lost,
+            greetings_of=lambda _: [],
+            has_ended=lambda _: False,
+        )
         terms = [int(each) for each in log.split(",") if each]
         entries = [LogEntry(bytes((KIND_COMMANDS,)), i, each) for i, each in enumerate(terms, 1)]
         self.log.append(entries)
@@ -100,7 +82,7 @@ class _Player:
             MemoryIncoming(state.disk),
         )
         settings = Settings(Identity("a", "disk", members), seams, Timing())
-        self.raft = Raft(settings, self.peers, 0)
+        self.raft = Raft(settings, peers, 0)
         self.reads = ReadIndex(self.raft, RequestNumbers(random.Random(1)), lambda: self.now, 9)
         self._seen = self._state()
 
@@ -127,10 +109,10 @@ class _Player:
         elif verb == "read":
             self.reads.put(Read(self.now + 100, lambda error: self._answer(error)))
         elif verb == "lose":
-            self.peers.lost.add(words[0])
+            self.lost.add(words[0])
             self.raft.peer_disconnected(words[0])
         elif verb == "meet":
-            self.peers.lost.discard(words[0])
+            self.lost.discard(words[0])
         else:
             self.raft.step(verb, _message(words[0], named), self.now)
         yield from self._results()

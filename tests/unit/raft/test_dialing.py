@@ -1,11 +1,15 @@
-"""When a peer is dialed again, and how often a thing is logged."""
+"""When and where a peer is dialed again, and how often a thing is logged."""
 
 from __future__ import annotations
+
+import socket
+import threading
+from unittest.mock import Mock, call
 
 from pysyncobj.node import Node
 
 from namestore.raft.transport.peers import Peer, RateLimitedLog
-from namestore.raft.transport.sockets import SocketAddress
+from namestore.raft.transport.sockets import Resolver, SocketAddress
 
 
 def test_the_addresses_of_a_host_take_turns_and_one_that_works_is_kept() -> None:
@@ -59,28 +63,35 @@ def test_a_node_that_moved_is_looked_for_where_it_was_and_where_it_is() -> None:
         assert peer.deserted is not again
 
 
-class Recorder:
-    """What was logged."""
-
-    def __init__(self) -> None:
-        self.lines: list[tuple[str, dict[str, object]]] = []
-
-    def warning(self, event: str, **details: object) -> None:
-        """Records."""
-        self.lines.append((event, details))
-
-
 def test_the_same_event_is_logged_once_in_a_while_with_the_count_left_out() -> None:
     """A peer that fails a thousand times a second does not fill the disk."""
-    now, log = [0.0], Recorder()
+    now, log = [0.0], Mock()
     quiet = RateLimitedLog(log, lambda: now[0], interval_s=5)
     for _ in range(10):
         quiet.warning("e", "n2", reason="r")
     quiet.warning("e", "n3", reason="r")
     now[0] = 5.0
     quiet.warning("e", "n2", reason="r")
-    assert log.lines == [
-        ("e", {"reason": "r"}),
-        ("e", {"reason": "r"}),
-        ("e", {"reason": "r", "left_out": 9}),
-    ]
+    first = call("e", reason="r")
+    assert log.warning.mock_calls == [first, first, call("e", reason="r", left_out=9)]
+
+
+def test_the_last_address_counts_while_no_name_server_answers() -> None:
+    """Otherwise, connections that are lost at that time would stay lost."""
+    woken = threading.Semaphore(0)
+    address = SocketAddress(socket.AF_INET, ("10.0.0.2", 7201))
+    answers: list[list[SocketAddress]] = [[address]]
+
+    def look_up(host: str, port: int) -> list[SocketAddress]:
+        if not answers:
+            raise socket.gaierror(socket.EAI_AGAIN, f"no answer about {host}:{port}")
+        return answers.pop()
+
+    resolver = Resolver(woken.release, look_up)
+    found = []
+    for host in ("n2", "n2", "n3"):
+        resolver.request(host, 7201)
+        assert woken.acquire(timeout=10)
+        found += resolver.answers()
+    assert [answer.found for answer in found] == [[address], [address], []]
+    assert [bool(answer.problem) for answer in found] == [False, False, True]

@@ -14,7 +14,6 @@ HOUR_MS = 3_600_000
 def cluster() -> Cluster:
     made = Cluster("abc")
     made.now = NOON
-    made.start()
     made.skew_ms["a"] = -HOUR_MS
     return made
 

@@ -24,7 +24,7 @@ def test_applying_many_entries_does_not_delay_heartbeats() -> None:
     there."""
     cluster = led_by_a("a", Bounds(entry_names=1))
     _slow_down(cluster, cluster.disks["a"].state, "write", [0.03])
-    answers = [cluster.write("a", f"n:{number}", "u") for number in range(10)]
+    answers = cluster.write_many("a", 10)
     engine, turns = cluster.engines["a"], []
     start = engine.apply.applied_index
     while engine.apply.applied_index < start + len(answers):
@@ -52,8 +52,7 @@ def test_a_lagging_follower_does_not_delay_heartbeats() -> None:
     """The leader reads its entries from the disk, and ends a turn when a heartbeat may be due."""
     cluster = led_by_a("abc", Bounds(entry_names=1, message_bytes=1))
     cluster.crash("c")
-    for number in range(20):
-        cluster.write("a", f"n:{number}", "u")
+    cluster.write_many("a", 20)
     cluster.settle("ab")
     cluster.restart("c")
     engine, turns = cluster.engines["a"], []
@@ -104,8 +103,7 @@ def test_what_waits_goes_on_as_soon_as_there_is_room() -> None:
     engine = cluster.engines["a"]
     assert engine.nap_s() > 0.0
     begun = engine.raft.log.last_index
-    cluster.deliver("a", "b")
-    cluster.deliver("b", "a")
+    cluster.talk("a", "b")
     assert engine.nap_s() == 0.0
     cluster.turn("a")
     assert engine.raft.log.last_index == begun + 4

@@ -25,8 +25,8 @@ from namestore.server.background import EXPIRED_AT_ONCE, PAUSE_S, Housekeeping
 from namestore.server.node import Node
 from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb
-from tests.support.registry_driver import register
-from tests.support.replica import FakeReplica, MemoryView
+from tests.support.registry_driver import DictView, register
+from tests.support.replica import FakeReplica
 
 USERNAME = Policy(profile=Profile.USERNAME, look_alikes=True)
 
@@ -133,14 +133,14 @@ async def test_what_was_freed_is_not_looked_at_again(
 ) -> None:
     """Removed keys are in the way until files are merged: a million of them hold up everybody."""
     starts: list[bytes] = []
-    scan = MemoryView.scan
+    scan = DictView.scan
 
-    def watched(view: MemoryView, start: bytes, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def watched(view: DictView, start: bytes, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         if prefix == EXPIRY_PREFIX:
             starts.append(start)
         return scan(view, start, prefix)
 
-    monkeypatch.setattr(MemoryView, "scan", watched)
+    monkeypatch.setattr(DictView, "scan", watched)
     house.reserve(*(f"{n:04}" for n in range(2 * EXPIRED_AT_ONCE)))
     house.pass_seconds(60)
     ends_ms = house.replica.registry.clock_ms
