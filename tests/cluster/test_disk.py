@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -14,11 +13,13 @@ from pathlib import Path
 import pytest
 
 from namestore import NameStore, embedded
-from namestore.errors import DirectoryInUse, Overloaded
+from namestore.errors import DirectoryInUse, Overloaded, StorageError
 from namestore.localcluster import LocalCluster
+from namestore.storage.data_dir import DataDirectory
 from tests.support.callers import Load
 from tests.support.cluster import SERVE_SECONDS, finish, repair, role_ids, running_cluster
 from tests.support.history import History
+from tests.support.programs import run_program
 
 pytestmark = pytest.mark.cluster
 
@@ -26,20 +27,22 @@ EXIT_STORAGE, EXIT_FATAL = 3, 70
 
 
 @contextmanager
-def small_disk(path: Path, options: str) -> Iterator[None]:
+def small_disk(path: Path, size: str) -> Iterator[Path]:
     """Mounts a small file system on a new directory; skips the test if that is not allowed."""
     path.mkdir()
-    mount, umount = shutil.which("mount"), shutil.which("umount")
-    if os.geteuid() != 0 or mount is None or umount is None:
+    if os.geteuid() != 0 or shutil.which("mount") is None:
         pytest.skip("mounting a file system takes root and mount(8)")
-    command = [mount, "-t", "tmpfs", "-o", options, "tmpfs", str(path)]
-    mounted = subprocess.run(command, capture_output=True, text=True, check=False)
+    mounted = run_program("mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", path)
     if mounted.returncode != 0:
         pytest.skip(f"cannot mount a file system here: {mounted.stderr.strip()}")
     try:
-        yield
+        yield path
     finally:
-        subprocess.run([umount, "--lazy", str(path)], check=True)
+        run_program("umount", "--lazy", path).check_returncode()
+
+
+def remount(disk: Path, option: str) -> None:
+    run_program("mount", "-o", f"remount,{option}", disk).check_returncode()
 
 
 def fill(path: Path, leave: int = 0) -> None:
@@ -59,7 +62,7 @@ def cluster_on_small_disks(path: Path, nodes: int) -> Iterator[LocalCluster]:
     """A cluster whose nodes have 48 MiB each."""
     with running_cluster(path, nodes=nodes, start=False) as cluster, ExitStack() as disks:
         for node_id in cluster.node_ids:
-            disks.enter_context(small_disk(cluster.config.node(node_id).data_dir, "size=48m"))
+            disks.enter_context(small_disk(cluster.config.node(node_id).data_dir, "48m"))
         disks.callback(cluster.end)
         cluster.start()
         cluster.wait_until_serving(timeout=SERVE_SECONDS)
@@ -165,3 +168,24 @@ def test_data_directory_is_used_by_one_process(cluster: LocalCluster) -> None:
     directory = cluster.config.node("n3").data_dir
     with pytest.raises(DirectoryInUse, match=str(directory)):
         embedded.open(directory)
+
+
+def test_a_read_only_file_system_is_refused(tmp_path: Path) -> None:
+    """With a sentence that says so, for a new directory and for a used one."""
+    with small_disk(tmp_path / "disk", "16m") as disk:
+        DataDirectory.open(disk / "n1", "home", "n1").close()
+        remount(disk, "ro")
+        for name in ("n1", "n2"):
+            with pytest.raises(StorageError, match="the file system is read-only"):
+                DataDirectory.open(disk / name, "home", "n1")
+
+
+def test_no_room_to_begin_with_is_refused(tmp_path: Path) -> None:
+    """A node that cannot even be made says why, and can be made once there is room."""
+    with small_disk(tmp_path / "disk", "16k") as disk:
+        with pytest.raises(StorageError, match="the disk is full"):
+            DataDirectory.open(disk / "n1", "home", "n1")
+        remount(disk, "size=16m")
+        held = DataDirectory.open(disk / "n1", "home", "n1")
+        assert held.open_log().last_index == 0
+        held.close()

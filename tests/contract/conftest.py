@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from namestore import NameStore, embedded
-from tests.support.certificates import Authority
 from tests.support.running_node import RunningNode, start
 from tests.support.served_node import ServedNode, served_node
 from tests.support.transports import Stage
@@ -44,8 +43,3 @@ def stage() -> Iterator[Stage]:
     made = Stage()
     yield made
     made.close()
-
-
-@pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    return Authority(tmp_path_factory.mktemp("authority"))

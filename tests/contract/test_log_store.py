@@ -106,14 +106,6 @@ def test_truncating_everything_leaves_the_term_before(log: MemoryLog) -> None:
     assert (log.first_index, log.last_index, log.last_term, log.commit_index) == (5, 4, 2, 4)
 
 
-def test_truncating_beyond_the_end_changes_nothing(log: MemoryLog) -> None:
-    """There is nothing to remove and nothing to sync."""
-    log.append(_run(1, 3))
-    log.sync()
-    log.truncate_from(4)
-    assert (log.last_index, log.dirty) == (3, False)
-
-
 @pytest.mark.parametrize(
     ("method", "arguments"),
     (
@@ -166,15 +158,16 @@ def test_dropping_entries_that_were_not_synced_yet(log: MemoryLog) -> None:
     assert (log.first_index, log.term_at(6)) == (7, 1)
 
 
-def test_dropping_twice_or_before_the_start_changes_nothing(log: MemoryLog) -> None:
-    """What is dropped is dropped."""
+def test_removing_entries_that_are_not_there_changes_nothing(log: MemoryLog) -> None:
+    """They were dropped already, or are beyond the end. There is nothing to sync."""
     log.append(_run(1, 10))
     log.save_commit(10)
     log.drop_through(6)
     log.sync()
     log.drop_through(6)
     log.drop_through(2)
-    assert (log.first_index, log.dirty) == (7, False)
+    log.truncate_from(11)
+    assert (log.first_index, log.last_index, log.dirty) == (7, 10, False)
 
 
 def test_reset_goes_on_after_a_snapshot(log: MemoryLog) -> None:

@@ -36,28 +36,25 @@ def test_an_issued_certificate_is_taken(authority: Authority) -> None:
 
 
 @pytest.mark.parametrize("key", ("certificate", "key", "authority"))
-def test_a_missing_file_is_named_with_its_key(
+def test_a_file_that_is_missing_or_not_pem_is_named(
     authority: Authority, tmp_path: Path, key: str
 ) -> None:
-    """The sentence holds the configuration key and the path."""
-    config = dataclasses.replace(authority.issue("n1"), **{key: tmp_path / "nowhere.pem"})
-    assert f"tls.{key} {tmp_path}/nowhere.pem: No such file" in refusal(config)
-
-
-@pytest.mark.parametrize("key", ("certificate", "key", "authority"))
-def test_a_file_that_is_not_pem_is_named(authority: Authority, tmp_path: Path, key: str) -> None:
-    """Not a traceback of the TLS library."""
+    """With its configuration key and its path, not by a traceback of the TLS library."""
     wrong = tmp_path / "wrong.pem"
+    config = dataclasses.replace(authority.issue("n1"), **{key: wrong})
+    assert f"tls.{key} {wrong}: No such file" in refusal(config)
     wrong.write_text("not pem")
-    message = refusal(dataclasses.replace(authority.issue("n1"), **{key: wrong}))
-    assert str(wrong) in message
-    assert "PEM" in message
+    assert str(wrong) in refusal(config)
+    assert "PEM" in refusal(config)
 
 
-def test_a_key_of_another_certificate_is_refused(authority: Authority) -> None:
-    """Two files that were not issued together."""
-    config = dataclasses.replace(authority.issue("n1"), key=authority.issue("n2").key)
-    assert "it is not the key of tls.certificate" in refusal(config)
+def test_files_that_do_not_belong_together_are_refused(
+    authority: Authority, tmp_path: Path
+) -> None:
+    """The key of another certificate; or another authority, which its peers would refuse too."""
+    config, other = authority.issue("n1"), Authority(tmp_path).issue("n1")
+    assert "not the key of tls.certificate" in refusal(dataclasses.replace(config, key=other.key))
+    assert "would not accept it" in refusal(dataclasses.replace(config, authority=other.authority))
 
 
 def test_an_encrypted_key_is_refused_and_nobody_is_asked_for_a_password(
@@ -89,15 +86,6 @@ def test_certificates_out_of_their_time_are_refused(authority: Authority) -> Non
             authority.directory, "test", "n1", valid_from=start, valid_for=day
         )
         assert problem in refusal(config)
-
-
-def test_a_certificate_of_another_authority_is_refused(
-    authority: Authority, tmp_path: Path
-) -> None:
-    """Its peers would refuse it as well."""
-    other = Authority(tmp_path / "other")
-    config = dataclasses.replace(authority.issue("n1"), authority=other.certificate)
-    assert "would not accept it" in refusal(config)
 
 
 def test_a_certificate_that_names_another_node_or_cluster_is_refused(authority: Authority) -> None:

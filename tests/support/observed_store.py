@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from itertools import islice
 from typing import Any
 
 import pytest
@@ -16,6 +18,21 @@ from namestore.cli.options import Session
 from namestore.client.values import EndpointStatus, MemberState, NameRecord, NodeRole, NodeStatus
 
 EPOCH = datetime(2030, 1, 1, tzinfo=UTC)
+
+
+@dataclass
+class _Broken:
+    stream: Any
+    count: int
+    error: BaseException
+
+    @property
+    def revision(self) -> int:
+        return int(self.stream.revision)
+
+    def __iter__(self) -> Iterator[Any]:
+        yield from islice(self.stream, self.count)
+        raise self.error
 
 
 class ObservedStore:
@@ -82,6 +99,16 @@ class ObservedStore:
         record = self.names.register(name, owner, payload).record
         assert record is not None
         return record
+
+    def break_off(self, method: str, count: int, error: BaseException) -> None:
+        """Makes the streams of `watch` or `export` raise an error after so many items."""
+
+        @contextmanager
+        def broken(*arguments: Any, **options: Any) -> Iterator[_Broken]:
+            with getattr(self.names, method)(*arguments, **options) as stream:
+                yield _Broken(stream, count, error)
+
+        self.answers[method] = broken
 
     def sent(self, option: str) -> list[Any]:
         """Returns the values of an option in all calls."""

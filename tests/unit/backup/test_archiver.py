@@ -325,21 +325,28 @@ async def test_a_damaged_base_is_passed_over(registry: Registry, tmp_path: Path)
         await verify(archive, tmp_path / "verify")
 
 
+@pytest.mark.parametrize("harm", ("damaged", "lost"))
 async def test_a_damaged_log_is_restored_up_to_there_only_if_asked(
-    registry: Registry, tmp_path: Path
+    registry: Registry, tmp_path: Path, harm: str
 ) -> None:
     """What follows would be lost, so somebody has to decide that. Other files do not matter."""
     archiver = await registry.begun()
-    for _ in range(2):
+    for _ in range(3 if harm == "lost" else 2):  # only a later file shows that one is lost
         await registry.use(5)
         await archiver.round()
     archive = await registry.archive()
-    whole, damaged = (await archive.log_after((await archive.bases())[0].index)).files
-    for file in (tmp_path / "backups").glob(f"*/log/{damaged.end}-*"):
-        file.write_bytes(b"")
-        (file.parent / ".nfs0001").touch()
-    with pytest.raises(DiskDamaged, match=f"add --until {whole.end.revision}$"):
-        await rebuild(archive, NEWEST, tmp_path / "refused")
+    whole, harmed, *_ = (await archive.log_after((await archive.bases())[0].index)).files
+    (file,) = (tmp_path / "backups").glob(f"*/log/{harmed.end}-*")
+    file.unlink() if harm == "lost" else file.write_bytes(b"")
+    (file.parent / ".nfs0001").touch()
+
+    newest = registry.replica.meta
+    untils = NEWEST, Until(time_ms=newest.time_ms), Until(revision=newest.revision)
+    for number, wanted in enumerate(untils):
+        with pytest.raises(DiskDamaged, match=f"add --until {whole.end.revision}$"):
+            await rebuild(archive, wanted, tmp_path / f"refused-{number}")
+    with pytest.raises(DiskDamaged, match="lacks changes" if harm == "lost" else None):
+        await verify(archive, tmp_path / "verify")
     found, rows = await restored(archive, Until(whole.end.revision), tmp_path / "restored")
     assert (found, rows) == (whole.end, registry.states[whole.end.index])
 
@@ -363,27 +370,6 @@ async def test_verifying_finds_a_log_that_leads_elsewhere(
     await archive.write_log([*entries[:-1], changed], file.end)
     with pytest.raises(DiskDamaged, match="differs"):
         await verify(archive, tmp_path / "verify")
-
-
-async def test_a_lost_file_of_the_log_is_reported(registry: Registry, tmp_path: Path) -> None:
-    """The changes after it are there, and those in it are not."""
-    archiver = await registry.begun()
-    for _ in range(3):
-        await registry.use(5)
-        await archiver.round()
-    archive = await registry.archive()
-    whole, lost, _ = (await archive.log_after((await archive.bases())[0].index)).files
-    for file in (tmp_path / "backups").glob(f"*/log/{lost.end}-*"):
-        file.unlink()
-    newest = registry.replica.meta
-    untils = NEWEST, Until(time_ms=newest.time_ms), Until(revision=newest.revision)
-    for number, wanted in enumerate(untils):
-        with pytest.raises(DiskDamaged, match=f"add --until {whole.end.revision}$"):
-            await rebuild(archive, wanted, tmp_path / f"refused-{number}")
-    with pytest.raises(DiskDamaged, match="lacks changes"):
-        await verify(archive, tmp_path / "verify")
-    found, _ = await restored(archive, Until(whole.end.revision), tmp_path / "restored")
-    assert found == whole.end
 
 
 async def test_a_lost_piece_is_uploaded_again(registry: Registry, tmp_path: Path) -> None:

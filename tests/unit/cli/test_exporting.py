@@ -6,16 +6,12 @@ import errno
 import json
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from itertools import islice
 from pathlib import Path
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from namestore import errors
-from namestore.client.values import NameRecord
 from tests.support.observed_store import ObservedStore, observed_store, run_cli
 from tests.unit.cli.conftest import Run
 
@@ -30,26 +26,6 @@ AWKWARD = {
 def fill(store: ObservedStore) -> None:
     for name, owner in AWKWARD.items():
         store.holds(name, owner, b"\x00\xff")
-
-
-class Broken:
-    """An export that breaks off at its third name."""
-
-    def __init__(self, whole: Iterator[NameRecord], revision: int, error: BaseException) -> None:
-        self._whole, self.revision, self._error = whole, revision, error
-
-    def __iter__(self) -> Iterator[NameRecord]:
-        yield from islice(self._whole, 2)
-        raise self._error
-
-
-def breaks_off(store: ObservedStore, error: BaseException) -> None:
-    @contextmanager
-    def export(*arguments: Any, **options: Any) -> Iterator[Broken]:
-        with store.names.export(*arguments, **options) as whole:
-            yield Broken(whole, whole.revision, error)
-
-    store.answers["export"] = export
 
 
 def test_export_writes_canonical_names_in_byte_order(run: Run, store: ObservedStore) -> None:
@@ -90,7 +66,7 @@ def test_output_file_is_never_half_written(
     fill(store)
     path = tmp_path / "names"
     path.write_text("old")
-    breaks_off(store, error)
+    store.break_off("export", 2, error)
     result = run("export", "--output", str(path))
     assert result.exit_code == code
     assert path.read_text() == "old"

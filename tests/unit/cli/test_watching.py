@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
-from itertools import islice
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from namestore import errors
 from namestore.cli import streams
-from namestore.client.values import NameEvent
 from namestore.policy import Policy
 from tests.support.observed_store import ObservedStore
 from tests.unit.cli.conftest import Run
@@ -30,32 +26,6 @@ def filled(store: ObservedStore) -> ObservedStore:
     return store
 
 
-class Interrupted:
-    """A feed of so many changes; the interrupt comes while the next one is waited for."""
-
-    def __init__(self, feed: Any, count: int) -> None:
-        self._feed, self._count = feed, count
-
-    @property
-    def revision(self) -> int:
-        return int(self._feed.revision)
-
-    def __iter__(self) -> Iterator[NameEvent]:
-        yield from islice(self._feed, self._count)
-        raise KeyboardInterrupt
-
-    def __enter__(self) -> Interrupted:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._feed.close()
-
-
-def interrupt_after(store: ObservedStore, count: int) -> None:
-    watch = store.names.watch
-    store.answers["watch"] = lambda *args, **options: Interrupted(watch(*args, **options), count)
-
-
 def test_each_change_is_one_line(run: Run, filled: ObservedStore) -> None:
     """Its revision, its moment, what happened to which name of whom, and what belongs to it."""
     result = run("watch", "--from-revision", "1", "--count", "5")
@@ -71,11 +41,11 @@ def test_each_change_is_one_line(run: Run, filled: ObservedStore) -> None:
 
 def test_an_interrupt_says_where_to_go_on(run: Run, filled: ObservedStore) -> None:
     """Behind the last change that was printed; with no change at all, where the feed began."""
-    interrupt_after(filled, 2)
+    filled.break_off("watch", 2, KeyboardInterrupt())
     result = run("watch", "--from-revision", "2")
     assert result.exit_code == 130
     assert result.stderr == "interrupted; to continue from here: --from-revision 4\n"
-    interrupt_after(filled, 0)
+    filled.break_off("watch", 0, KeyboardInterrupt())
     assert "--from-revision 6\n" in run("watch").stderr
 
 

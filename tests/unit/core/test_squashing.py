@@ -58,17 +58,8 @@ def test_each_name_is_told_as_it_was_left(seed: int) -> None:
         for _ in range(rng.randrange(3)):
             _live_on(life, rng)
     assert told == {event.name: event.revision for event in _events(life)}
-
-
-@pytest.mark.parametrize("seed", range(10))
-def test_at_one_moment_each_name_is_told_once(seed: int) -> None:
-    """Of everything that happened, as many changes stay as there are names."""
-    rng, life = Random(seed), Life()
-    for _ in range(80):
-        _live_on(life, rng)
-    names = [event.name for event in latest(life.registry.view(), _events(life))]
-    assert sorted(names) == sorted(set(names))
-    assert set(names) == {event.name for event in _events(life)}
+    at_once = latest(life.registry.view(), _events(life))
+    assert [event.revision for event in at_once] == sorted(told.values()), "each name once"
 
 
 def test_a_policy_is_no_state_of_a_name() -> None:

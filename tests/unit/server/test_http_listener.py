@@ -81,11 +81,6 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(listener, limit, value)
 
 
-@pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    return Authority(tmp_path_factory.mktemp("authority"))
-
-
 @pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("sent", (b"", b"GET / HT", get("/")))
 async def test_idle_connections_are_closed(sent: bytes) -> None:

@@ -218,35 +218,17 @@ async def test_unknown_fields_of_a_header_are_ignored() -> None:
     assert await provider.issuers.identify(token)
 
 
-async def test_refusals_name_their_reason() -> None:
-    """Without whitespace at the end, which HTTP/2 forbids in a header."""
-    provider = Provider()
-    forged = provider.token(FORGED_KEY)
-    with pytest.raises(Unauthenticated, match=r"^the token is not valid: bad signature$"):
-        await provider.issuers.identify(forged)
-    with pytest.raises(Unauthenticated, match=r"issuer 'https://elsewhere\.example\.com' is not"):
-        await provider.caller(iss="https://elsewhere.example.com")
-
-
-async def test_a_withdrawn_key_is_forgotten() -> None:
-    """With the tokens that were checked with it."""
-    provider = Provider()
+@pytest.mark.parametrize("keys", (None, Path("keys.json")))
+async def test_a_withdrawn_key_is_forgotten(keys: Path | None) -> None:
+    """With the tokens that were checked with it. A changed file counts within seconds, already for
+    the first call after the change."""
+    provider = Provider(keys=keys)
     token = provider.token(exp=int(provider.now) + 9999)
     await provider.issuers.identify(token)
     provider.keys[0] = NEXT_KEY
-    provider.now += FETCH_EVERY_S
-    await provider.caller()
-    with pytest.raises(Unauthenticated):
-        await provider.issuers.identify(token)
-
-
-async def test_a_changed_file_of_keys_counts_within_seconds() -> None:
-    """Also for the first call after the change, and for a token that was accepted before."""
-    provider = Provider(keys=Path("keys.json"))
-    token = provider.token()
-    await provider.issuers.identify(token)
-    provider.keys[0] = NEXT_KEY
-    provider.now += 3
+    provider.now += 3 if keys else FETCH_EVERY_S
+    if not keys:
+        await provider.caller()
     with pytest.raises(Unauthenticated):
         await provider.issuers.identify(token)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import json
-import logging
 import os
 import signal
 import socket
@@ -32,13 +31,9 @@ Run = Callable[..., tuple[int, str]]
 
 
 @pytest.fixture(autouse=True)
-def _process_as_it_was() -> Iterator[None]:
-    root = logging.getLogger()
-    handlers, level = list(root.handlers), root.level
+def _process_as_it_was(logging_as_it_was: None) -> Iterator[None]:
     on_hangup, umask = signal.getsignal(signal.SIGHUP), os.umask(0o022)
     yield
-    root.handlers[:] = handlers
-    root.setLevel(level)
     signal.signal(signal.SIGHUP, on_hangup)
     os.umask(umask)
 

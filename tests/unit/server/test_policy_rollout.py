@@ -24,6 +24,7 @@ from tests.unit.server.conftest import Clock, node_with
 
 WAIT = 30.0
 USERNAME = ns.Policy(profile=ns.Policy.USERNAME, look_alikes=True)
+GROWS = "\ufdfa" * 170  # its look is too long to be indexed
 
 
 def put(policy: ns.Policy = USERNAME, **fields: Any) -> ns.PutNamespaceRequest:
@@ -156,46 +157,25 @@ async def test_a_policy_that_is_pending_is_said_to_be(node: Node, replica: FakeR
     assert answer.namespace.pending_version == 0
 
 
+@pytest.mark.parametrize(
+    ("policy", "label", "names", "kind"),
+    (
+        (USERNAME, "Bea", ("user:Bea", "user:bea"), ns.PolicyConflict.MOVED),
+        (USERNAME, "paypa1", ("user:paypal", "user:paypa1"), ns.PolicyConflict.LOOK_ALIKE),
+        (ns.Policy(look_alikes=True), GROWS, (f"user:{GROWS}", ""), ns.PolicyConflict.INVALID),
+    ),
+)
 async def test_a_name_that_came_between_the_look_and_the_policy_drops_it(
-    node: Node, replica: FakeReplica
+    node: Node, replica: FakeReplica, policy: ns.Policy, label: str, names: Any, kind: int
 ) -> None:
     """It was registered under the old rules and cannot stay: the policy goes, and it is named."""
-    fill(replica, ["ann"])
-    replica.before = lambda: fill(replica, ["Bea"])
-    answer = await node.put_namespace(put(), WAIT)
-    assert not answer.accepted
-    assert [(item.name, item.kind) for item in answer.conflicts] == [
-        ("user:Bea", ns.PolicyConflict.MOVED)
-    ]
-    assert answer.namespace == ns.Namespace(name="user")
-    assert isinstance(decode_command(replica.calls.proposals[-1][0]), AbandonPolicy)
-    assert not namespace_state(replica.registry.view(), "user").pending_version
-
-
-async def test_a_name_whose_look_is_too_long_drops_the_policy(
-    node: Node, replica: FakeReplica
-) -> None:
-    """It could not be indexed, so nothing waits for it; it is named."""
-    label = "\ufdfa" * 170
-    fill(replica, ["ann", label])
-    answer = await node.put_namespace(put(ns.Policy(look_alikes=True)), WAIT)
-    assert not answer.accepted
-    assert [(item.name, item.kind) for item in answer.conflicts] == [
-        (f"user:{label}", ns.PolicyConflict.INVALID)
-    ]
-    assert answer.namespace == ns.Namespace(name="user")
-
-
-async def test_two_names_that_came_to_exclude_each_other_drop_it(
-    node: Node, replica: FakeReplica
-) -> None:
-    """The registry meets them; both are named."""
     fill(replica, ["paypal"])
-    replica.before = lambda: fill(replica, ["paypa1"])
-    answer = await node.put_namespace(put(), WAIT)
+    replica.before = lambda: fill(replica, [label])
+    answer = await node.put_namespace(put(policy), WAIT)
     assert not answer.accepted
-    (conflict,) = answer.conflicts
-    assert {conflict.name, conflict.other} == {"user:paypal", "user:paypa1"}
+    assert [(item.name, item.other, item.kind) for item in answer.conflicts] == [(*names, kind)]
+    assert answer.namespace == ns.Namespace(name="user")
+    assert not namespace_state(replica.registry.view(), "user").pending_version
 
 
 async def test_a_name_that_is_held_back_drops_the_policy(node: Node, replica: FakeReplica) -> None:

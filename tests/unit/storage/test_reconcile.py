@@ -42,52 +42,32 @@ def _installed(applied: int, term: int = 1) -> MemoryState:
     return state
 
 
-@pytest.mark.parametrize(
-    ("log", "applied"),
-    (
-        (MemoryLog(), 0),
-        (_log(1, 10), 0),
-        (_log(1, 10), 10),
-        (_log(4, 10), 3),
-        (_log(4, 3), 3),
-    ),
-)
-def test_a_state_within_its_log_is_fine(log: MemoryLog, applied: int) -> None:
-    """From just before the first entry to the last one; the log itself does not change."""
-    before = log.first_index, log.last_index
-    reconcile(log, _state(applied))
-    assert (log.first_index, log.last_index) == before
-    assert log.commit_index >= applied
+# Log and state; then the log's first index, last index, last term and commit index afterwards.
+FITTING = {
+    "both are new": (MemoryLog(), _state(0), (1, 0, 0, 0)),
+    "nothing was applied": (_log(1, 10), _state(0), (1, 10, 1, 0)),
+    "all was applied": (_log(1, 10), _state(10), (1, 10, 1, 10)),
+    "just before the first entry": (_log(4, 10), _state(3), (4, 10, 1, 3)),
+    "just before an empty log": (_log(4, 3), _state(3), (4, 3, 1, 3)),
+    "the commit index was not durable": (_log(1, 10, commit=2), _state(7), (1, 10, 1, 7)),
+    # A crash came between installing a snapshot and telling the log.
+    "a snapshot beyond the log": (_log(1, 10), _installed(20, term=3), (21, 20, 3, 20)),
+    "a snapshot beyond a later term": (_log(1, 10, term=2), _installed(20, 3), (21, 20, 3, 20)),
+    "a snapshot and an empty log": (MemoryLog(), _installed(20, term=3), (21, 20, 3, 20)),
+    "a snapshot against an uncommitted end": (_log(1, 10, 1, 3), _installed(8, 2), (9, 8, 2, 8)),
+    # What follows the same entry is good (Raft paper, figure 13, step 6).
+    "a snapshot that agrees": (_log(1, 10, commit=3), _installed(8), (1, 10, 1, 8)),
+}
 
 
-def test_what_was_applied_was_committed() -> None:
-    """A commit index that had not reached the disk is put right."""
-    log = _log(1, 10, commit=2)
-    reconcile(log, _state(7))
-    assert log.commit_index == 7
-
-
-@pytest.mark.parametrize("log", (_log(1, 10), _log(1, 10, term=2), MemoryLog()))
-def test_the_log_goes_on_from_an_installed_snapshot(log: MemoryLog) -> None:
-    """A crash between installing a snapshot and telling the log: it is told now, durably."""
-    reconcile(log, _installed(20, term=3))
+@pytest.mark.parametrize("case", FITTING)
+def test_the_log_goes_on_from_its_state(case: str) -> None:
+    """What was applied was committed. Only a snapshot removes entries, and it does so durably."""
+    log, state, expected = FITTING[case]
+    reconcile(log, state)
+    assert (log.first_index, log.last_index, log.last_term, log.commit_index) == expected
     log.crash()
-    assert (log.first_index, log.last_index, log.last_term) == (21, 20, 3)
-    assert log.commit_index == 20
-
-
-def test_a_snapshot_replaces_entries_of_another_term() -> None:
-    """An uncommitted tail that contradicts the snapshot goes."""
-    log = _log(1, 10, term=1, commit=3)
-    reconcile(log, _installed(8, term=2))
-    assert (log.first_index, log.last_index, log.last_term) == (9, 8, 2)
-
-
-def test_entries_after_a_snapshot_that_agrees_are_kept() -> None:
-    """Raft paper, figure 13, step 6: the same entry in the log means that what follows is good."""
-    log = _log(1, 10, commit=3)
-    reconcile(log, _installed(8))
-    assert (log.first_index, log.last_index, log.commit_index) == (1, 10, 8)
+    assert (log.first_index, log.last_index, log.last_term) == expected[:3]
 
 
 # Log, state, and the finding in the error.
