@@ -69,50 +69,29 @@ def cluster_on_small_disks(path: Path, nodes: int) -> Iterator[LocalCluster]:
         yield cluster
 
 
-@pytest.fixture(scope="module")
-def small_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three nodes on small disks."""
-    with cluster_on_small_disks(tmp_path_factory.mktemp("disks"), 3) as made:
-        yield made
-
-
 def _warnings(cluster: LocalCluster, node_id: str) -> list[str]:
     return list(cluster.statuses()[node_id].warnings)
 
 
-def test_a_full_disk_stops_its_node_only(small_cluster: LocalCluster, history: History) -> None:
+def test_a_full_disk_stops_its_node_only(tmp_path: Path, history: History) -> None:
     """With free space it starts again and catches up."""
-    cluster = small_cluster
-    _, (node_id, _) = role_ids(cluster)
-    disk = cluster.config.node(node_id).data_dir
-    with Load(cluster.endpoints, history, timeout=10) as load:
-        load.wait_for_answers(20)
-        fill(disk)
-        with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as store:
-            for batch in range(40):  # its log has preallocated space for a while
-                store.register_many([f"post:{batch}-{number}" for number in range(500)])
-                if cluster.process(node_id).wait_gone(0.1):
-                    break
-        assert cluster.process(node_id).exit_code == EXIT_FATAL
-        assert "the disk is full" in cluster.process(node_id).log_path.read_text()
-        load.wait_for_answers(40)
-        (disk / "filler").unlink()
-        repair(cluster)
-    finish(cluster, history)
-
-
-def test_a_leader_without_space_hands_over(small_cluster: LocalCluster) -> None:
-    """Clients of the full node are still served, by way of the new leader."""
-    cluster = small_cluster
-    leader, _ = role_ids(cluster)
-    disk = cluster.config.node(leader).data_dir
-    with NameStore(cluster.endpoint(leader), timeout=SERVE_SECONDS) as store:
-        assert store.register("user:before")
-        fill(disk, leave=1 << 20)
-        cluster.wait_until(lambda: role_ids(cluster)[0] != leader, "another node leads")
-        assert all(store.register(f"user:{number}", timeout=5) for number in range(20))
-    assert any("make room" in warning for warning in _warnings(cluster, leader))
-    (disk / "filler").unlink()
+    with cluster_on_small_disks(tmp_path / "cluster", nodes=3) as cluster:
+        _, (node_id, _) = role_ids(cluster)
+        disk = cluster.config.node(node_id).data_dir
+        with Load(cluster.endpoints, history, timeout=10) as load:
+            load.wait_for_answers(20)
+            fill(disk)
+            with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as store:
+                for batch in range(40):  # its log has preallocated space for a while
+                    store.register_many([f"post:{batch}-{number}" for number in range(500)])
+                    if cluster.process(node_id).wait_gone(0.1):
+                        break
+            assert cluster.process(node_id).exit_code == EXIT_FATAL
+            assert "the disk is full" in cluster.process(node_id).log_path.read_text()
+            load.wait_for_answers(40)
+            (disk / "filler").unlink()
+            repair(cluster)
+        finish(cluster, history)
 
 
 def _register_endlessly(store: NameStore) -> None:

@@ -78,7 +78,7 @@ def test_a_client_works_on_both_sides_of_a_fork(node: ServedNode, fork: str, res
     """
     program = """
         import ctypes, os, sys, time, warnings
-        from namestore import NameStore
+        from namestore import NameStore, aio
         warnings.simplefilter("ignore", DeprecationWarning)  # of forks beside threads, since 3.12
         store, unused = (NameStore(sys.argv[1], timeout=30) for _ in range(2))
         assert store.register("user:parent")
@@ -93,6 +93,7 @@ def test_a_client_works_on_both_sides_of_a_fork(node: ServedNode, fork: str, res
             assert store.register(f"user:parent-{number}")
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
         assert store.register("user:after")
+        assert "grpc" not in sys.modules  # it would need some 30 MB, and threads of its own
     """
     done = run_python(program.replace("FORK", fork), node.endpoint, rest_s)
     assert (done.returncode, done.stderr) == (0, "")
@@ -193,19 +194,6 @@ def test_a_client_can_be_given_to_a_spawned_process(node: ServedNode) -> None:
         assert store.register("user:parent")
         assert pool.submit(store.register, "user:child").result(60)
         assert "user:child" in store
-
-
-def test_the_client_does_not_import_grpcio(node: ServedNode) -> None:
-    """It needs some 30 MB and threads of its own; the client speaks HTTP/2 by itself."""
-    program = """
-        import sys
-        from namestore import NameStore, aio
-        with NameStore(sys.argv[1], timeout=30) as store:
-            assert store.register("user:alice")
-        assert not [name for name in sys.modules if name.partition(".")[0] == "grpc"]
-    """
-    done = run_python(program, node.endpoint)
-    assert (done.returncode, done.stderr) == (0, "")
 
 
 @pytest.mark.parametrize("patches_first", (True, False))

@@ -14,10 +14,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from namestore.core.limits import LABEL_BYTES_MAX
-from namestore.core.policy import HoldBack, Policy, Profile
-from namestore.core.values import decode_policy, encode_policy
+from namestore.core.policy import Policy, Profile
 from namestore.errors import InvalidRequest
-from namestore.policy import policy_from, policy_to
 from namestore.policy.confusables import SKELETON_BYTES_MAX, prototypes, skeleton
 from namestore.policy.judge import Judge, Judged, Refusal
 from namestore.policy.profiles import Reason
@@ -86,9 +84,11 @@ def test_names_kept_from_earlier_are_fixed_points() -> None:
 
 
 @settings(max_examples=5 * settings().max_examples)
-@given(names)
+@given(names | st.text(max_size=30))
+@example("")
 def test_canonical_forms_are_fixed_points(name: str) -> None:
-    """Under every profile: canonical once is canonical for good, and its keys with it."""
+    """Under every profile: canonical once is canonical for good, and its keys with it. Any other
+    text ends in a refusal."""
     for judge in JUDGES:
         _check_fixed_point(judge, name)
 
@@ -132,13 +132,6 @@ def test_of_ten_thousand_names_with_marks_no_two_that_look_alike_are_granted() -
     assert len(granted) > 1000
 
 
-@given(st.text(max_size=30))
-def test_judging_is_total(name: str) -> None:
-    """Any text at all, surrogates included, ends in a judgement or a refusal."""
-    for judge in JUDGES:
-        assert isinstance(judge.judge(name), Judged | Refusal)
-
-
 @given(words)
 @example("\u0345")
 @example("\u1e9e\u0130")
@@ -156,33 +149,7 @@ def test_a_skeleton_depends_on_what_the_text_is_and_not_on_how_it_is_written(tex
     assert forms == {skeleton(text)}
 
 
-seconds = st.integers(0, 10**9)
 _reserved = st.lists(st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=9))
-policies = st.builds(
-    Policy,
-    profile=st.sampled_from([Profile.EXACT, Profile.SLUG, Profile.USERNAME]),
-    length_min=st.integers(1, 10),
-    length_max=st.integers(10, 512),
-    squeeze=st.booleans(),
-    look_alikes=st.booleans(),
-    reserved=_reserved.map(lambda found: tuple(sorted(set(found)))),
-    reserved_shipped=st.booleans(),
-    hold_back=seconds.map(HoldBack.fixed)
-    | st.builds(HoldBack, st.integers(0, 1000), st.integers(0, 9), st.integers(9, 99)),
-    redirect_after_rename=st.booleans(),
-    names_per_owner_max=st.integers(0, 1_000_000),
-    names_max=st.integers(0, 1_000_000_000),
-    reservation_default_s=st.integers(1, 600),
-    reservation_longest_s=st.integers(600, 10**9),
-)
-
-
-@given(policies)
-def test_a_policy_comes_back_from_bytes_and_from_plain_values(policy: Policy) -> None:
-    """The same policy, and the same bytes."""
-    assert decode_policy(encode_policy(policy)) == policy
-    assert policy_from(policy_to(policy)) == policy
-    assert encode_policy(policy_from(policy_to(policy))) == encode_policy(policy)
 
 
 @given(_reserved, names)

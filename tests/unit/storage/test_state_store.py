@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import re
 import shutil
 import threading
 import time
 import zlib
+from collections import namedtuple
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -18,11 +21,13 @@ from namestore.core.keys import META_KEY
 from namestore.core.values import StateMeta, encode_meta
 from namestore.errors import DiskDamaged, DiskFailed, Overloaded
 from namestore.storage import rocksdb, state_store
+from namestore.storage.interfaces import Checkpoint
 from namestore.storage.rocksdb import (
     TOMBSTONES_SKIPPED_MAX,
     Scanner,
     StateLimits,
 )
+from namestore.storage.snapshots import IncomingDirectory
 from namestore.storage.state_store import RocksState, TombstoneCompaction
 from tests.support.eventually import eventually
 from tests.support.memory_files import Killed
@@ -314,22 +319,32 @@ def test_a_checkpoint_is_removed_after_its_last_release(state: RocksState) -> No
     assert not first.path.exists()
 
 
-def _arrived(home: Path) -> Path:
-    """A complete snapshot at entry 9 from another node."""
+@pytest.fixture
+def checkpoint(home: Path) -> Iterator[Checkpoint]:
+    """A snapshot at entry 9 of another node."""
     other = home / "other"
     other.mkdir()
     RocksState.create(other / "state", _LIMITS)
     state = _open(other)
     _write(state, 9, names=10)
-    shutil.copytree(state.checkpoint().path, home / "incoming")
+    yield state.checkpoint()
     state.close()
-    return home / "incoming"
+
+
+@pytest.fixture
+def arrived(home: Path, checkpoint: Checkpoint) -> Path:
+    return Path(shutil.copytree(checkpoint.path, home / "incoming"))
 
 
 @pytest.mark.parametrize("step", ("_adopt", "_make_current", "retire"))
 @pytest.mark.parametrize("when", ("before", "after"))
 def test_a_crash_while_installing_leaves_the_old_or_the_new_state(
-    home: Path, state: RocksState, step: str, when: str, monkeypatch: pytest.MonkeyPatch
+    home: Path,
+    state: RocksState,
+    arrived: Path,
+    step: str,
+    when: str,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """At whatever point the process dies, the next one finds one of the two, whole."""
     owner = state_store.Generation if step == "retire" else state_store
@@ -341,7 +356,6 @@ def test_a_crash_while_installing_leaves_the_old_or_the_new_state(
         real(*arguments)
         raise Killed
 
-    arrived = _arrived(home)
     with monkeypatch.context() as patch:
         patch.setattr(owner, step, dying)
         with pytest.raises(Killed):
@@ -358,11 +372,11 @@ def test_a_crash_while_installing_leaves_the_old_or_the_new_state(
 
 
 def test_a_replaced_state_is_removed_when_the_last_view_closes(
-    home: Path, state: RocksState
+    home: Path, state: RocksState, arrived: Path
 ) -> None:
     """Views stay valid until then."""
     with state.view() as view:
-        state.install(_arrived(home))
+        state.install(arrived)
         assert (home / "state" / "1").is_dir()
         assert len(list(view.scan(b"n", b"n"))) == 1000
     assert not (home / "state" / "1").exists()
@@ -454,3 +468,64 @@ def test_readers_are_not_refused_again_soon_after_a_compaction() -> None:
     assert compacted == [(b"a", b"b")]
     now[0] = 1e6
     assert compaction.is_due
+
+
+# -- snapshots that arrive ------------------------------------------------------------------------
+
+
+def _fetch(incoming: IncomingDirectory, checkpoint: Checkpoint) -> None:
+    incoming.begin(bytes(16), checkpoint.files())
+    while (wanted := incoming.wanted()) is not None:
+        file, offset, left = wanted
+        assert incoming.write(file, offset, checkpoint.read(file, offset, left))
+
+
+def test_a_node_killed_while_installing_fetches_the_snapshot_again(
+    home: Path, checkpoint: Checkpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The files had moved to the state, and were not valid there yet."""
+    follower, incoming = _open(home), IncomingDirectory(home / "incoming")
+    _fetch(incoming, checkpoint)
+    assert incoming.verify()
+    with monkeypatch.context() as patch:
+        patch.setattr(state_store, "_make_current", Mock(side_effect=Killed))
+        with pytest.raises(Killed):
+            follower.install(incoming.directory)
+    follower.close()
+
+    follower, incoming = _open(home), IncomingDirectory(home / "incoming")
+    assert follower.meta.applied_index == 3
+    _fetch(incoming, checkpoint)
+    assert incoming.verify()
+    follower.install(incoming.directory)
+    assert follower.meta.applied_index == 9
+
+
+def test_files_whose_sync_failed_are_fetched_again(
+    tmp_path: Path, checkpoint: Checkpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The kernel reports it once; the next process would read them from memory and trust them."""
+    incoming = IncomingDirectory(tmp_path / "incoming")
+    incoming.begin(bytes(16), checkpoint.files())
+    first = incoming.wanted()
+    _fetch(incoming, checkpoint)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+        with pytest.raises(DiskFailed, match="reading back"):
+            incoming.verify()
+    incoming = IncomingDirectory(tmp_path / "incoming")
+    incoming.begin(bytes(16), checkpoint.files())
+    assert incoming.wanted() == first
+
+
+def test_a_snapshot_that_does_not_fit_is_refused(
+    tmp_path: Path, checkpoint: Checkpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a completely full disk the node could not start again."""
+    usage = namedtuple("usage", "total used free")
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage(1 << 30, 1 << 30, 8 << 20))
+    incoming = IncomingDirectory(tmp_path / "incoming")
+    with pytest.raises(DiskFailed, match="8 MiB are free"):
+        incoming.begin(bytes(16), checkpoint.files())
+    assert not (tmp_path / "incoming").exists()
