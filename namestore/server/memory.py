@@ -29,7 +29,9 @@ from urllib.parse import unquote
 # and for those of the worst connection.
 _WAITED_S_MAX = 1.0
 _WAITED_FOR_WORST_S_MAX = 0.1
-_LOOK_EVERY_S = 0.01
+# The guard looks again before callers could fill the remaining memory at this rate, within limits.
+_GROWTH_BYTES_PER_S_MAX = 4 * 1024**3
+_PAUSE_S_MIN, _PAUSE_S_MAX = 0.01, 1.0
 # Minimum interval between garbage collections, because one takes some tens of milliseconds.
 _COLLECT_EVERY_S = 0.2
 
@@ -130,7 +132,8 @@ class MemoryGuard:
         statm = os.open(_STATM, os.O_RDONLY)  # later, no file descriptor may be free
         try:
             while True:
-                await asyncio.sleep(_LOOK_EVERY_S)
+                full_in_s = (self._bytes_max - _memory_bytes(statm)) / _GROWTH_BYTES_PER_S_MAX
+                await asyncio.sleep(min(max(full_in_s, _PAUSE_S_MIN), _PAUSE_S_MAX))
                 if _memory_bytes(statm) > self._bytes_max:
                     now = asyncio.get_running_loop().time()
                     if now >= collect_at:  # frees the messages of cancelled calls
