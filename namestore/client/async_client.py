@@ -20,9 +20,10 @@ from functools import partial
 from math import ceil
 from random import Random, SystemRandom
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from google.protobuf.duration_pb2 import Duration
+from google.protobuf.message import Message
 
 from namestore.client import methods
 from namestore.client.batcher import PERMANENT, Lookup, Register
@@ -309,7 +310,7 @@ class NameStore:
             request_id=_checked_request_id(request_id),
             create_revision=_checked_revision(create_revision),
         )
-        response = await self._channel().call(methods.RELEASE, request, self.seconds(timeout))
+        response = await self._call(request, self.seconds(timeout))
         return int(response.revision)
 
     async def update(
@@ -332,7 +333,7 @@ class NameStore:
             new_owner=None if new_owner is None else _checked_text(new_owner, "new_owner"),
             create_revision=_checked_revision(create_revision),
         )
-        response = await self._channel().call(methods.UPDATE, request, self.seconds(timeout))
+        response = await self._call(request, self.seconds(timeout))
         return record_from(response.record)
 
     async def confirm(
@@ -351,7 +352,7 @@ class NameStore:
             request_id=_checked_request_id(request_id),
             create_revision=_checked_revision(create_revision),
         )
-        response = await self._channel().call(methods.CONFIRM, request, self.seconds(timeout))
+        response = await self._call(request, self.seconds(timeout))
         return record_from(response.record)
 
     async def rename(
@@ -373,7 +374,7 @@ class NameStore:
             request_id=identity,
             create_revision=_checked_revision(create_revision),
         )
-        response = await self._channel().call(methods.RENAME, request, self.seconds(timeout))
+        response = await self._call(request, self.seconds(timeout))
         return rename_result_from(to_name, response, identity)
 
     def reserve(
@@ -397,7 +398,7 @@ class NameStore:
     ) -> NameHistory:
         """Returns the owners of a name; see `namestore.NameStore.history`."""
         request = registry.HistoryRequest(name=_checked_name(name), consistency=_consistency(stale))
-        response = await self._channel().call(methods.HISTORY, request, self.seconds(timeout))
+        response = await self._call(request, self.seconds(timeout))
         return history_from(response)
 
     # -- many names, and their changes --------------------------------------------------------
@@ -415,7 +416,7 @@ class NameStore:
                 page_token=token,
                 consistency=_consistency(stale),
             )
-            response = await self._channel().call(methods.LIST, request, seconds)
+            response = await self._call(request, seconds)
             return [record_from(record) for record in response.records], response.next_page_token
 
         return AsyncItems(RecordList(read), self)
@@ -466,7 +467,7 @@ class NameStore:
             check_only=bool(check_only),
         )
         seconds = self.seconds(timeout, PUT_NAMESPACE_SECONDS)
-        response = await self._channel().call(methods.PUT_NAMESPACE, request, seconds)
+        response = await self._call(request, seconds)
         return put_result_from(response, identity)
 
     async def get_namespace(
@@ -475,7 +476,7 @@ class NameStore:
         """Returns the policy of a namespace; see `namestore.NameStore.get_namespace`."""
         request = namespaces.GetNamespaceRequest(name=_checked_text(namespace, "namespace"))
         seconds = self.seconds(timeout)
-        response = await self._channel().call(methods.GET_NAMESPACE, request, seconds)
+        response = await self._call(request, seconds)
         return namespace_from(response.namespace)
 
     async def list_namespaces(
@@ -486,7 +487,7 @@ class NameStore:
         token, seconds = "", self.seconds(timeout)
         while True:
             request = namespaces.ListNamespacesRequest(page_token=token)
-            response = await self._channel().call(methods.LIST_NAMESPACES, request, seconds)
+            response = await self._call(request, seconds)
             found += map(namespace_from, response.namespaces)
             token = response.next_page_token
             if not token:
@@ -522,7 +523,7 @@ class NameStore:
     async def members(self, *, timeout: float | None = None) -> tuple[MemberState, ...]:
         """Returns the members of the cluster; see `namestore.NameStore.members`."""
         request = cluster.StatusRequest()
-        response = await self._channel().call(methods.STATUS, request, self.seconds(timeout))
+        response = await self._call(request, self.seconds(timeout))
         return members_from(response.members)
 
     async def add_member(
@@ -542,7 +543,7 @@ class NameStore:
         )
         request = cluster.AddMemberRequest(member=member)
         seconds = self.seconds(timeout, ADD_MEMBER_SECONDS)
-        response = await self._channel().call(methods.ADD_MEMBER, request, seconds)
+        response = await self._call(request, seconds)
         return members_from(response.members)
 
     async def remove_member(
@@ -551,14 +552,14 @@ class NameStore:
         """Removes a node from the cluster; see `namestore.NameStore.remove_member`."""
         request = cluster.RemoveMemberRequest(node_id=_checked_text(node_id, "node_id"))
         seconds = self.seconds(timeout, REMOVE_MEMBER_SECONDS)
-        response = await self._channel().call(methods.REMOVE_MEMBER, request, seconds)
+        response = await self._call(request, seconds)
         return members_from(response.members)
 
     async def transfer_leadership(self, node_id: str = "", *, timeout: float | None = None) -> str:
         """Makes another node the leader; see `namestore.NameStore.transfer_leadership`."""
         request = cluster.TransferLeadershipRequest(node_id=_checked_text(node_id, "node_id"))
         seconds = self.seconds(timeout, TRANSFER_LEADERSHIP_SECONDS)
-        response = await self._channel().call(methods.TRANSFER_LEADERSHIP, request, seconds)
+        response = await self._call(request, seconds)
         return str(response.leader_id)
 
     async def backup(self, *, timeout: float | None = None) -> AsyncBackup:
@@ -573,7 +574,7 @@ class NameStore:
                 f"chunk is {type(chunk).__name__}; it must be bytes", field="chunk"
             )
         request = cluster.BackupChunk(data=chunk)
-        response = await self._channel().call(methods.RESTORE, request, self.seconds(timeout))
+        response = await self._call(request, self.seconds(timeout))
         return int(response.revision)
 
     # -- the client ---------------------------------------------------------------------------
@@ -589,6 +590,10 @@ class NameStore:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+    def _call(self, request: Message, seconds: float) -> Awaitable[Any]:
+        """Calls the rpc that takes this type of request."""
+        return self._channel().call(methods.METHODS[type(request)], request, seconds)
 
     def _channel(self) -> Channel:
         """Returns the channel of the running event loop."""

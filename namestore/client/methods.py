@@ -1,13 +1,13 @@
 """The gRPC methods that the client calls, with their properties for retries.
 
-Reads are the methods with `idempotency_level = NO_SIDE_EFFECTS` in the proto.
+They come from the protos. Reads are the methods with `idempotency_level = NO_SIDE_EFFECTS`.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from google.protobuf.descriptor import ServiceDescriptor
+from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.descriptor_pb2 import MethodOptions
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
@@ -36,51 +36,44 @@ class Method:
     writes: bool
     streams: bool
     retry_advice: str
-    patient: bool = False
-    batched: bool = False
+    patient: bool
+    batched: bool
 
 
-_REGISTRY = registry_pb2.DESCRIPTOR.services_by_name["NameRegistry"]
-_CLUSTER = cluster_pb2.DESCRIPTOR.services_by_name["Cluster"]
-_NAMESPACES = namespaces_pb2.DESCRIPTOR.services_by_name["Namespaces"]
+_PATIENT = ("PutNamespace", "AddMember", "RemoveMember", "TransferLeadership")
+_BATCHED = ("Register", "Lookup", "Release", "Update", "Confirm", "Rename")
 
 
-def _method(
-    service: ServiceDescriptor, name: str, *, patient: bool = False, batched: bool = False
-) -> Method:
-    method = service.methods_by_name[name]
+def _method(rpc: MethodDescriptor) -> Method:
+    service = rpc.containing_service
     return Method(
-        name,
-        f"/{service.full_name}/{name}",
-        GetMessageClass(method.output_type),
-        method.GetOptions().idempotency_level != MethodOptions.NO_SIDE_EFFECTS,
-        method.server_streaming,
+        rpc.name,
+        f"/{service.full_name}/{rpc.name}",
+        GetMessageClass(rpc.output_type),
+        rpc.GetOptions().idempotency_level != MethodOptions.NO_SIDE_EFFECTS,
+        rpc.server_streaming,
         # Changes of the cluster have no request id, because they describe the wanted state.
-        "ask again to learn" if service is _CLUSTER else "retry with the same request_id",
-        patient,
-        batched,
+        "ask again to learn" if service.name == "Cluster" else "retry with the same request_id",
+        rpc.name in _PATIENT,
+        rpc.name in _BATCHED,
     )
 
 
-REGISTER = _method(_REGISTRY, "Register", batched=True)
-LOOKUP = _method(_REGISTRY, "Lookup", batched=True)
-RELEASE = _method(_REGISTRY, "Release", batched=True)
-UPDATE = _method(_REGISTRY, "Update", batched=True)
-CONFIRM = _method(_REGISTRY, "Confirm", batched=True)
-RENAME = _method(_REGISTRY, "Rename", batched=True)
-REGISTER_MANY = _method(_REGISTRY, "RegisterMany")
-LOOKUP_MANY = _method(_REGISTRY, "LookupMany")
-LIST = _method(_REGISTRY, "List")
-HISTORY = _method(_REGISTRY, "History")
-SESSION = _method(_REGISTRY, "Session")
-EXPORT = _method(_REGISTRY, "Export")
-WATCH = _method(_REGISTRY, "Watch")
-PUT_NAMESPACE = _method(_NAMESPACES, "PutNamespace", patient=True)
-GET_NAMESPACE = _method(_NAMESPACES, "GetNamespace")
-LIST_NAMESPACES = _method(_NAMESPACES, "ListNamespaces")
-STATUS = _method(_CLUSTER, "Status")
-BACKUP = _method(_CLUSTER, "Backup")
-RESTORE = _method(_CLUSTER, "Restore")
-ADD_MEMBER = _method(_CLUSTER, "AddMember", patient=True)
-REMOVE_MEMBER = _method(_CLUSTER, "RemoveMember", patient=True)
-TRANSFER_LEADERSHIP = _method(_CLUSTER, "TransferLeadership", patient=True)
+# All methods, by the type of their request. Invariant: no two rpcs share that type.
+METHODS: dict[type[Message], Method] = {
+    GetMessageClass(rpc.input_type): _method(rpc)
+    for module in (registry_pb2, cluster_pb2, namespaces_pb2)
+    for service in module.DESCRIPTOR.services_by_name.values()
+    for rpc in service.methods
+}
+
+# The methods that have their own code in the client.
+REGISTER = METHODS[registry_pb2.RegisterRequest]
+REGISTER_MANY = METHODS[registry_pb2.RegisterManyRequest]
+LOOKUP = METHODS[registry_pb2.LookupRequest]
+LOOKUP_MANY = METHODS[registry_pb2.LookupManyRequest]
+SESSION = METHODS[registry_pb2.SessionRequest]
+EXPORT = METHODS[registry_pb2.ExportRequest]
+WATCH = METHODS[registry_pb2.WatchRequest]
+STATUS = METHODS[cluster_pb2.StatusRequest]
+BACKUP = METHODS[cluster_pb2.BackupRequest]

@@ -292,7 +292,7 @@ class Wishes:
         name, owner, fence = self._held()
         identity = self._identity()
         return Wish(
-            methods.CONFIRM,
+            methods.METHODS[pb.ConfirmRequest],
             pb.ConfirmRequest(name=name, owner=owner, request_id=identity, create_revision=fence),
         )
 
@@ -300,7 +300,7 @@ class Wishes:
         name, owner, fence = self._held()
         identity = self._identity()
         return Wish(
-            methods.RELEASE,
+            methods.METHODS[pb.ReleaseRequest],
             pb.ReleaseRequest(name=name, owner=owner, request_id=identity, create_revision=fence),
         )
 
@@ -314,7 +314,7 @@ class Wishes:
             request.payload = self._bytes()
         if rng.random() < 0.5:
             request.new_owner = rng.choice(_OWNERS)
-        return Wish(methods.UPDATE, request)
+        return Wish(methods.METHODS[pb.UpdateRequest], request)
 
     def _rename(self) -> Wish:
         name, owner, fence = self._held()
@@ -322,7 +322,7 @@ class Wishes:
         if to_name == name.lower():
             to_name = f"{NAMESPACES[0]}:x"
         return Wish(
-            methods.RENAME,
+            methods.METHODS[pb.RenameRequest],
             pb.RenameRequest(
                 from_name=name,
                 to_name=to_name,
@@ -339,7 +339,9 @@ class Wishes:
     def _policy(self) -> Wish:
         namespace, rng = self._rng.choice(NAMESPACES), self._rng
         if rng.random() < 0.4:
-            return Wish(methods.GET_NAMESPACE, ns.GetNamespaceRequest(name=namespace))
+            return Wish(
+                methods.METHODS[ns.GetNamespaceRequest], ns.GetNamespaceRequest(name=namespace)
+            )
         return self._put(namespace, rng.choice(POLICIES))
 
     def _put(self, namespace: str, policy: Policy) -> Wish:
@@ -348,7 +350,7 @@ class Wishes:
         )
         request.namespace.name = namespace
         fill_policy(request.namespace.policy, policy)
-        return Wish(methods.PUT_NAMESPACE, request)
+        return Wish(methods.METHODS[ns.PutNamespaceRequest], request)
 
     # -- reads ------------------------------------------------------------------------------
 
@@ -371,14 +373,14 @@ class Wishes:
         request = pb.ListRequest(
             prefix=prefix, page_size=2, page_token=token, consistency=self._consistency()
         )
-        return Wish(methods.LIST, request, last)
+        return Wish(methods.METHODS[pb.ListRequest], request, last)
 
     def _history(self) -> Wish:
         request = pb.HistoryRequest(name=self._name(), consistency=self._consistency())
-        return Wish(methods.HISTORY, request)
+        return Wish(methods.METHODS[pb.HistoryRequest], request)
 
     def _namespaces(self) -> Wish:
-        return Wish(methods.LIST_NAMESPACES, ns.ListNamespacesRequest())
+        return Wish(methods.METHODS[ns.ListNamespacesRequest], ns.ListNamespacesRequest())
 
     def _export(self) -> Wish:
         prefix = self._rng.choice(["", "life:", "page:l"])
@@ -683,16 +685,22 @@ class Recorded(NameStore):
 
     async def confirm(self, name: str, owner: str = "", **more: Any) -> NameRecord:
         """See `NameStore`."""
-        return record_from((await self._change(methods.CONFIRM, name, owner, **more)).record)
+        return record_from(
+            (await self._change(methods.METHODS[pb.ConfirmRequest], name, owner, **more)).record
+        )
 
     async def release(self, name: str, owner: str = "", **more: Any) -> int:
         """See `NameStore`."""
-        return int((await self._change(methods.RELEASE, name, owner, **more)).revision)
+        return int(
+            (await self._change(methods.METHODS[pb.ReleaseRequest], name, owner, **more)).revision
+        )
 
     async def _change(
         self, method: Method, name: str, owner: str, create_revision: int = 0, **_: Any
     ) -> Any:
-        kind = pb.ConfirmRequest if method is methods.CONFIRM else pb.ReleaseRequest
+        kind = (
+            pb.ConfirmRequest if method is methods.METHODS[pb.ConfirmRequest] else pb.ReleaseRequest
+        )
         identity = draw_request_id()
         request = kind(name=name, owner=owner, request_id=identity, create_revision=create_revision)
         asked = self._note(method, request)

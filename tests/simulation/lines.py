@@ -171,10 +171,10 @@ _RESENT_MIN_S = 0.2
 # The writes of a session as single calls, with the same request_ids.
 _SINGLY = {
     "register": methods.REGISTER,
-    "release": methods.RELEASE,
-    "update": methods.UPDATE,
-    "confirm": methods.CONFIRM,
-    "rename": methods.RENAME,
+    "release": methods.METHODS[pb.ReleaseRequest],
+    "update": methods.METHODS[pb.UpdateRequest],
+    "confirm": methods.METHODS[pb.ConfirmRequest],
+    "rename": methods.METHODS[pb.RenameRequest],
 }
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
-from namestore.client.methods import PUT_NAMESPACE
+from namestore.client.methods import METHODS
 from namestore.config import ClusterConfig, HistoryConfig, LimitsConfig, NodeConfig
 from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.errors import DiskDamaged, DiskFailed, NamestoreError
@@ -28,6 +28,7 @@ from namestore.server.node import Node
 from namestore.server.rights import Caller, GuardedNode, Rights
 from namestore.server.servicers import Servicers
 from namestore.v1 import registry_pb2 as pb
+from namestore.v1.namespaces_pb2 import PutNamespaceRequest
 from tests.simulation.plan import Plan
 from tests.simulation.watch import Violation
 from tests.simulation.wire import StatedError
@@ -37,7 +38,7 @@ _ROUNDING_S = 0.001
 _DAYS_KEPT = 3650
 _CALLS_MAX = 1_000_000
 # For these calls, only the caller's deadline counts, not the node's limit.
-_PATIENT = frozenset({PUT_NAMESPACE.path})
+_PATIENT = frozenset({METHODS[PutNamespaceRequest].path})
 
 
 def cluster_config(file: Mapping[str, str], plan: Plan) -> ClusterConfig:

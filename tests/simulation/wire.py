@@ -65,7 +65,7 @@ def question(operation: Operation) -> Question:
             return Question(methods.REGISTER, register)
         case Ask.RELEASE:
             release = pb.ReleaseRequest(name=name, owner=owner, request_id=identity)
-            return Question(methods.RELEASE, release)
+            return Question(methods.METHODS[pb.ReleaseRequest], release)
         case Ask.LOOKUP:
             return Question(methods.LOOKUP, pb.LookupRequest(name=name))
 

@@ -19,12 +19,13 @@ from examples.blog.answers import refused
 from namestore import NameRecord, NewName, testing
 from namestore.cli.name_files import read_rows, understand
 from namestore.cli.output import REFUSAL_WORDS, json_line
+from namestore.client import methods
 from namestore.client.values import Holding, NoRecord, NotGranted, Refusal, record_from
 from namestore.core.commands import PERMANENT, Change, Update, Wanted, register
 from namestore.core.values import Outcome, Record, Verdict
 from namestore.errors import NotImplementedYet
 from namestore.rpc import requests, responses
-from namestore.server.http import problems
+from namestore.server.http import operations, problems
 from namestore.v1 import registry_pb2 as pb
 from tests.support.registry_driver import RegistryDriver
 
@@ -181,6 +182,11 @@ def test_every_refusal_is_known_to_all(name: str) -> None:
 
 
 # -- clients ------------------------------------------------------------------------------------
+
+
+def test_every_rpc_has_its_own_type_of_request() -> None:
+    """The client finds the rpc by that type."""
+    assert {method.name for method in methods.METHODS.values()} == set(operations.METHODS)
 
 
 def test_a_client_reads_every_field_of_a_record() -> None:

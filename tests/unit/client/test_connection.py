@@ -16,10 +16,12 @@ from hypothesis import strategies as st
 
 from namestore import errors
 from namestore.client.connection import Http2Connection, Http2Network, NoAnswer, Silence
-from namestore.client.methods import LIST, SESSION, STATUS
+from namestore.client.methods import METHODS, SESSION, STATUS
 from namestore.rpc.errors import rich_status, trailing_metadata
 from namestore.v1 import registry_pb2 as pb
 from tests.simulation.world import SimulatedLoop, World
+
+LIST = METHODS[pb.ListRequest]
 
 HEADERS = [(":status", "200"), ("content-type", "application/grpc")]
 
