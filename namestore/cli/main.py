@@ -15,7 +15,7 @@ import click
 from click.shell_completion import BashComplete, FishComplete, ZshComplete
 
 from namestore import __version__
-from namestore.cli import backup, cluster, name_files, names, namespaces, streams
+from namestore.cli import backup, cluster, name_files, names, namespaces
 from namestore.cli.options import Session, command, owner_option, shared_options
 from namestore.cli.output import (
     BAD_USAGE,
@@ -106,18 +106,9 @@ def cli() -> None:
 
 
 for _command in (
-    names.register_command,
-    names.lookup_command,
-    names.confirm_command,
-    names.update_command,
-    names.rename_command,
-    names.release_command,
-    names.slug_command,
-    names.list_command,
-    names.history_command,
-    streams.watch_command,
+    *names.group.commands.values(),
     name_files.import_command,
-    streams.export_command,
+    name_files.export_command,
     backup.backup_command,
     cluster.status_command,
     namespaces.namespace_command,

@@ -1,17 +1,21 @@
-"""Files of names, and the import command, which registers the names in a file.
+"""Files of names, and the commands that import and export them.
 
-A file is a list with one name per line, a table (CSV) with a heading, or JSON lines. It is read
-twice, so that a damaged or truncated file registers nothing. Batches are sent one after the other,
-so if one fails, all lines before it have their final result.
+A file is a list with one name per line, a table (CSV) with a heading, or JSON lines. The import
+reads it twice, so that a damaged or truncated file registers nothing. Batches are sent one after
+the other, so if one fails, all lines before it have their final result.
 """
 
 from __future__ import annotations
 
 import base64
 import csv
+import io
 import json
+import os
 import re
 import shutil
+import stat
+import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -19,15 +23,24 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from itertools import islice
+from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
 from namestore.cli.options import DamagedFile, Session, command, owner_option
-from namestore.cli.output import BAD_USAGE, DONE, REFUSAL_WORDS, REFUSED, refusal_text, shown
-from namestore.client.values import NewName, Refusal, RegisterResult, value
-from namestore.console import Progress, tell
+from namestore.cli.output import (
+    BAD_USAGE,
+    DONE,
+    REFUSAL_WORDS,
+    REFUSED,
+    json_line,
+    refusal_text,
+    shown,
+)
+from namestore.client.values import NameRecord, NewName, Refusal, RegisterResult, value
+from namestore.console import Progress, emit, tell, writing_output
 from namestore.core.limits import BATCH_REQUESTS_MAX, OWNER_BYTES_MAX
 from namestore.core.names import canonical_name
 from namestore.errors import InvalidName, NamestoreError, Unavailable
@@ -35,6 +48,7 @@ from namestore.errors import InvalidName, NamestoreError, Unavailable
 if TYPE_CHECKING:
     from namestore import NameStore
 
+_FORMATS: Final = ("names", "csv", "jsonl")
 _DELIMITERS: Final = ",;\t|"
 # The headings of columns, regardless of case, spaces, hyphens and underscores.
 _NAME_HEADINGS: Final = ("username", "login", "name")
@@ -44,7 +58,7 @@ file_argument = click.argument("file", type=click.File("rb"))
 format_option = click.option(
     "--format",
     "file_format",
-    type=click.Choice(("names", "csv", "jsonl")),
+    type=click.Choice(_FORMATS),
     help="names: one per line, exactly as it is. csv: a table with a heading. jsonl: one JSON "
     "object per line.  [default: detected from the first line]",
 )
@@ -471,3 +485,100 @@ class _Import:
         summary = {"dry_run": dry_run, "names": self._names, **self._counts}
         self._session.result(line, {"summary": summary | {"seconds": round(seconds, 3)}})
         return self._code
+
+
+# -- export ----------------------------------------------------------------------------------------
+
+
+@command("export", reads=True)
+@click.argument("prefix", default="")
+@click.option(
+    "--output",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Replace FILE once the export is complete.  [default: write to standard output]",
+)
+@click.option(
+    "--format",
+    "file_format",
+    type=click.Choice(_FORMATS),
+    help="names: one per line. csv: names and owners. jsonl: all fields; without PREFIX, the whole "
+    "registry, which import can restore.  [default: names; jsonl with --json]",
+)
+def export_command(
+    session: Session, prefix: str, output: Path | None, file_format: str | None
+) -> int:
+    """Export the names that start with PREFIX.
+
+    Without PREFIX, all names are exported. The export contains the names at one revision.
+    """
+    as_json = session.as_json
+    if as_json and output is None and file_format not in (None, "jsonl"):
+        raise click.UsageError(f"--json prints JSON, not {file_format}: add --output FILE.")
+    file_format = file_format or ("jsonl" if as_json else "names")
+    with session.store() as store, _sink(output) as sink:
+        if file_format == "jsonl" and not prefix:
+            names, revision = _write_all(store, sink)
+        else:
+            names, progress = 0, Progress()
+            with store.export(prefix) as export:
+                if file_format == "csv":
+                    sink.write(b"name,owner\n")
+                for names, record in enumerate(export, 1):
+                    sink.write(_line(record, file_format).encode())
+                    progress.say(f"exported {names:,} names")
+                revision = export.revision
+    tell(f"exported {names:,} names at revision {revision}")
+    if as_json and output is not None:
+        emit(json_line({"exported": names, "output": str(output), "revision": revision}))
+    return DONE
+
+
+def _write_all(store: NameStore, sink: BinaryIO) -> tuple[int, int]:
+    """Writes the whole registry. Returns the number of names and the revision."""
+    from namestore.cli.backup_files import lines_of  # needs namestore[server]
+
+    value: dict[str, Any] = {}
+    progress = Progress()
+    with store.backup() as chunks:
+        for number, value in enumerate(lines_of(chunks), 1):
+            sink.write(f"{json_line(value)}\n".encode())
+            progress.say(f"exported {number:,} lines")
+    return value["registry"]["names"], value["registry"]["revision"]
+
+
+def _line(record: NameRecord, file_format: str) -> str:
+    if file_format == "names":
+        return f"{record.name}\n"
+    if file_format == "jsonl":
+        return f"{json_line(record)}\n"
+    line = io.StringIO()
+    # With this line terminator, the writer quotes owners that contain carriage returns.
+    csv.writer(line, lineterminator="\r\n").writerow((record.name, record.owner))
+    return line.getvalue().removesuffix("\r\n") + "\n"
+
+
+@contextmanager
+def _sink(output: Path | None) -> Iterator[BinaryIO]:
+    """Opens standard output or a file. The file is replaced once the new content is on disk."""
+    if output is None:
+        with writing_output():
+            yield sys.stdout.buffer
+            sys.stdout.buffer.flush()
+        return
+    path = output.resolve()  # replace the target of a symbolic link, not the link
+    if path.exists() and not path.is_file():
+        raise click.UsageError(f"--output {shown(str(output))} is not a file: use > instead.")
+    partial = path.with_name(f".{path.name}.{os.getpid()}.partial")
+    try:
+        with partial.open("xb") as sink:
+            if path.exists():  # keep its permissions
+                os.fchmod(sink.fileno(), stat.S_IMODE(path.stat().st_mode))
+            yield sink
+            sink.flush()
+            os.fsync(sink.fileno())
+        partial.replace(path)
+    except OSError as error:
+        raise Unavailable(f"{output} could not be written: {error.strerror}") from error
+    finally:
+        partial.unlink(missing_ok=True)

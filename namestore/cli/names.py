@@ -1,9 +1,10 @@
-"""The commands for names: look up, register, change and release."""
+"""The commands for names: register, look up, change, release, list and watch."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import Any
 
 import click
@@ -19,6 +20,7 @@ from namestore.cli.options import (
 from namestore.cli.output import (
     BAD_USAGE,
     DONE,
+    INTERRUPTED,
     OUTCOME_UNKNOWN,
     PROGRAM,
     REFUSED,
@@ -31,10 +33,20 @@ from namestore.cli.output import (
     shown_owner,
     time_text,
 )
-from namestore.client.values import Holding, LookupResult, NameRecord, Refusal, RegisterResult
+from namestore.client.values import (
+    Holding,
+    LookupResult,
+    NameEvent,
+    NameRecord,
+    Refusal,
+    RegisterResult,
+)
 from namestore.console import tell
 from namestore.core.names import canonical_name
 from namestore.errors import InvalidRequest, NamestoreError, NameTaken, OutcomeUnknown, Refused
+
+# Collects the commands of this module. The help of the program lists them in this order.
+group = click.Group()
 
 _stale_option = click.option(
     "--stale", is_flag=True, help="Accept an answer that may be out of date, from any node."
@@ -63,93 +75,10 @@ def _each_name(session: Session, names: Sequence[str], act: Callable[[str], int]
     return worst
 
 
-# -- reading ---------------------------------------------------------------------------------------
+# -- registering and looking up --------------------------------------------------------------------
 
 
-@command("lookup", reads=True)
-@click.argument("names", metavar="NAME...", nargs=-1, required=True)
-@_stale_option
-def lookup_command(session: Session, names: tuple[str, ...], stale: bool) -> int:
-    """Show who holds each NAME.
-
-    If the holder renamed it, the new name is shown if the namespace's policy allows that. The exit
-    code is 1 if a name is free.
-    """
-
-    def look_up(name: str) -> int:
-        canonical = canonical_name(name)
-        found = store.resolve(name, stale=stale)
-        value = {
-            "name": canonical,
-            "found": found.record is not None,
-            "record": found.record,
-            "redirect": found.redirect,
-            "revision": found.revision,
-        }
-        session.result(_lookup_line(canonical, found), value)
-        return DONE if found.record else REFUSED
-
-    with session.store() as store:
-        return _each_name(session, names, look_up)
-
-
-def _lookup_line(canonical: str, found: LookupResult) -> str:
-    if found.record is not None:
-        return f"held  {record_line(found.record)}"
-    if found.redirect is not None:
-        return f"renamed  {shown(canonical)}  now {record_line(found.redirect)}"
-    return f"free  {shown(canonical)}"
-
-
-@command("history", reads=True)
-@click.argument("name")
-@_stale_option
-def history_command(session: Session, name: str, stale: bool) -> int:
-    """Show who held NAME and when, oldest first.
-
-    The exit code is 1 if nothing is known.
-    """
-    canonical = canonical_name(name)
-    with session.store() as store:
-        history = store.history(name, stale=stale)
-    for holding in history.holdings:
-        value = {"name": canonical, **fields_of(holding)}
-        session.result(_holding_line(holding), value)
-    if not history.holdings:
-        tell(f"{shown(canonical)}: no holder is known")
-    if history.oldest_revision > 1:  # before the first change, nothing could end
-        tell(f"holdings that ended before revision {history.oldest_revision} are not known")
-    return DONE if history.holdings else REFUSED
-
-
-def _holding_line(holding: Holding) -> str:
-    owner, since = shown_owner(holding.owner), time_text(holding.from_time)
-    until = "now" if holding.to_time is None else time_text(holding.to_time)
-    line = f"{since}  to {until}  owner={owner}  revision={holding.create_revision}"
-    line += by_text(holding.by)
-    if holding.ended_by is not None:
-        line += f"  {holding.ended_by.value.lower().replace('_', ' ')}"
-    return line + by_text(holding.end_caller)
-
-
-@command("list", reads=True)
-@click.argument("prefix", default="")
-@_stale_option
-def list_command(session: Session, prefix: str, stale: bool) -> int:
-    """List the names that start with PREFIX.
-
-    PREFIX includes the namespace: user: or user:al. Without it, all names are listed.
-    """
-    with session.store() as store:
-        for record in store.list(prefix, stale=stale):
-            session.result(record_line(record), record)
-    return DONE
-
-
-# -- registering -----------------------------------------------------------------------------------
-
-
-@command("register")
+@command("register", group=group)
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @click.option(
     "--payload",
@@ -226,7 +155,166 @@ def _granted_line(record: NameRecord) -> str:
     return f"{line}  until {time_text(record.expire_time)}" if record.expire_time else line
 
 
-@command("slug")
+@command("lookup", group=group, reads=True)
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@_stale_option
+def lookup_command(session: Session, names: tuple[str, ...], stale: bool) -> int:
+    """Show who holds each NAME.
+
+    If the holder renamed it, the new name is shown if the namespace's policy allows that. The exit
+    code is 1 if a name is free.
+    """
+
+    def look_up(name: str) -> int:
+        canonical = canonical_name(name)
+        found = store.resolve(name, stale=stale)
+        value = {
+            "name": canonical,
+            "found": found.record is not None,
+            "record": found.record,
+            "redirect": found.redirect,
+            "revision": found.revision,
+        }
+        session.result(_lookup_line(canonical, found), value)
+        return DONE if found.record else REFUSED
+
+    with session.store() as store:
+        return _each_name(session, names, look_up)
+
+
+def _lookup_line(canonical: str, found: LookupResult) -> str:
+    if found.record is not None:
+        return f"held  {record_line(found.record)}"
+    if found.redirect is not None:
+        return f"renamed  {shown(canonical)}  now {record_line(found.redirect)}"
+    return f"free  {shown(canonical)}"
+
+
+# -- changing --------------------------------------------------------------------------------------
+
+
+@command("confirm", group=group)
+@click.argument("name")
+@request_id_option
+@fence_option
+@owner_option
+def confirm_command(
+    session: Session, name: str, request_id: bytes | None, create_revision: int
+) -> int:
+    """Make the reservation of NAME permanent.
+
+    Use the --owner who reserved it.
+    """
+    with session.store() as store:
+        record = store.confirm(
+            name,
+            session.owner or "",
+            create_revision=create_revision,
+            request_id=request_id,
+        )
+    return _changed(session, "confirmed", record)
+
+
+@command("update", group=group)
+@click.argument("name")
+@click.option("--payload", metavar="TEXT", help="Replace the payload; at most 1 KiB.")
+@click.option("--new-owner", metavar="OWNER", help="Hand the name over to OWNER.")
+@request_id_option
+@fence_option
+@owner_option
+def update_command(
+    session: Session,
+    name: str,
+    payload: str | None,
+    new_owner: str | None,
+    request_id: bytes | None,
+    create_revision: int,
+) -> int:
+    """Change the payload or the owner of NAME.
+
+    Use the --owner who holds it.
+    """
+    if payload is None and new_owner is None:
+        raise click.UsageError("nothing to change: give --payload, --new-owner or both.")
+    with session.store() as store:
+        record = store.update(
+            name,
+            session.owner or "",
+            payload=None if payload is None else os.fsencode(payload),
+            new_owner=new_owner,
+            create_revision=create_revision,
+            request_id=request_id,
+        )
+    return _changed(session, "updated", record)
+
+
+def _changed(session: Session, word: str, record: NameRecord) -> int:
+    owner = shown_owner(record.owner)
+    line = f"{word}  {shown(record.name)}  owner={owner}  revision={record.mod_revision}"
+    value = {"name": record.name, word: True, "record": record}
+    session.result(line, value)
+    return DONE
+
+
+@command("rename", group=group)
+@click.argument("from_name", metavar="FROM")
+@click.argument("to_name", metavar="TO")
+@request_id_option
+@fence_option
+@owner_option
+def rename_command(
+    session: Session,
+    from_name: str,
+    to_name: str,
+    request_id: bytes | None,
+    create_revision: int,
+) -> int:
+    """Rename FROM to TO in one step.
+
+    Use the --owner who holds FROM. If TO is refused, FROM stays as it is.
+    """
+    with session.store() as store:
+        result = store.rename(
+            from_name,
+            to_name,
+            session.owner or "",
+            create_revision=create_revision,
+            request_id=request_id,
+        )
+    line = f"renamed  {shown(from_name)}  {record_line(result.record)}" if result else ""
+    names = {"from_name": from_name, "to_name": to_name, "renamed": result.renamed}
+    return _print_result(session, result, line, names)
+
+
+@command("release", group=group)
+@click.argument("name")
+@request_id_option
+@fence_option
+@owner_option
+def release_command(
+    session: Session, name: str, request_id: bytes | None, create_revision: int
+) -> int:
+    """Release NAME, so that others can register it.
+
+    Use the --owner who holds it.
+    """
+    canonical = canonical_name(name)
+    with session.store() as store:
+        revision = store.release(
+            name,
+            session.owner or "",
+            create_revision=create_revision,
+            request_id=request_id,
+        )
+    value = {"name": canonical, "released": True, "revision": revision}
+    session.result(f"released  {shown(canonical)}", value)
+    return DONE
+
+
+# -- slugs -----------------------------------------------------------------------------------------
+
+
+@command("slug", group=group)
 @click.argument("prefix")
 @click.argument("slug", required=False)
 @click.option(
@@ -268,122 +356,102 @@ def slug_command(
     return DONE
 
 
-# -- changing --------------------------------------------------------------------------------------
+# -- lists and changes -----------------------------------------------------------------------------
 
 
-@command("confirm")
-@click.argument("name")
-@request_id_option
-@fence_option
-@owner_option
-def confirm_command(
-    session: Session, name: str, request_id: bytes | None, create_revision: int
-) -> int:
-    """Make the reservation of NAME permanent.
+@command("list", group=group, reads=True)
+@click.argument("prefix", default="")
+@_stale_option
+def list_command(session: Session, prefix: str, stale: bool) -> int:
+    """List the names that start with PREFIX.
 
-    Use the --owner who reserved it.
+    PREFIX includes the namespace: user: or user:al. Without it, all names are listed.
     """
     with session.store() as store:
-        record = store.confirm(
-            name,
-            session.owner or "",
-            create_revision=create_revision,
-            request_id=request_id,
-        )
-    return _changed(session, "confirmed", record)
-
-
-@command("update")
-@click.argument("name")
-@click.option("--payload", metavar="TEXT", help="Replace the payload; at most 1 KiB.")
-@click.option("--new-owner", metavar="OWNER", help="Hand the name over to OWNER.")
-@request_id_option
-@fence_option
-@owner_option
-def update_command(
-    session: Session,
-    name: str,
-    payload: str | None,
-    new_owner: str | None,
-    request_id: bytes | None,
-    create_revision: int,
-) -> int:
-    """Change the payload or the owner of NAME.
-
-    Use the --owner who holds it.
-    """
-    if payload is None and new_owner is None:
-        raise click.UsageError("nothing to change: give --payload, --new-owner or both.")
-    with session.store() as store:
-        record = store.update(
-            name,
-            session.owner or "",
-            payload=None if payload is None else os.fsencode(payload),
-            new_owner=new_owner,
-            create_revision=create_revision,
-            request_id=request_id,
-        )
-    return _changed(session, "updated", record)
-
-
-def _changed(session: Session, word: str, record: NameRecord) -> int:
-    owner = shown_owner(record.owner)
-    line = f"{word}  {shown(record.name)}  owner={owner}  revision={record.mod_revision}"
-    value = {"name": record.name, word: True, "record": record}
-    session.result(line, value)
+        for record in store.list(prefix, stale=stale):
+            session.result(record_line(record), record)
     return DONE
 
 
-@command("rename")
-@click.argument("from_name", metavar="FROM")
-@click.argument("to_name", metavar="TO")
-@request_id_option
-@fence_option
-@owner_option
-def rename_command(
-    session: Session,
-    from_name: str,
-    to_name: str,
-    request_id: bytes | None,
-    create_revision: int,
-) -> int:
-    """Rename FROM to TO in one step.
-
-    Use the --owner who holds FROM. If TO is refused, FROM stays as it is.
-    """
-    with session.store() as store:
-        result = store.rename(
-            from_name,
-            to_name,
-            session.owner or "",
-            create_revision=create_revision,
-            request_id=request_id,
-        )
-    line = f"renamed  {shown(from_name)}  {record_line(result.record)}" if result else ""
-    names = {"from_name": from_name, "to_name": to_name, "renamed": result.renamed}
-    return _print_result(session, result, line, names)
-
-
-@command("release")
+@command("history", group=group, reads=True)
 @click.argument("name")
-@request_id_option
-@fence_option
-@owner_option
-def release_command(
-    session: Session, name: str, request_id: bytes | None, create_revision: int
-) -> int:
-    """Release NAME, so that others can register it.
+@_stale_option
+def history_command(session: Session, name: str, stale: bool) -> int:
+    """Show who held NAME and when, oldest first.
 
-    Use the --owner who holds it.
+    The exit code is 1 if nothing is known.
     """
     canonical = canonical_name(name)
     with session.store() as store:
-        revision = store.release(
-            name,
-            session.owner or "",
-            create_revision=create_revision,
-            request_id=request_id,
-        )
-    value = {"name": canonical, "released": True, "revision": revision}
-    session.result(f"released  {shown(canonical)}", value)
+        history = store.history(name, stale=stale)
+    for holding in history.holdings:
+        value = {"name": canonical, **fields_of(holding)}
+        session.result(_holding_line(holding), value)
+    if not history.holdings:
+        tell(f"{shown(canonical)}: no holder is known")
+    if history.oldest_revision > 1:  # before the first change, nothing could end
+        tell(f"holdings that ended before revision {history.oldest_revision} are not known")
+    return DONE if history.holdings else REFUSED
+
+
+def _holding_line(holding: Holding) -> str:
+    owner, since = shown_owner(holding.owner), time_text(holding.from_time)
+    until = "now" if holding.to_time is None else time_text(holding.to_time)
+    line = f"{since}  to {until}  owner={owner}  revision={holding.create_revision}"
+    line += by_text(holding.by)
+    if holding.ended_by is not None:
+        line += f"  {holding.ended_by.value.lower().replace('_', ' ')}"
+    return line + by_text(holding.end_caller)
+
+
+@command("watch", group=group, reads=True)
+@click.argument("prefix", default="")
+@click.option(
+    "--from-revision",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Start at revision N, the last one seen plus 1.  [default: only new changes]",
+)
+@click.option("--squash", is_flag=True, help="Skip missed changes that a later one replaced.")
+@click.option(
+    "--count",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Stop after N changes.  [default: continue until interrupted]",
+)
+def watch_command(
+    session: Session, prefix: str, from_revision: int | None, squash: bool, count: int | None
+) -> int:
+    """Print changes to names as they happen.
+
+    PREFIX selects names that start with it. Every change is printed once and in order,
+    also when a node fails.
+    """
+    next_revision = from_revision
+    with (
+        session.store() as store,
+        store.watch(prefix, from_revision=from_revision or 0, squash=squash) as feed,
+    ):
+        try:
+            for event in islice(feed, count):
+                value = {"revision": event.revision, "kind": event.kind, "time": event.time}
+                session.result(_event_line(event), value | fields_of(event))
+                next_revision = event.revision + 1
+        except KeyboardInterrupt:
+            next_revision = next_revision or feed.revision + 1
+            tell(f"interrupted; to continue from here: --from-revision {next_revision}")
+            return INTERRUPTED
     return DONE
+
+
+def _event_line(event: NameEvent) -> str:
+    parts = [str(event.revision), time_text(event.time), event.kind.lower().replace("_", " ")]
+    if event.record is None:
+        namespace = shown(event.namespace or "")
+        return "  ".join((*parts, f"namespace {namespace}")) + by_text(event.by)
+    parts += [shown(event.record.name), f"owner={shown_owner(event.record.owner)}"]
+    if event.other_name is not None:
+        parts.append(f"{'from' if event.kind == 'RENAMED' else 'to'} {shown(event.other_name)}")
+    if event.record.expire_time is not None and event.kind == "REGISTERED":
+        parts.append(f"until {time_text(event.record.expire_time)}")
+    return "  ".join(parts) + by_text(event.by)

@@ -159,7 +159,7 @@ def command(
 
     Args:
         name: Name of the command.
-        group: The group of the command. None: the program.
+        group: The group to add the command to. None: `main` adds it to the program.
         reads: Whether the command only reads. Otherwise, if its result cannot be printed, the
             outcome is unknown.
     """

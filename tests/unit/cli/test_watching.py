@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from namestore import errors
-from namestore.cli import streams
 from namestore.client.values import NameEvent
 from namestore.policy import Policy
 from tests.support.observed_store import ObservedStore
@@ -82,7 +81,7 @@ def test_a_watch_continues_with_a_change_that_was_not_printed(
     run: Run, filled: ObservedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An interrupt in the middle of a line does not lose the change."""
-    monkeypatch.setattr(streams, "_event_line", raising(KeyboardInterrupt()))
+    monkeypatch.setattr("namestore.cli.names._event_line", raising(KeyboardInterrupt()))
     result = run("watch", "--from-revision", "3")
     assert (result.exit_code, result.stdout) == (130, "")
     assert "--from-revision 3\n" in result.stderr
