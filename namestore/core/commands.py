@@ -16,19 +16,19 @@ from typing import Annotated, Any, TypeVar
 from msgspec import Meta, MsgspecError, Struct, structs
 from msgspec.msgpack import Decoder
 
-from namestore.core.limits import (
-    BATCH_REQUESTS_MAX,
-    PAYLOAD_BYTES_MAX,
-    PERIOD_MS_MAX,
-    REQUEST_ID_BYTES_MAX,
-    UNIQUE_KEY_CHARS_MAX,
-    UNIQUE_KEYS_MAX,
-)
+from namestore.core.limits import BATCH_REQUESTS_MAX, REQUEST_ID_BYTES_MAX
 from namestore.core.values import decode_policy, encode
 from namestore.errors import InvariantViolation
 
 # The `ttl_ms` of a name that never expires.
 PERMANENT = -1
+
+PAYLOAD_BYTES_MAX = 1024
+# A hundred years. Longer times are mistakes; and so all sums fit into 64 bits.
+PERIOD_MS_MAX = 100 * 366 * 24 * 60 * 60 * 1000
+# A skeleton may be several times as long as its label.
+UNIQUE_KEY_CHARS_MAX = 2048
+UNIQUE_KEYS_MAX = 8
 
 Name = Annotated[str, Meta(min_length=1)]
 # Two bytes longer than a caller's id: batches append the position of each name; see `member_ids`.

@@ -2,7 +2,7 @@
 
 A granted register is remembered by the record of its name while the holding lasts, which costs
 nothing extra. The outcome table keeps all other outcomes, and those of registers whose holding has
-ended, for at least `OUTCOME_RETENTION_MS`.
+ended, for at least `retention.OUTCOME_RETENTION_MS`.
 
 A request is identified by its request id and a fingerprint of what its caller asked for. Changes of
 a policy or of the holding therefore do not matter. Neither does the caller's name: an application

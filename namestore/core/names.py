@@ -11,11 +11,13 @@ import re
 import unicodedata
 from collections.abc import Sequence
 
-from namestore.core.limits import LABEL_BYTES_MAX
 from namestore.errors import InvalidName
 
+# In UTF-8, in canonical form.
+LABEL_BYTES_MAX = 512
+
 NAMESPACE = re.compile(r"[a-z][a-z0-9-]{0,31}")
-_ASCII_NAME = re.compile(rf"{NAMESPACE.pattern}:[\x20-\x7e]{{1,512}}")
+_ASCII_NAME = re.compile(rf"{NAMESPACE.pattern}:[\x20-\x7e]{{1,{LABEL_BYTES_MAX}}}")
 # Many names, each followed by a newline, which no name contains. The pattern never backtracks.
 _ASCII_NAMES = re.compile(rf"(?>{_ASCII_NAME.pattern}\n)*+")
 _REFUSED_CATEGORIES = {

@@ -16,7 +16,7 @@ from difflib import get_close_matches
 from enum import IntEnum, StrEnum
 from typing import Any, NoReturn
 
-from namestore.core.limits import LABEL_BYTES_MAX
+from namestore.core.names import LABEL_BYTES_MAX
 from namestore.errors import InvalidRequest
 
 # A hundred years. Longer periods are mistakes; and log time in milliseconds fits into 64 bits.

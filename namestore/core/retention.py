@@ -12,7 +12,6 @@ from msgspec import Struct
 
 from namestore.core import keys
 from namestore.core.lifecycle import end_hold_back
-from namestore.core.limits import OUTCOME_RETENTION_MS
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     CHUNK_EVENTS_MAX,
@@ -24,6 +23,10 @@ from namestore.core.values import (
     encode,
 )
 from namestore.errors import InvariantViolation
+
+# Repeated requests are recognized for at least 24 hours of log time. The additional hour covers the
+# difference between the clocks of two leaders.
+OUTCOME_RETENTION_MS = 25 * 60 * 60 * 1000
 
 _OUTCOME_ENTRIES_MAX = 4
 _HOLD_BACKS_MAX = 4

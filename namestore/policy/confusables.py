@@ -25,7 +25,7 @@ from hashlib import sha256
 from importlib import resources
 from typing import NamedTuple
 
-from namestore.core.limits import LABEL_BYTES_MAX
+from namestore.core.names import LABEL_BYTES_MAX
 from namestore.errors import InvariantViolation
 
 # Checksums of the decompressed tables of Unicode 16.0.0.

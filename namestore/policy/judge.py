@@ -12,8 +12,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from namestore import needs_server  # noqa: F401
-from namestore.core.limits import LABEL_BYTES_MAX
-from namestore.core.names import shown
+from namestore.core.names import LABEL_BYTES_MAX, shown
 from namestore.core.policy import KeyKind, Policy, Profile
 from namestore.errors import InvalidName
 from namestore.policy.confusables import ORIGINAL_BYTES_MAX, skeleton, small_looks

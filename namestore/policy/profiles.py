@@ -18,8 +18,7 @@ import idna
 import precis_i18n
 from precis_i18n.profile import Profile as PrecisProfile
 
-from namestore.core.limits import LABEL_BYTES_MAX
-from namestore.core.names import canonical_label, shown
+from namestore.core.names import LABEL_BYTES_MAX, canonical_label, shown
 from namestore.core.policy import EVERY_DOMAIN, Policy
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.policy.confusables import (

@@ -3,7 +3,7 @@
 Names are converted to NFC, and the caller's spelling is kept beside them. The policy is applied
 later. Nothing is proposed here, so an invalid request changes nothing.
 
-Invariants: all returned values are within `namestore.core.limits`. Errors name the field, in a
+Invariants: all returned values are within the limits of the core. Errors name the field, in a
 batch as `requests[3].name`. Unknown fields of a write are refused, never ignored.
 """
 
@@ -23,6 +23,8 @@ from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from namestore.core.commands import (
+    PAYLOAD_BYTES_MAX,
+    PERIOD_MS_MAX,
     PERMANENT,
     Confirm,
     PutNamespace,
@@ -34,14 +36,17 @@ from namestore.core.commands import (
 )
 from namestore.core.limits import (
     BATCH_REQUESTS_MAX,
-    LABEL_BYTES_MAX,
     OWNER_BYTES_MAX,
     PAGE_SIZE_MAX,
-    PAYLOAD_BYTES_MAX,
-    PERIOD_MS_MAX,
     REQUEST_ID_BYTES_MAX,
 )
-from namestore.core.names import NAMESPACE, are_plain_names, canonical_name, is_plain_name
+from namestore.core.names import (
+    LABEL_BYTES_MAX,
+    NAMESPACE,
+    are_plain_names,
+    canonical_name,
+    is_plain_name,
+)
 from namestore.core.policy import Policy
 from namestore.core.values import encode_policy
 from namestore.errors import InvalidName, InvalidRequest, NotImplementedYet

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from namestore.core.commands import (
+    UNIQUE_KEY_CHARS_MAX,
     Change,
     Command,
     Judgement,
@@ -28,7 +29,6 @@ from namestore.core.commands import (
     rows,
 )
 from namestore.core.keys import namespace_of
-from namestore.core.limits import UNIQUE_KEY_CHARS_MAX
 from namestore.core.queries import namespace_state
 from namestore.core.values import NamespaceState, Outcome, Verdict, decode_policy
 from namestore.errors import InvalidName, InvalidRequest

@@ -13,7 +13,7 @@ from random import Random
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from namestore.core.limits import LABEL_BYTES_MAX
+from namestore.core.names import LABEL_BYTES_MAX
 from namestore.core.policy import HoldBack, Policy, Profile
 from namestore.core.values import decode_policy, encode_policy
 from namestore.errors import InvalidRequest

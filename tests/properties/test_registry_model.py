@@ -12,8 +12,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from namestore.core import keys, queries
 from namestore.core.commands import Command, PutNamespace
 from namestore.core.keys import namespace_of
-from namestore.core.limits import OUTCOME_RETENTION_MS
 from namestore.core.policy import Policy
+from namestore.core.retention import OUTCOME_RETENTION_MS
 from namestore.core.values import ENDS_HOLDING, decode_held_back, decode_record, encode_policy
 from tests.properties.registry_model import RegistryModel, as_answers, as_holding
 from tests.properties.strategies import NAMES, POLICIES, Ask, Made, asks, resolve

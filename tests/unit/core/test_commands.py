@@ -11,6 +11,8 @@ from msgspec.structs import replace
 from namestore.core.commands import (
     COLUMNS,
     ENTRY_VERSION,
+    PAYLOAD_BYTES_MAX,
+    PERIOD_MS_MAX,
     Command,
     Entry,
     ExpireItem,
@@ -32,7 +34,7 @@ from namestore.core.commands import (
     register,
     rows,
 )
-from namestore.core.limits import PAYLOAD_BYTES_MAX, PERIOD_MS_MAX, REQUEST_ID_BYTES_MAX
+from namestore.core.limits import REQUEST_ID_BYTES_MAX
 from namestore.core.policy import Policy
 from namestore.core.values import encode, encode_policy
 from namestore.errors import InvariantViolation

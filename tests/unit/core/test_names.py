@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from namestore.core.limits import LABEL_BYTES_MAX
-from namestore.core.names import canonical_name
+from namestore.core.names import LABEL_BYTES_MAX, canonical_name
 from namestore.errors import InvalidName
 
 

@@ -8,19 +8,15 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 
 from namestore.core.commands import (
+    PAYLOAD_BYTES_MAX,
     Register,
     Release,
     encode_command,
     member_ids,
     rows,
 )
-from namestore.core.limits import (
-    BATCH_REQUESTS_MAX,
-    LABEL_BYTES_MAX,
-    OWNER_BYTES_MAX,
-    PAYLOAD_BYTES_MAX,
-    REQUEST_ID_BYTES_MAX,
-)
+from namestore.core.limits import BATCH_REQUESTS_MAX, OWNER_BYTES_MAX, REQUEST_ID_BYTES_MAX
+from namestore.core.names import LABEL_BYTES_MAX
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.rpc import requests
 from namestore.v1 import registry_pb2 as pb

@@ -11,8 +11,7 @@ from typing import Any
 import pytest
 
 from namestore import errors
-from namestore.core.commands import KeepEvents
-from namestore.core.limits import PAYLOAD_BYTES_MAX
+from namestore.core.commands import PAYLOAD_BYTES_MAX, KeepEvents
 from namestore.rpc.requests import EVENTS_MAX
 from namestore.server import watch as module
 from namestore.server.watch import OUT_OF_TOUCH_S_MAX, PAUSE_S
