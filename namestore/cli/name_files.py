@@ -20,7 +20,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
 from itertools import islice
 from pathlib import Path
@@ -266,6 +266,10 @@ def _text(value: object) -> str:
     return "" if value is None else str(value).strip()
 
 
+# The further fields of a new name. They have the same name and value in an export.
+_COPIED: Final = {field.name for field in fields(NewName)} - {"name", "owner", "payload", "ttl"}
+
+
 def _exported(values: dict[str, Any], number: int) -> Row:
     name, ttl, ends = values["display_name"], None, values["expire_time"]
     if ends is not None:
@@ -273,7 +277,8 @@ def _exported(values: dict[str, Any], number: int) -> Row:
         if ttl <= 0:
             return Row(name, line=number, problem=f"it was a reservation and ended at {ends}")
     payload = base64.b64decode(values["payload"], validate=True)
-    return Row(name, values["owner"], payload, ttl, line=number)
+    row = Row(name, values["owner"], payload, ttl, line=number)
+    return replace(row, **{field: values[field] for field in _COPIED if field in values})
 
 
 def _object(line: str, number: int) -> dict[str, Any]:

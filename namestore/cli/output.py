@@ -137,6 +137,20 @@ def fields_of(value: Any) -> dict[str, Any]:
     return {field.name: getattr(value, field.name) for field in fields(value)}
 
 
+# The fields that `record_line` words itself, or omits. It shows the others as field=value.
+_OWN_FORM: Final = frozenset(
+    (
+        "name",
+        "display_name",
+        "owner",
+        "create_revision",
+        "mod_revision",
+        "create_time",
+        "expire_time",
+    )
+)
+
+
 def record_line(record: NameRecord) -> str:
     """Formats a record as one line. A caller without the right to read it gets only the name."""
     if not record.create_revision:
@@ -149,8 +163,10 @@ def record_line(record: NameRecord) -> str:
     ]
     if record.display_name != record.name:
         parts.append(f"as {shown(record.display_name)}")
-    if record.payload:
-        parts.append(f"payload={len(record.payload)} bytes")
+    for name, value in fields_of(record).items():
+        if value and name not in _OWN_FORM:
+            text = f"{len(value)} bytes" if isinstance(value, bytes) else shown(str(value))
+            parts.append(f"{name}={text}")
     if record.expire_time:
         parts.append(f"until {time_text(record.expire_time)}")
     return "  ".join(parts)

@@ -90,7 +90,7 @@ async function showNamespaces(place, label, signal) {
 
 // `holding` is the present owner's. The owner may have got the name from another one.
 function held(record, holding) {
-  const { name, owner, displayName, payload, createTime, expireTime } = record;
+  const { name, owner, displayName, payload, createRevision, modRevision, createTime, expireTime, ...further } = record;
   if (!createTime) {
     return [h("p", { class: "verdict warning" }, "Taken"), h("p", { class: "lead" }, "Your token has no right to see the owner.")];
   }
@@ -102,8 +102,9 @@ function held(record, holding) {
     h("dl", { class: "facts" },
       displayName !== name && fact("Stored as", text(name)),
       content && fact("Data", text(content)),
+      Object.entries(further).map(([field, value]) => value && fact(labelOf(field), text(String(value)))),
       since !== createTime && fact("Registered", time(createTime)),
-      fact("Revision", number(record.createRevision), record.modRevision !== record.createRevision && `, last changed in ${number(record.modRevision)}`)),
+      fact("Revision", number(createRevision), modRevision !== createRevision && `, last changed in ${number(modRevision)}`)),
     may("change", name) && h("div", { class: "buttons" },
       expireTime && h("button", { type: "button", onclick: () => confirmName(record) }, "Confirm…"),
       h("button", { type: "button", onclick: () => handOver(record) }, "Change owner…"),
@@ -114,6 +115,11 @@ function held(record, holding) {
 
 function fact(label, ...value) {
   return h("div", null, h("dt", null, label), h("dd", null, value));
+}
+
+// "Home page" for the field homePage.
+function labelOf(field) {
+  return field[0].toUpperCase() + field.slice(1).replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
 }
 
 function decoded(payload) {
