@@ -33,10 +33,10 @@ from namestore.cli.options import DamagedFile, Session, command, owner_option
 from namestore.cli.output import (
     BAD_USAGE,
     DONE,
-    REFUSAL_WORDS,
     REFUSED,
     json_line,
     refusal_text,
+    refusal_word,
     shown,
 )
 from namestore.client.values import NameRecord, NewName, Refusal, RegisterResult, value
@@ -460,7 +460,7 @@ class _Import:
             self._count(row, "already_yours", "", owner=owner)
             return
         self._code = max(self._code, REFUSED)
-        text = f"{REFUSAL_WORDS[result.refusal]}: {shown(row.name)} {refusal_text(result)}"
+        text = f"{refusal_word(result)}: {shown(row.name)} {refusal_text(result)}"
         word = "taken" if is_taken else "refused"
         self._count(row, word, text, owner=owner, refusal=result.refusal)
 

@@ -27,6 +27,7 @@ from namestore.cli.output import (
     by_text,
     exit_code,
     fields_of,
+    in_words,
     record_line,
     refusal_line,
     shown,
@@ -400,7 +401,7 @@ def _holding_line(holding: Holding) -> str:
     line = f"{since}  to {until}  owner={owner}  revision={holding.create_revision}"
     line += by_text(holding.by)
     if holding.ended_by is not None:
-        line += f"  {holding.ended_by.value.lower().replace('_', ' ')}"
+        line += f"  {in_words(holding.ended_by.value)}"
     return line + by_text(holding.end_caller)
 
 
@@ -445,7 +446,7 @@ def watch_command(
 
 
 def _event_line(event: NameEvent) -> str:
-    parts = [str(event.revision), time_text(event.time), event.kind.lower().replace("_", " ")]
+    parts = [str(event.revision), time_text(event.time), in_words(event.kind)]
     if event.record is None:
         namespace = shown(event.namespace or "")
         return "  ".join((*parts, f"namespace {namespace}")) + by_text(event.by)

@@ -20,12 +20,7 @@ from enum import Enum
 from typing import Any, Final, TypeVar
 
 from namestore import errors
-from namestore.client.values import (
-    EndpointStatus,
-    NameRecord,
-    NotGranted,
-    Refusal,
-)
+from namestore.client.values import LIMIT_TEXTS, EndpointStatus, NameRecord, NotGranted, Refusal
 from namestore.console import tell
 from namestore.errors import NamestoreError
 from namestore.policy import Policy, policy_to
@@ -177,6 +172,11 @@ def time_text(time: datetime) -> str:
     return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
+def in_words(constant: str) -> str:
+    """Returns "held back" for HELD_BACK."""
+    return constant.lower().replace("_", " ")
+
+
 def shown_owner(owner: str) -> str:
     """Escapes an owner. An empty one becomes a pair of quotes."""
     return shown(owner) if owner else '""'
@@ -196,35 +196,33 @@ def shown(text: str, *, chars_max: int = _SHOWN_CHARS_MAX) -> str:
 # -- refusals --------------------------------------------------------------------------------------
 
 
-# The first word of each line that reports a refusal.
-REFUSAL_WORDS: Final = {
-    Refusal.TAKEN: "taken",
+# The refusals that are not reported by their own name.
+_REFUSAL_WORDS: Final = {
     Refusal.RESERVED_WORD: "reserved",
     Refusal.CONFUSABLE: "look-alike",
-    Refusal.EXCLUDED: "excluded",
-    Refusal.HELD_BACK: "held back",
-    Refusal.OWNER_LIMIT: "owner limit",
-    Refusal.NAMESPACE_FULL: "namespace full",
     Refusal.INVALID_BY_POLICY: "invalid",
     Refusal.OTHER: "refused",
-    None: "refused",
 }
+
+
+def refusal_word(result: NotGranted) -> str:
+    """Returns the beginning of a line that reports a refusal, such as "held back"."""
+    refusal = result.refusal or Refusal.OTHER
+    return _REFUSAL_WORDS.get(refusal) or in_words(refusal.name)
 
 
 def refusal_line(result: NotGranted) -> str:
     """Formats a refusal as one line."""
     why = refusal_text(result)
-    return f"{REFUSAL_WORDS[result.refusal]}  {shown(result.name)}  {why}".rstrip()
+    return f"{refusal_word(result)}  {shown(result.name)}  {why}".rstrip()
 
 
 def refusal_text(result: NotGranted) -> str:
     """Describes what prevents the request, and until when."""
     if result.message:
         return shown(result.message)
-    if result.refusal is Refusal.OWNER_LIMIT:
-        return "the owner has as many names in the namespace as allowed"
-    if result.refusal is Refusal.NAMESPACE_FULL:
-        return "the namespace has as many names as allowed"
+    if result.refusal and result.refusal.name in LIMIT_TEXTS:
+        return LIMIT_TEXTS[result.refusal.name]
     parts = []
     if result.refusal is Refusal.CONFUSABLE and result.record:
         parts.append(f"of {shown(result.record.name)}")

@@ -11,6 +11,8 @@ import re
 from collections.abc import Callable, Iterator
 from itertools import islice
 
+from namestore.client.values import LIMIT_TEXTS
+
 ABBREVIATION_DIGITS_MIN = 7
 SHA_DIGITS = 40
 
@@ -57,9 +59,7 @@ def ends_search(candidate: str, slug: str | None, refusal: str, *, short: bool) 
         return True
     # All generated slugs of 40 digits have the same form, so the policy refuses them all.
     is_whole = not short and candidate != slug
-    return refusal in ("OWNER_LIMIT", "NAMESPACE_FULL") or (
-        refusal == "INVALID_BY_POLICY" and is_whole
-    )
+    return refusal in LIMIT_TEXTS or (refusal == "INVALID_BY_POLICY" and is_whole)
 
 
 def _unlimited(slug: str | None, short: bool, generate: Callable[[], str]) -> Iterator[str]:

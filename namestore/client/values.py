@@ -82,6 +82,13 @@ class Refusal(Enum):
     OTHER = "OTHER"
 
 
+# The refusals that are limits, with their text for people. Trying another name does not help.
+LIMIT_TEXTS = {
+    "OWNER_LIMIT": "the owner has as many names in the namespace as allowed",
+    "NAMESPACE_FULL": "the namespace has as many names as allowed",
+}
+
+
 @value
 class NewName:
     """One name for `register_many` to register.

@@ -18,9 +18,9 @@ from opentelemetry import trace
 from examples.blog.answers import refused
 from namestore import NameRecord, NewName, testing
 from namestore.cli.name_files import read_rows, understand
-from namestore.cli.output import REFUSAL_WORDS, json_line
+from namestore.cli.output import json_line
 from namestore.client import methods
-from namestore.client.values import Holding, NoRecord, NotGranted, Refusal, record_from
+from namestore.client.values import LIMIT_TEXTS, Holding, NoRecord, NotGranted, Refusal, record_from
 from namestore.core.commands import PERMANENT, Change, Update, Wanted, register
 from namestore.core.values import Outcome, Record, Verdict
 from namestore.errors import NotImplementedYet
@@ -161,13 +161,13 @@ def test_every_field_of_an_update_is_in_the_record(field: str) -> None:
 
 @pytest.mark.parametrize("name", pb.Refusal.keys()[1:])
 def test_every_refusal_is_known_to_all(name: str) -> None:
-    """To nodes, HTTP, the console, the client, the command line and the example.
+    """To nodes, HTTP, the console, the client and the example.
 
     Slugs have their own test.
     """
     response = pb.RegisterResponse(refusal=pb.Refusal.Value(name), message="the policy's words")
     detail = problems.of_refusal("user:a", response)["detail"]
-    assert f'"{name}"' in (CONSOLE / "names.js").read_text()
+    assert name in LIMIT_TEXTS or f'"{name}"' in (CONSOLE / "names.js").read_text()
     if name in ("RESERVED_WORD", "INVALID_BY_POLICY"):  # decided before the log
         assert response.message in detail
     else:
@@ -176,7 +176,6 @@ def test_every_refusal_is_known_to_all(name: str) -> None:
         answer = responses.Answer(command, [Outcome(Verdict[name], 1)])
         assert responses.register_response(answer).refusal == pb.Refusal.Value(name)
     refusal = Refusal[name]
-    assert refusal in REFUSAL_WORDS
     result = NotGranted("user:a", refusal, NoRecord(), 1, b"r")
     assert refused("user", result).body["error"] == name.lower()
 

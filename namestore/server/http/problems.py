@@ -21,6 +21,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from namestore import errors
+from namestore.client.values import LIMIT_TEXTS
 from namestore.core.names import shown
 from namestore.rpc.errors import Code
 from namestore.v1 import registry_pb2 as pb
@@ -143,6 +144,8 @@ def of_refusal(name: str, answer: pb.RegisterResponse | pb.RenameResponse) -> di
 
 
 def _why(answer: pb.RegisterResponse | pb.RenameResponse) -> str:
+    if limit := LIMIT_TEXTS.get(pb.Refusal.Name(answer.refusal)):
+        return f"is refused: {limit}"
     other = answer.record.name or answer.in_way  # both are empty if the caller may not see the name
     other = shown(other) if other else "another name"
     match answer.refusal:
@@ -155,10 +158,6 @@ def _why(answer: pb.RegisterResponse | pb.RenameResponse) -> str:
         case pb.HELD_BACK:
             until = answer.until.ToJsonString()
             return f"was released recently; until {until}, only its last owner can register it"
-        case pb.OWNER_LIMIT:
-            return "is refused: the owner has as many names in the namespace as allowed"
-        case pb.NAMESPACE_FULL:
-            return "is refused: the namespace has as many names as allowed"
         case _:  # RESERVED_WORD, INVALID_BY_POLICY
             return f"is not allowed: {answer.message}"
 

@@ -163,10 +163,6 @@ function reason({ refusal, record, inWay, until, message }) {
       return ["The same name is taken in another namespace: ", record?.name ? link(record.name) : text(inWay), owner, "."];
     case "HELD_BACK":
       return [inWay ? ["The similar name ", link(inWay)] : "It", " was released recently. Until ", time(until), ", only its last owner can register it."];
-    case "NAMESPACE_FULL":
-      return ["The namespace has as many names as its policy allows."];
-    case "OWNER_LIMIT":
-      return ["The owner has as many names as the policy allows."];
     default:
       return sentence(message);
   }
