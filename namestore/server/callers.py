@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Protocol
 from namestore.config import CallersConfig, IssuerConfig, check_issuers, load
 from namestore.errors import ConfigError, NotInstalled, Overloaded, Unauthenticated
 from namestore.logs import get_logger
+from namestore.server.limits import RateLimit
 from namestore.server.node import Node
-from namestore.server.rate_limit import RateLimit
 from namestore.server.rights import Caller, GuardedNode, Rights
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from namestore.raft.replica import Replica
 from namestore.server import EXIT_DONE, EXIT_FAILED, EXIT_FATAL, EXIT_REMOVED, EXIT_STORAGE
 from namestore.server.background import HAND_OVER_S_MAX
 from namestore.server.grpc_server import REGISTRY_SERVICE, GrpcServer, Health
-from namestore.server.http import console, health, metrics
+from namestore.server.http import console, monitoring
 from namestore.server.http.access import NodeAccess
 from namestore.server.http.app import application
 from namestore.server.http.listener import HttpServer
@@ -113,12 +113,12 @@ class ServerProcess:
         server.add_services(node, self._health)
         self._listen_to_signals()
         access = NodeAccess(node, server.callers, config.callers)
-        report = metrics.Metrics(node, config, server.caller_limits, server.callers)
+        report = monitoring.Metrics(node, config, server.caller_limits, server.callers)
         if own.http:  # probes are answered from now on
             limits, origins = server.caller_limits, config.allowed_origins
             routes = [
-                *health.routes(access),
-                *metrics.routes(access, report),
+                *monitoring.probe_routes(access),
+                *monitoring.metrics_routes(access, report),
                 *console.routes(access, config, server.callers),
             ]
             http.start(application(access, config.limits, limits, origins, routes))
@@ -159,7 +159,7 @@ class ServerProcess:
         """Starts to shut down, like the first signal. Call it on the event loop only."""
         self._stopping.set()
 
-    async def _watch_health(self, node: Node, replica: Replica, report: metrics.Metrics) -> None:
+    async def _watch_health(self, node: Node, replica: Replica, report: monitoring.Metrics) -> None:
         """Keeps the health service up to date, and logs changes and warnings."""
         was_serving: bool | None = None
         log = WarningLog(self._node_id)

@@ -16,7 +16,7 @@ import yaml
 from namestore import __version__
 from namestore.config import ClusterConfig, load
 from namestore.server import EXIT_REMOVED, EXIT_STORAGE, EXIT_USAGE
-from namestore.server.http.metrics import METRICS
+from namestore.server.http.monitoring import METRICS
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"

@@ -15,7 +15,7 @@ from namestore.cli.main import cli
 from namestore.errors import OutcomeUnknown
 from namestore.localcluster.cli import cli as local_cluster
 from namestore.rpc.errors import STATUS_OF_ERROR
-from namestore.server.http.metrics import METRICS
+from namestore.server.http.monitoring import METRICS
 from namestore.server.http.operations import OPERATIONS
 from namestore.server.main import main as server
 

@@ -21,9 +21,8 @@ from namestore.server.http import console, events, problems
 from namestore.server.http.app import application
 from namestore.server.http.openapi import document
 from namestore.server.http.operations import METHODS, OPERATIONS, WATCH
-from namestore.server.limits import REQUEST_BYTES_MAX, CallerLimits
+from namestore.server.limits import REQUEST_BYTES_MAX, CallerLimits, RateLimit
 from namestore.server.node import Node
-from namestore.server.rate_limit import RateLimit
 from namestore.server.rights import Caller, GuardedNode, Rights
 from namestore.v1 import registry_pb2 as pb
 from tests.support.replica import FakeReplica

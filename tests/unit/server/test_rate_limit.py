@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from namestore.errors import Overloaded
-from namestore.server.rate_limit import RateLimit
+from namestore.server.limits import RateLimit
 
 
 def test_a_second_s_worth_at_once_and_then_as_time_goes_by() -> None:

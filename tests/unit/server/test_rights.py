@@ -35,7 +35,7 @@ from namestore.core.values import encode_policy
 from namestore.errors import InvalidRequest, NameNotFound, PermissionDenied, Unauthenticated
 from namestore.rpc.errors import Code
 from namestore.server.callers import Callers
-from namestore.server.http import console, metrics
+from namestore.server.http import console, monitoring
 from namestore.server.http.access import NodeAccess
 from namestore.server.http.app import application
 from namestore.server.http.operations import OPERATIONS, Operation
@@ -249,7 +249,10 @@ def over_http(right: str) -> httpx.AsyncClient:
     access = NodeAccess(node, Callers(CallersConfig(**FILES, tokens=(token,))))
     access.is_open = True
     report: Any = None
-    more = [*metrics.routes(access, report), *console.routes(access, dev_config("unused"))]
+    more = [
+        *monitoring.metrics_routes(access, report),
+        *console.routes(access, dev_config("unused")),
+    ]
     served = application(access, LimitsConfig(), CallerLimits(), routes=more)
     return httpx.AsyncClient(transport=httpx.ASGITransport(served), base_url="http://node")
 

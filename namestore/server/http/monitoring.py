@@ -1,4 +1,4 @@
-"""`/metrics`, in the formats of Prometheus.
+"""The routes for monitoring: `/metrics` in the formats of Prometheus, `/livez` and `/readyz`.
 
 Each request reads the values from counters that the node maintains anyway. `docs/metrics.md`
 contains the table below.
@@ -26,7 +26,7 @@ from prometheus_client.core import (
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import PlainTextResponse, Response
 from starlette.routing import BaseRoute, Route
 
 from namestore.config import ClusterConfig
@@ -36,7 +36,7 @@ from namestore.raft.replica import BUCKETS_S, Durations, ReplicaStatus
 from namestore.server.call_metrics import NAMESPACES_MAX, OTHER_NAMESPACES
 from namestore.server.callers import Callers
 from namestore.server.http import problems
-from namestore.server.http.access import NodeFor
+from namestore.server.http.access import NodeAccess, NodeFor
 from namestore.server.limits import CallerLimits
 from namestore.server.node import Node
 from namestore.server.tls import expires_at
@@ -44,6 +44,7 @@ from namestore.storage.interfaces import StateView
 from namestore.v1 import cluster_pb2
 
 _READ_S_MAX = 2.0
+_PROBE_S_MAX = 1.0
 # Maximum number of namespaces to read. The largest of them are shown.
 _COUNTS_READ_MAX = 10_000
 
@@ -215,7 +216,7 @@ def _name_counts(view: StateView) -> dict[tuple[str], int]:
 # -- the format ------------------------------------------------------------------------------------
 
 
-def routes(node_for: NodeFor, metrics: Metrics) -> list[BaseRoute]:
+def metrics_routes(node_for: NodeFor, metrics: Metrics) -> list[BaseRoute]:
     """Returns the route. Every known caller may read the metrics, as with `Cluster.Status`."""
 
     async def read(request: Request) -> Response:
@@ -266,3 +267,46 @@ def _histogram(shown: str, values: Mapping[Any, Durations]) -> Metric:
 def _parts(shown: str) -> tuple[str, list[str]]:
     name, _, labels = shown.removesuffix("}").partition("{")
     return name, labels.split(",") if labels else []
+
+
+# -- probes ----------------------------------------------------------------------------------------
+
+
+def probe_routes(access: NodeAccess) -> list[BaseRoute]:
+    """Returns `/livez`: whether to restart the process, and `/readyz`: whether to send it calls.
+
+    Anyone may read them, so their answers contain no addresses and name no other nodes.
+    """
+
+    async def live(request: Request) -> Response:
+        """Always answers: if a restart would help, the process ends by itself."""
+        del request
+        return PlainTextResponse("ok\n")
+
+    async def ready(request: Request) -> Response:
+        """Answers 503 unless the node can answer calls now."""
+        checks = await _checks(access)
+        problems = list(filter(None, checks.values()))
+        lines = [f"not ready: {'; '.join(problems)}" if problems else "ready"]
+        if "verbose" in request.query_params:
+            lines += [f"{name}: {problem or 'ok'}" for name, problem in checks.items()]
+        return PlainTextResponse("\n".join(lines) + "\n", 503 if problems else 200)
+
+    return [Route("/livez", live), Route("/readyz", ready)]
+
+
+async def _checks(access: NodeAccess) -> dict[str, str]:
+    """Returns the problem of each check, or "". The node serves if and only if there are none."""
+    if not access.is_open:
+        return {"started": "the node is starting"}
+    status = await access.node.status(cluster_pb2.StatusRequest(), _PROBE_S_MAX)
+    checks = {
+        "started": "",
+        "takes calls": "the node is stopping" if access.node.is_draining else "",
+        "votes": "the node has no vote yet" if status.role == cluster_pb2.LEARNER else "",
+        "majority": "" if status.has_quorum else "no majority of the nodes is connected",
+        "leader": "" if status.leader_id else "no leader is known",
+    }
+    unexplained = status.not_serving and not any(checks.values())
+    checks["up to date"] = "the node catches up, or hands leadership over" if unexplained else ""
+    return checks if status.not_serving else dict.fromkeys(checks, "")
