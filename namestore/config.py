@@ -808,8 +808,7 @@ class Table:
 
     def text(self, key: str, default: str | None = None, *, remedy: str = "") -> str:
         """A string without control characters. Only a default can be empty."""
-        value = self._get(key, str, default, remedy or "write a text in double quotes")
-        text: str = value
+        text: str = self._get(key, str, default, remedy or "write a text in double quotes")
         if not text and default is None:
             self.refuse(key, "must not be empty; " + (remedy or "write a text"))
         if any(not char.isprintable() for char in text):
@@ -839,8 +838,7 @@ class Table:
 
     def path(self, key: str, remedy: str) -> Path:
         """An absolute path. Relative ones start from the directory of the file."""
-        text = self.text(key, remedy=remedy)
-        return (self._directory / Path(text).expanduser()).resolve()
+        return self.file(key, remedy).resolve()
 
     def file(self, key: str, remedy: str) -> Path:
         """Like `path`, but keeps symbolic links. Kubernetes replaces files by changing one."""
@@ -860,8 +858,7 @@ class Table:
 
     def table(self, key: str) -> Table | None:
         """The table under `key`, or None."""
-        if key not in self._values:
-            self._asked[key] = None
+        if not self.has(key):
             return None
         values = self._get(key, dict, None, f"write it as a section: [{key}]")
         return Table(values, f"{self._place} [{key}]", self._directory)
@@ -902,8 +899,7 @@ class Table:
                 self.refuse(key, f"is not known to this release; {hint}Known here: {known}")
 
     def _get(self, key: str, kind: type, default: Any, remedy: str) -> Any:
-        self._asked[key] = None
-        if key not in self._values:
+        if not self.has(key):
             if default is None:
                 self.refuse(key, f"is missing; {remedy}")
             return default

@@ -77,15 +77,20 @@ def status_command(session: Session) -> int:
         for answer in answers:
             if isinstance(answer.error, Unreachable):
                 tell(shown(answer.error.message, chars_max=1000))
-    if any(answer.node is not None and answer.node.has_quorum for answer in answers):
+    if any(node.has_quorum for node in _nodes(answers)):
         return DONE
     tell("no endpoint reaches a majority of the cluster")
-    if any(answer.node is not None for answer in answers):
+    if _nodes(answers):
         hint = "start the nodes that are not running, or repair the network between them"
     else:
         hint = advice(answers[0].error or Unreachable(""))
     tell(f"  {hint}")
     return UNAVAILABLE
+
+
+def _nodes(answers: Sequence[EndpointStatus]) -> list[NodeStatus]:
+    """Returns the status of the nodes that answered."""
+    return [answer.node for answer in answers if answer.node is not None]
 
 
 def _readiness(answers: Sequence[EndpointStatus]) -> str:
@@ -99,17 +104,15 @@ def _readiness(answers: Sequence[EndpointStatus]) -> str:
 
 def why_not_ready(answers: Sequence[EndpointStatus]) -> str:
     """Returns the reason not to stop any node now, or "" if any one may be stopped."""
-    if len({answer.node.cluster_id for answer in answers if answer.node is not None} - {""}) > 1:
+    if len({node.cluster_id for node in _nodes(answers)} - {""}) > 1:
         return "the endpoints belong to different clusters; stop the nodes of the old one"
     leader = leader_view(answers)
     if leader is None:
-        known = next(
-            (a.node.leader_id for a in answers if a.node is not None and a.node.has_quorum), ""
-        )
+        known = next((node.leader_id for node in _nodes(answers) if node.has_quorum), "")
         if known:
             return f"the leader {shown(known)} does not answer, or is not among the endpoints"
         return "no leader with a majority answers"
-    nodes = {answer.node.node_id: answer.node for answer in answers if answer.node is not None}
+    nodes = {node.node_id: node for node in _nodes(answers)}
     lacking = {peer.node_id: peer.lag_entries or 0 for peer in leader.peers}
     for member in leader.members:
         node, name = nodes.get(member.node_id), shown(member.node_id)
@@ -124,7 +127,7 @@ def why_not_ready(answers: Sequence[EndpointStatus]) -> str:
 
 def _lag(node: NodeStatus, answers: Sequence[EndpointStatus]) -> int:
     """Returns the number of committed entries that this node has not applied yet."""
-    known = [answer.node.commit_index for answer in answers if answer.node is not None]
+    known = [each.commit_index for each in _nodes(answers)]
     return max(0, max(known, default=0) - node.applied_index)
 
 
@@ -194,8 +197,7 @@ def list_members(session: Session) -> int:
     """List the members, with their addresses and how far behind they are."""
     with session.store(timeout=STATUS_SECONDS) as store:
         answers = store.status()
-    nodes = [answer.node for answer in answers if answer.node is not None]
-    node = leader_view(answers) or max(nodes, key=_how_far, default=None)
+    node = leader_view(answers) or max(_nodes(answers), key=_how_far, default=None)
     if node is None:
         raise Unreachable("no node lists the members")
     _print_members(session, node.members, node)
@@ -260,7 +262,7 @@ def transfer_leadership(session: Session, node_id: str) -> int:
 
 def leader_view(answers: Sequence[EndpointStatus]) -> NodeStatus | None:
     """Returns the status of the leader, which alone has the authoritative list of members."""
-    nodes = [answer.node for answer in answers if answer.node is not None]
+    nodes = _nodes(answers)
     leading = [node for node in nodes if node.role is NodeRole.LEADER and node.has_quorum]
     return max(leading, key=_how_far, default=None)
 
@@ -358,7 +360,7 @@ def _ready(store: NameStore, wait_seconds: float, restarted: dict[str, float]) -
     while True:
         answers = store.status()
         problem, leader = why_not_ready(answers), leader_view(answers)
-        for node in (answer.node for answer in answers if answer.node is not None):
+        for node in _nodes(answers):
             stopped = restarted.get(node.node_id)
             if stopped is not None and node.uptime.total_seconds() >= monotonic() - stopped:
                 problem = f"{shown(node.node_id)} has not been restarted"

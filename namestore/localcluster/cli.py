@@ -13,6 +13,7 @@ from typing import Any, NoReturn, TypeVar
 import click
 
 from namestore.client.values import NodeStatus
+from namestore.config import NODES_MAX
 from namestore.console import SafeGroup, emit, show_usage, table, tell
 from namestore.errors import ConfigError, NamestoreError
 from namestore.localcluster.cluster import BASE_PORT_DEFAULT, NODES_DEFAULT, LocalCluster
@@ -95,7 +96,7 @@ def cli() -> None:
 @_in_directory
 @click.option(
     "--nodes",
-    type=click.IntRange(1, 9),
+    type=click.IntRange(1, NODES_MAX),
     help=f"Number of nodes in a new cluster.  [default: {NODES_DEFAULT}]",
 )
 @click.option(
