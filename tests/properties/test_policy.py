@@ -13,7 +13,7 @@ from random import Random
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from namestore.core.limits import LABEL_BYTES_MAX
+from namestore.core.names import LABEL_BYTES_MAX
 from namestore.core.policy import Policy, Profile
 from namestore.errors import InvalidRequest
 from namestore.policy.confusables import SKELETON_BYTES_MAX, prototypes, skeleton

@@ -7,7 +7,7 @@ import pytest
 from namestore.config import LimitsConfig
 from namestore.errors import Overloaded
 from namestore.server.admission import NAMES_ALWAYS, WAIT_S_MAX, Admission
-from namestore.server.rate_limit import RateLimit
+from namestore.server.limits import RateLimit
 from tests.unit.server.conftest import Clock
 
 
