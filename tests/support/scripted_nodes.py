@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from functools import wraps
 from random import Random
 from typing import Any, TypeVar
 
@@ -102,6 +103,16 @@ class Scene:
     def asked(self, method: str) -> list[Any]:
         """Returns the requests of a method, in order."""
         return [request for _, name, request, _ in self.seen if name == method]
+
+
+def simulated(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Runs an asynchronous test on the event loop of its `scene`."""
+
+    @wraps(test)
+    def run(scene: Scene, **arguments: Any) -> None:
+        scene.run(test(scene, **arguments))
+
+    return run
 
 
 class FirstOf(Random):

@@ -13,7 +13,7 @@ from namestore import errors
 from namestore.client.connection import Silence
 from namestore.client.values import Refusal
 from namestore.v1 import registry_pb2 as pb
-from tests.support.scripted_nodes import Scene, answer_plainly, taken
+from tests.support.scripted_nodes import Scene, answer_plainly, simulated, taken
 
 LOST, SILENT = Silence.LOST, Silence.TIMED_OUT
 
@@ -25,6 +25,12 @@ def scene() -> Scene:
 
 def ids(scene: Scene, method: str = "Register") -> set[bytes]:
     return {request.request_id for request in scene.asked(method)}
+
+
+async def keep_registering(scene: Scene) -> None:
+    for _ in range(20):
+        await scene.names.register("user:a")
+        await asyncio.sleep(0.1)
 
 
 def test_a_grant_and_a_refusal_are_answers(scene: Scene) -> None:
@@ -201,16 +207,13 @@ def test_a_silent_node_costs_a_second_and_a_slow_cluster_gets_more_time(scene: S
     assert [round(b - a) for a, b in itertools.pairwise(times)][:3] == [1, 2, 4]
 
 
-def test_a_connection_gets_its_time_although_the_event_loop_was_busy(scene: Scene) -> None:
+@simulated
+async def test_a_connection_gets_its_time_although_the_event_loop_was_busy(scene: Scene) -> None:
     """For example, because it began thousands of calls. Otherwise all of them would give up."""
-
-    async def use() -> object:
-        call = asyncio.ensure_future(scene.names.register("user:alice"))
-        await asyncio.sleep(0)
-        scene.block(2)
-        return await call
-
-    assert scene.run(use())
+    call = asyncio.ensure_future(scene.names.register("user:alice"))
+    await asyncio.sleep(0)
+    scene.block(2)
+    assert await call
     assert [node for node, *_ in scene.seen] == ["n1"]
     assert scene.passed < 2.1
 
@@ -277,23 +280,16 @@ def test_a_method_that_no_node_knows_is_reported_at_once(scene: Scene) -> None:
     assert scene.passed < 1
 
 
-def test_calls_go_to_the_leader_and_follow_it(scene: Scene) -> None:
+@simulated
+async def test_calls_go_to_the_leader_and_follow_it(scene: Scene) -> None:
     """Any node takes any call, but the leader is the quickest."""
     for node in scene.nodes.values():
         node.status.leader_id = "n2"
-
-    async def use() -> None:
-        for _ in range(20):
-            await scene.names.register("user:a")
-            await asyncio.sleep(0.1)
-        for node in scene.nodes.values():
-            node.status.leader_id = "n3"
-        scene.nodes["b:1"].script = [errors.ShuttingDown("no")]
-        for _ in range(20):
-            await scene.names.register("user:a")
-            await asyncio.sleep(0.1)
-
-    scene.run(use())
+    await keep_registering(scene)
+    for node in scene.nodes.values():
+        node.status.leader_id = "n3"
+    scene.nodes["b:1"].script = [errors.ShuttingDown("no")]
+    await keep_registering(scene)
     asked = [node for node, _, _, _ in scene.seen]
     assert asked[19] == "n2"
     assert asked[-1] == "n3"
@@ -302,14 +298,8 @@ def test_calls_go_to_the_leader_and_follow_it(scene: Scene) -> None:
 def test_endpoints_of_two_clusters_are_refused(scene: Scene) -> None:
     """Each would grant the same name."""
     scene.nodes["b:1"].status.cluster_name = "other"
-
-    async def use() -> None:
-        for _ in range(20):
-            await scene.names.register("user:a")
-            await asyncio.sleep(0.1)
-
     with pytest.raises(errors.ConfigError, match="would grant the same name"):
-        scene.run(use())
+        scene.run(keep_registering(scene))
 
 
 def test_a_node_that_does_not_serve_is_passed_over(scene: Scene) -> None:
@@ -322,7 +312,8 @@ def test_a_node_that_does_not_serve_is_passed_over(scene: Scene) -> None:
     assert {node for node, _, _, _ in scene.seen} == {"n2"}
 
 
-def test_concurrent_calls_travel_together_and_are_answered_apart(scene: Scene) -> None:
+@simulated
+async def test_concurrent_calls_travel_together_and_are_answered_apart(scene: Scene) -> None:
     """One that fails, or is given up, leaves its neighbours alone."""
 
     def answer(request: Any) -> Any:
@@ -331,15 +322,9 @@ def test_concurrent_calls_travel_together_and_are_answered_apart(scene: Scene) -
         return SILENT if request.name == "user:4" else answer_plainly(request)
 
     scene.always(answer)
-
-    async def use() -> list[Any]:
-        calls = [
-            asyncio.ensure_future(scene.names.register(f"user:{n}", f"o{n}")) for n in range(600)
-        ]
-        asyncio.get_running_loop().call_later(0.5, calls[4].cancel)
-        return await asyncio.gather(*calls, return_exceptions=True)
-
-    results = scene.run(use())
+    calls = [asyncio.ensure_future(scene.names.register(f"user:{n}", f"o{n}")) for n in range(600)]
+    asyncio.get_running_loop().call_later(0.5, calls[4].cancel)
+    results = await asyncio.gather(*calls, return_exceptions=True)
     assert isinstance(results.pop(4), asyncio.CancelledError)
     assert isinstance(results.pop(3), errors.InvalidName)
     assert all(result.record.owner == f"o{result.name[5:]}" for result in results)
@@ -357,20 +342,17 @@ def test_status_asks_every_endpoint_and_raises_for_none(scene: Scene) -> None:
         scene.run(scene.names.status("z:1"))
 
 
-def test_a_closed_client_says_so(scene: Scene) -> None:
+@simulated
+async def test_a_closed_client_says_so(scene: Scene) -> None:
     """Also to calls under way: what was sent is unknown."""
     scene.nodes["a:1"].always = SILENT
-
-    async def use() -> None:
-        call = asyncio.ensure_future(scene.names.register("user:a"))
-        await asyncio.sleep(0.1)
-        await scene.names.close()
-        with pytest.raises(errors.OutcomeUnknown):
-            await call
-        with pytest.raises(errors.ClientMisuse, match="closed"):
-            await scene.names.register("user:b")
-
-    scene.run(use())
+    call = asyncio.ensure_future(scene.names.register("user:a"))
+    await asyncio.sleep(0.1)
+    await scene.names.close()
+    with pytest.raises(errors.OutcomeUnknown):
+        await call
+    with pytest.raises(errors.ClientMisuse, match="closed"):
+        await scene.names.register("user:b")
 
 
 # -- batches --------------------------------------------------------------------------------------
@@ -449,15 +431,12 @@ def test_a_block_whose_beginning_is_unknown_can_be_repeated(scene: Scene) -> Non
 
 
 @pytest.mark.parametrize("gone", (errors.NameNotFound("no"), errors.NotOwner("no")), ids=str)
-def test_a_block_that_took_too_long_says_so(scene: Scene, gone: errors.Refused) -> None:
+@simulated
+async def test_a_block_that_took_too_long_says_so(scene: Scene, gone: errors.Refused) -> None:
     """Somebody else may hold the name by then."""
-
-    async def use() -> None:
+    with pytest.raises(errors.ReservationExpired, match="ended before it was confirmed"):
         async with scene.names.reserve("user:alice"):
             scene.nodes["a:1"].script = [gone]
-
-    with pytest.raises(errors.ReservationExpired, match="ended before it was confirmed"):
-        scene.run(use())
 
 
 def test_a_release_that_fails_is_noted_on_the_blocks_exception(scene: Scene) -> None:

@@ -10,9 +10,14 @@ import pytest
 from namestore import errors
 from namestore.client.connection import Silence
 from namestore.v1 import registry_pb2 as pb
-from tests.support.scripted_nodes import Scene
+from tests.support.scripted_nodes import Scene, simulated
 
 LOST, SILENT = Silence.LOST, Silence.TIMED_OUT
+
+
+@pytest.fixture
+def scene() -> Scene:
+    return Scene()
 
 
 def event(revision: int, *more: int) -> pb.Event:
@@ -42,87 +47,63 @@ async def taken(feed: Any, count: int) -> list[int]:
 @pytest.mark.parametrize(
     "failure", (LOST, SILENT, errors.ShuttingDown("no"), errors.Overloaded("no"), None), ids=str
 )
-def test_a_feed_goes_on_from_where_it_was(failure: Any) -> None:
+@simulated
+async def test_a_feed_goes_on_from_where_it_was(scene: Scene, failure: Any) -> None:
     """Events are handed out once and in order, whichever nodes they came from."""
-    scene = Scene()
     script(scene, [progress(4), event(5, 7), failure], [event(8), progress(20), LOST], [event(21)])
-
-    async def use() -> tuple[list[int], int]:
-        async with scene.names.watch("user:") as feed:
-            return await taken(feed, 4), feed.resumes
-
-    assert scene.run(use()) == ([5, 7, 8, 21], 2)
+    async with scene.names.watch("user:") as feed:
+        assert (await taken(feed, 4), feed.resumes) == ([5, 7, 8, 21], 2)
     assert [request.from_revision for request in scene.asked("Watch")] == [0, 8, 21]
 
 
-def test_a_feed_that_repeats_is_refused() -> None:
+@simulated
+async def test_a_feed_that_repeats_is_refused(scene: Scene) -> None:
     """A node that sends what was handed out before is broken."""
-    scene = Scene()
     script(scene, [event(5, 5)])
-
-    async def use() -> None:
+    with pytest.raises(errors.InvariantViolation, match="a feed that wants 6 next"):
         async for _ in scene.names.watch(from_revision=5):
             pass
 
-    with pytest.raises(errors.InvariantViolation, match="a feed that wants 6 next"):
-        scene.run(use())
 
-
-def test_a_feed_that_cannot_go_on_says_so() -> None:
+@simulated
+async def test_a_feed_that_cannot_go_on_says_so(scene: Scene) -> None:
     """What no other node would change is raised, at the beginning and later."""
-    scene = Scene()
     gone = errors.RevisionCompacted("no", oldest_revision="9")
     script(scene, [gone], [event(5), gone])
-
-    async def use() -> None:
-        feed = scene.names.watch(from_revision=5)
-        with pytest.raises(errors.RevisionCompacted):
-            await anext(feed)
-        assert await taken(feed, 1) == [5]
-        with pytest.raises(errors.RevisionCompacted):
-            await anext(feed)
-
-    scene.run(use())
+    feed = scene.names.watch(from_revision=5)
+    with pytest.raises(errors.RevisionCompacted):
+        await anext(feed)
+    assert await taken(feed, 1) == [5]
+    with pytest.raises(errors.RevisionCompacted):
+        await anext(feed)
 
 
-def test_squashing_is_asked_for_until_it_has_caught_up() -> None:
+@simulated
+async def test_squashing_is_asked_for_until_it_has_caught_up(scene: Scene) -> None:
     """From then on every change is wanted."""
-    scene = Scene()
     script(scene, [event(5), LOST], [event(9), progress(9, caught_up=True), LOST], [event(10)])
-
-    async def use() -> list[bool]:
-        feed = scene.names.watch(from_revision=1, squash=True)
-        return [(await taken(feed, 1), feed.caught_up)[1] for _ in range(3)]
-
-    assert scene.run(use()) == [False, False, True]
+    feed = scene.names.watch(from_revision=1, squash=True)
+    assert [(await taken(feed, 1), feed.caught_up)[1] for _ in range(3)] == [False, False, True]
     assert [request.squash for request in scene.asked("Watch")] == [True, True, False]
 
 
-def test_giving_up_waiting_loses_no_event() -> None:
+@simulated
+async def test_giving_up_waiting_loses_no_event(scene: Scene) -> None:
     """As `asyncio.wait_for` does."""
-    scene = Scene()
     script(scene, [progress(4), SILENT], [event(5)])
-
-    async def use() -> list[int]:
-        async with scene.names.watch() as feed:
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(anext(feed), 1)
-            return await taken(feed, 1)
-
-    assert scene.run(use()) == [5]
+    async with scene.names.watch() as feed:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(feed), 1)
+        assert await taken(feed, 1) == [5]
 
 
-def test_an_export_is_all_its_pages() -> None:
+@simulated
+async def test_an_export_is_all_its_pages(scene: Scene) -> None:
     """It begins at another node if the first one cannot."""
-    scene = Scene()
     script(scene, [errors.Overloaded("no")], [page(7, "a:1", "a:2"), page(7, "a:3", count=3), None])
-
-    async def use() -> list[str]:
-        async with await scene.names.export() as export:
-            assert export.revision == 7
-            return [record.name async for record in export]
-
-    assert scene.run(use()) == ["a:1", "a:2", "a:3"]
+    async with await scene.names.export() as export:
+        assert export.revision == 7
+        assert [record.name async for record in export] == ["a:1", "a:2", "a:3"]
 
 
 @pytest.mark.parametrize(
@@ -137,35 +118,29 @@ def test_an_export_is_all_its_pages() -> None:
     ),
     ids=str,
 )
-def test_a_part_does_not_pass_for_the_whole(rest: list[Any], error: type[Exception]) -> None:
+@simulated
+async def test_a_part_does_not_pass_for_the_whole(
+    scene: Scene, rest: list[Any], error: type[Exception]
+) -> None:
     """An export that broke off says so, however often it is asked."""
-    scene = Scene()
     script(scene, [page(7, "a:1"), *rest])
-
-    async def use() -> None:
-        export = await scene.names.export()
-        assert (await anext(export)).name == "a:1"
-        for _ in range(2):
-            with pytest.raises(error):
-                await anext(export)
-
-    scene.run(use())
+    export = await scene.names.export()
+    assert (await anext(export)).name == "a:1"
+    for _ in range(2):
+        with pytest.raises(error):
+            await anext(export)
 
 
-def test_a_list_is_read_page_by_page() -> None:
+@simulated
+async def test_a_list_is_read_page_by_page(scene: Scene) -> None:
     """A page that fails can be asked for again."""
-    scene = Scene()
     first = pb.ListResponse(records=[pb.NameRecord(name="a:1")], next_page_token="t")
     second = pb.ListResponse(records=[pb.NameRecord(name="a:2")])
     scene.nodes["a:1"].script = [first, errors.InvalidRequest("no"), second]  # type: ignore[list-item]
-
-    async def use() -> list[str]:
-        names = scene.names.list("a:")
-        found = [(await anext(names)).name]
-        with pytest.raises(errors.InvalidRequest):
-            await anext(names)
-        return found + [record.name async for record in names]
-
-    assert scene.run(use()) == ["a:1", "a:2"]
+    names = scene.names.list("a:")
+    found = [(await anext(names)).name]
+    with pytest.raises(errors.InvalidRequest):
+        await anext(names)
+    assert found + [record.name async for record in names] == ["a:1", "a:2"]
     tokens = [request.page_token for request in scene.asked("List")]
     assert tokens == ["", "t", "t"]
