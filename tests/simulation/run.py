@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -344,6 +345,8 @@ _BOUNDS: tuple[tuple[Any, str, Any], ...] = (
     # Higher than the real value, because idle nodes caused half of all turns. The heartbeat
     # interval is still shorter.
     (node, "_TURN_S", 0.15),
+    # On a busy machine, each simulated sync would give the processor away.
+    (os, "sched_yield", lambda: None),
 )
 
 

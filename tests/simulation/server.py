@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from inspect import iscoroutinefunction
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NoReturn
@@ -288,7 +289,7 @@ class NodeServer:
         class Alarmed:
             def __getattr__(_, name: str) -> Any:  # noqa: N805  # `self` is the server
                 found = getattr(self.node, name)
-                return alarmed(found) if asyncio.iscoroutinefunction(found) else found
+                return alarmed(found) if iscoroutinefunction(found) else found
 
         return Alarmed()
 
