@@ -260,22 +260,23 @@ class NameStore:
         self, name: str, *, stale: bool = False, timeout: float | None = None
     ) -> NameRecord | None:
         """Looks a name up; see `namestore.NameStore.lookup`."""
-        return (await self.resolve(name, stale=stale, timeout=timeout)).record
+        return (await self._resolve(name, stale, timeout)).record
 
     async def resolve(
         self, name: str, *, stale: bool = False, timeout: float | None = None
     ) -> LookupResult:
         """Looks a name up and follows a rename; see `namestore.NameStore.resolve`."""
-        request = Lookup(_checked_name(name), stale)
-        channel, seconds = self._channel(), self.seconds(timeout)
-        result: LookupResult = await channel.call(methods.LOOKUP, request, seconds)
-        return result
+        return await self._resolve(name, stale, timeout)
 
     async def contains(
         self, name: str, *, stale: bool = False, timeout: float | None = None
     ) -> bool:
         """Returns True if a name is held; see `namestore.NameStore.contains`."""
-        return await self.lookup(name, stale=stale, timeout=timeout) is not None
+        return bool(await self._resolve(name, stale, timeout))
+
+    def _resolve(self, name: str, stale: bool, timeout: float | None) -> Awaitable[LookupResult]:
+        request = Lookup(_checked_text(name, "name", InvalidName), stale)
+        return self._channel().call(methods.LOOKUP, request, self.seconds(timeout))
 
     async def lookup_many(
         self, names: Iterable[str], *, stale: bool = False, timeout: float | None = None
