@@ -52,14 +52,12 @@ def test_unusable_request_id_is_bad_usage(
 
 def test_unknown_outcome_says_how_to_ask_again(run: Run, store: ObservedStore) -> None:
     """The error shows the request id that was sent."""
-    lose = Mock(
-        side_effect=errors.OutcomeUnknown("the answer was lost", request_id="00ff", name="post:a")
-    )
-    store.after = lose
     for command, advice in (
         (("register", "post:a"), "run the same command with this --request-id"),
         (("slug", "post:"), "run: namestore-cli register post:a, with"),
     ):
+        lost = errors.OutcomeUnknown("the answer was lost", request_id="00ff", name="post:a")
+        store.after = Mock(side_effect=lost)
         result = run(*command)
         assert result.exit_code == 4
         assert advice in result.stderr
