@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import functools
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import grpc
 import pytest
 
 from namestore import NameStore
+from namestore.errors import NoLeader, NoQuorum
 from namestore.localcluster import LocalCluster
+from namestore.v1 import registry_pb2 as pb
+from namestore.v1.registry_pb2_grpc import NameRegistryStub
 from tests.support.callers import Load, in_thread
 from tests.support.cluster import SERVE_SECONDS, finish, repair, role_ids
 from tests.support.history import History
+from tests.support.stubs import error_from_rpc
 
 pytestmark = pytest.mark.cluster
 
@@ -53,6 +59,24 @@ def test_a_copy_follows_through_leader_changes(cluster: LocalCluster, history: H
     assert isinstance(copy, dict)
     copy.pop("user:the-last", None)
     assert copy == expected
+
+
+def test_a_node_without_a_majority_ends_its_feeds(cluster: LocalCluster) -> None:
+    """It cannot know what it misses; clients continue elsewhere."""
+    leader, (alone, other) = role_ids(cluster)
+    with grpc.insecure_channel(cluster.endpoint(alone)) as channel:
+        stub = NameRegistryStub(channel)
+        stream = stub.Watch(pb.WatchRequest())
+        stream.initial_metadata()
+        assert stub.Register(pb.RegisterRequest(name="user:alone")).registered
+        assert next(stream).record.name == "user:alone"
+        for node_id in (leader, other):
+            cluster.pause(node_id)
+        new = functools.partial(stub.Watch, pb.WatchRequest(from_revision=1), timeout=5.0)
+        for feed in (lambda: stream, new):
+            with pytest.raises(grpc.RpcError) as caught:
+                list(feed())
+            assert isinstance(error_from_rpc(caught.value), NoQuorum | NoLeader)
 
 
 def test_an_export_is_the_registry_at_its_revision(cluster: LocalCluster) -> None:
