@@ -28,8 +28,6 @@ pytest.importorskip("joserfc")
 
 from tests.support.identity_provider import AUDIENCE, CLIENT_ID, identity_provider
 
-BROWSERS = ("chromium", "chromium-browser", "google-chrome")
-CHROMIUM = next(filter(None, map(shutil.which, BROWSERS)), None)
 TOKENS = {"operator": ("*",), "support": ("read:user:",)}
 VIEWS = {
     "": "Nodes",
@@ -139,19 +137,13 @@ def test_the_console_reads_bodies_as_the_api_does(node: ServedNode) -> None:
 
 
 @pytest.fixture
-def page(guarded: ServedNode) -> Iterator[Any]:
-    """A page of a browser, whose faults fail the test."""
-    if CHROMIUM is None:
-        pytest.skip("there is no Chromium here; install the package chromium to test the page")
-    sync_api = pytest.importorskip("playwright.sync_api")
+def page(guarded: ServedNode, browser: Any) -> Iterator[Any]:
+    """A page with its own storage, whose faults fail the test."""
     faults: list[str] = []
-    with sync_api.sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=CHROMIUM)
-        opened = browser.new_page(base_url=guarded.http, ignore_https_errors=True)
+    with browser.new_page(base_url=guarded.http, ignore_https_errors=True) as opened:
         opened.set_default_timeout(10_000)
         opened.on("pageerror", lambda error: faults.append(str(error)))
         yield opened
-        browser.close()
     assert not faults
 
 
@@ -229,18 +221,13 @@ def test_people_sign_in_with_their_provider(
     page.get_by_text("Nothing has changed since you opened this page.").wait_for()
     assert "code=" not in page.url
     trusted = ssl.create_default_context(cafile=authority.certificate)
-    httpx.put(
-        f"{guarded.http}/v1/names/user:late",
-        json={"owner": "account-19"},
-        headers={"Authorization": "Bearer operator"},
-        verify=trusted,
-    ).raise_for_status()
+    operator = {"headers": {"Authorization": "Bearer operator"}, "verify": trusted}
+    late = f"{guarded.http}/v1/names/user:late"
+    httpx.put(late, json={"owner": "account-19"}, **operator).raise_for_status()
     page.get_by_role("row", name="user:late").wait_for()
 
     def watchers() -> int:
-        status = f"{guarded.http}/v1/status"
-        answer = httpx.get(status, headers={"Authorization": "Bearer operator"}, verify=trusted)
-        return int(answer.json()["watchers"])
+        return int(httpx.get(f"{guarded.http}/v1/status", **operator).json()["watchers"])
 
     # A hidden tab keeps no connection: a browser has six for all tabs.
     turn = """(hidden) => {
@@ -285,21 +272,20 @@ def test_the_console_shows_what_is_invisible_in_a_name(page: Any) -> None:
     assert gap["width"] > 2
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("npm"), reason="needs npm, for axe-core")
 def test_everybody_can_use_the_console(page: Any, tmp_path: Path) -> None:
     """axe-core finds nothing, on any page, in light and dark, on a screen and a phone."""
     install = ["npm", "install", "--no-audit", "--no-fund", "axe-core@4"]
     subprocess.run(install, cwd=tmp_path, check=True, timeout=200, capture_output=True)
     axe = (tmp_path / "node_modules/axe-core/axe.min.js").read_text("utf-8")
+    run = "axe.run({ resultTypes: ['violations'] }).then((results) => results.violations)"
 
     def check(view: str) -> None:
         for scheme in ("light", "dark"):
             for width in (390, 1100):
                 page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
                 page.set_viewport_size({"width": width, "height": 800})
-                violations = page.evaluate("axe.run()")["violations"]
-                found = [node["failureSummary"] for each in violations for node in each["nodes"]]
+                found = [n["failureSummary"] for each in page.evaluate(run) for n in each["nodes"]]
                 assert not found, (view, scheme, width)
 
     page.goto("/")

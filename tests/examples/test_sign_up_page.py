@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import threading
 from collections.abc import Iterator
 from functools import partial
@@ -20,26 +19,24 @@ from tests.support.certificates import Authority
 from tests.support.served_node import served_node
 
 PAGE = Path(__file__).resolve().parents[2] / "examples" / "sign-up.html"
-CHROMIUM = shutil.which("chromium")
 
 
-@pytest.fixture
-def site(tmp_path: Path) -> Iterator[str]:
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of the page, on a web site that the node allows."""
-    authority = Authority(tmp_path / "authority")
+    authority = Authority(tmp_path_factory.mktemp("authority"))
     files = authority.issue("server")
     tokens = tuple(
         TokenConfig(name, sha256(name.encode()).digest(), may)
         for name, may in (("operator", ("*",)), ("page", ("check:user:",)))
     )
     callers = CallersConfig(files.certificate, files.key, tokens=tokens)
-    pages = tmp_path / "site"
-    pages.mkdir()
+    pages, data = map(tmp_path_factory.mktemp, ("site", "node"))
     handler = partial(SimpleHTTPRequestHandler, directory=str(pages))
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         address = f"http://127.0.0.1:{server.server_port}"
-        with served_node(tmp_path / "node", callers, allowed_origins=(address,)) as node:
+        with served_node(data, callers, allowed_origins=(address,)) as node:
             text = PAGE.read_text()
             for shown, used in (("http://127.0.0.1:7301", node.http), ('""; // ', '"page"; // ')):
                 assert text.count(shown) == 1
@@ -55,23 +52,10 @@ def site(tmp_path: Path) -> Iterator[str]:
         server.shutdown()
 
 
-@pytest.fixture
-def page(site: str) -> Iterator[Any]:
-    """The page in a browser."""
-    if CHROMIUM is None:
-        pytest.skip("there is no Chromium here; install the package chromium to test the page")
-    sync_api = pytest.importorskip("playwright.sync_api")
-    with sync_api.sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=CHROMIUM)
-        opened = browser.new_page(ignore_https_errors=True)
-        opened.set_default_timeout(10_000)
-        opened.goto(site)
-        yield opened
-        browser.close()
-
-
-def test_the_page_says_whether_a_username_is_free(page: Any) -> None:
+def test_the_page_says_whether_a_username_is_free(site: str, browser: Any) -> None:
     """While a person types, and why it is not."""
+    page = browser.new_page(ignore_https_errors=True)
+    page.goto(site)
     for username, verdict in {
         "paypal": "paypal is taken.",
         "paypa1": "paypa1 looks too much like a name that is taken.",
