@@ -195,6 +195,8 @@ class Raft:
         # removed it.
         self.belongs = self._was_removed = False
         self._reset_election_deadline()
+        if not self.peers:  # there is no leader to wait for
+            self._election_deadline = self.now
 
     def step(self, peer: str, message: Message, now: float) -> None:
         """Handles a message from another node, which need not be a member."""
