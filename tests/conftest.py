@@ -6,6 +6,7 @@ which `make check` uses, less far.
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from collections.abc import Iterator
@@ -16,6 +17,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support.drawn import DRAWN
+
+gc.set_threshold(20_000, 20, 100)  # as in a node: Python's default searches far more often
 
 # Machines are shared and slow at times: how long one example takes says nothing.
 settings.register_profile(

@@ -298,6 +298,7 @@ def serve(
         StorageError: The data directory cannot be used as it is.
         Unavailable: No name server answers.
     """
+    gc.set_threshold(*_GC_THRESHOLDS)  # before the imports, which it makes faster
     import uvloop
 
     from namestore.raft.node import open_replica
@@ -313,7 +314,6 @@ def serve(
     _allow_open_files()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     gc.freeze()
-    gc.set_threshold(*_GC_THRESHOLDS)
     try:
         opening = partial(open_replica, waits=BackupCheck(config.backup))
         process = ServerProcess(config, node_id, opening, side_task=side_task)

@@ -15,7 +15,6 @@ from google.protobuf.message import Message
 from msgspec.structs import replace
 from opentelemetry import trace
 
-from examples.blog.answers import refused
 from namestore import NameRecord, NewName, testing
 from namestore.cli.name_files import read_rows, understand
 from namestore.cli.output import json_line
@@ -177,6 +176,8 @@ def test_every_refusal_is_known_to_all(name: str) -> None:
         assert responses.register_response(answer).refusal == pb.Refusal.Value(name)
     refusal = Refusal[name]
     result = NotGranted("user:a", refusal, NoRecord(), 1, b"r")
+    from examples.blog.answers import refused  # here, because SQLAlchemy loads slowly
+
     assert refused("user", result).body["error"] == name.lower()
 
 
