@@ -5,7 +5,8 @@ PYTHON := $(VENV)/bin/python
 STAMP := $(VENV)/.namestore-installed
 # Each test run has its own scratch directory, inside the clone. Several processes share the test files, in
 # the order of `testpaths` in pyproject.toml.
-PROCESSES := 2
+# More than one for each of two cores, since the tests often wait for timeouts and disks.
+PROCESSES := 3
 PYTEST = mkdir -p .pytest_tmp && $(PYTHON) -m pytest -n $(PROCESSES) --dist loadfile --no-loadscope-reorder \
 	--basetemp=.pytest_tmp/$$$$
 FAST_TESTS := $(wildcard tests/contract tests/properties tests/golden tests/benchmarks tests/unit)
