@@ -30,7 +30,7 @@ def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
         yield "s3://bucket/backups"
 
 
-@pytest.fixture(params=("folder", "s3"))
+@pytest.fixture(params=("folder", pytest.param("s3", marks=pytest.mark.slow)))
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     if request.param == "folder":
         return (tmp_path / "backups").as_uri()

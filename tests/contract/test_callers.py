@@ -104,6 +104,7 @@ def test_a_token_gives_its_rights(node: ServedNode, authority: Authority) -> Non
         assert record.owner == "account-1"
 
 
+@pytest.mark.slow
 def test_a_caller_registers_no_faster_than_its_quota(
     node: ServedNode, authority: Authority
 ) -> None:
@@ -301,6 +302,7 @@ def test_a_renewed_certificate_is_used_at_once(
     files.key.write_bytes(key)
 
 
+@pytest.mark.slow
 def test_changed_rights_count_at_once(
     authority: Authority, files: TlsConfig, tmp_path: Path
 ) -> None:
@@ -320,9 +322,7 @@ def test_changed_rights_count_at_once(
     with served_node(tmp_path / "node", load(path).callers) as node:
         with opened(node, authority, token=lambda: token) as names:
             assert names.register("user:1")
-            long = [
-                f"post:{number:0100}" for number in range(20_000)
-            ]  # more than a node sends ahead
+            long = [f"post:{n:0100}" for n in range(20_000)]  # more than a node sends ahead
             assert all(names.register_many(long, timeout=30))
             export = names.export()
             assert next(export)

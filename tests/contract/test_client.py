@@ -70,6 +70,7 @@ def test_a_port_that_accepts_and_says_nothing_is_passed_over(node: ServedNode) -
 @pytest.mark.parametrize(
     ("fork", "rest_s"), (("os.fork", 0.0), ("ctypes.PyDLL(None).fork", 0.02)), ids=("os", "system")
 )
+@pytest.mark.slow
 def test_a_client_works_on_both_sides_of_a_fork(node: ServedNode, fork: str, rest_s: float) -> None:
     """Used before or not, and with or without Python's fork hooks, which uWSGI does not run.
 
@@ -159,6 +160,7 @@ def test_an_event_loop_that_ends_in_a_forked_child_goes_on_in_its_parent(node: S
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_under_gevent_a_forked_child_leaves_its_parent_alone(node: ServedNode) -> None:
     """There, the greenlet that runs the client's event loop goes on in the child."""
     pytest.importorskip("gevent")
@@ -209,6 +211,7 @@ def test_the_client_does_not_import_grpcio(node: ServedNode) -> None:
 
 
 @pytest.mark.parametrize("patches_first", (True, False))
+@pytest.mark.slow
 def test_it_works_under_gevent(node: ServedNode, patches_first: bool) -> None:
     """Greenlets that call do not block each other, and several clients may be used.
 

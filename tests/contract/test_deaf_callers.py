@@ -253,6 +253,7 @@ async def test_one_caller_cannot_take_the_places_of_all(tmp_path: Path) -> None:
     await it.ended()
 
 
+@pytest.mark.slow
 async def test_more_than_a_thousand_calls_at_once_are_answered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -101,6 +101,7 @@ def _has_ended(store: NameStore) -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_a_child_forked_after_a_registry_was_open_cannot_open_one(tmp_path: Path) -> None:
     """It lacks the threads of the storage engine, and would hang later. The error suggests
     spawn."""

@@ -25,6 +25,7 @@ def names() -> Iterator[testing.MemoryStore]:
         yield store
 
 
+@pytest.mark.slow
 def test_the_guide_works_as_it_is_written(tmp_path: Path) -> None:
     """Its application passes its tests, with the fixture, asyncio and unittest."""
     application, *tests = _PYTHON.findall(GUIDE.read_text())

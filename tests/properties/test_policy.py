@@ -10,6 +10,7 @@ import unicodedata
 from pathlib import Path
 from random import Random
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -107,6 +108,7 @@ def _as_seen(name: str) -> str:
     return "".join(seen)
 
 
+@pytest.mark.slow
 def test_of_ten_thousand_names_with_marks_no_two_that_look_alike_are_granted() -> None:
     """A registry that grants by keys holds no two names with one skeleton, or one appearance."""
     judge = Judge(Policy(profile=Profile.USERNAME, look_alikes=True, reserved_shipped=True))

@@ -120,6 +120,7 @@ class Faulty:
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 async def test_what_was_archived_when_a_leader_died_is_restored_as_it_was(
     registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -180,6 +181,7 @@ async def test_a_state_that_was_archived_before_the_log_leaves_no_gap(registry: 
     assert log[-1].end == Moment.of(registry.replica.meta)
 
 
+@pytest.mark.slow
 async def test_a_gap_in_the_log_is_followed_by_a_new_state(
     registry: Registry, tmp_path: Path
 ) -> None:
@@ -201,6 +203,7 @@ async def test_a_gap_in_the_log_is_followed_by_a_new_state(
             assert Moment.of(state.meta) == moment
 
 
+@pytest.mark.slow
 async def test_what_did_not_change_is_not_uploaded_again_and_what_is_old_is_removed(
     registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

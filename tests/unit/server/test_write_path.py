@@ -455,6 +455,7 @@ async def test_who_holds_a_word_that_was_reserved_since_is_known_however_late(
     assert (late.registered, late.record) == (first.registered, first.record)
 
 
+@pytest.mark.slow
 async def test_names_that_grow_under_their_policy_are_proposed_in_parts(
     node: Node, replica: FakeReplica
 ) -> None:
