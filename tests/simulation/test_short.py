@@ -33,7 +33,7 @@ def test_new_seeds_find_nothing() -> None:
     """
     first = int(time.time()) * 1000
     told: list[str] = []
-    tally = sweep(range(first, first + 40), 1, say=told.append, seconds_max=12.0)
+    tally = sweep(range(first, first + 40), 1, say=told.append, seconds_max=16.0)
     DRAWN.append(f"simulation from seed {first} on: {tally.summary()}")
     assert not tally.found, "\n".join(told)
 

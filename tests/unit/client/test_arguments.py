@@ -14,6 +14,8 @@ import pytest
 import namestore
 from namestore import NameStore, aio, embedded, errors
 from namestore.client import portal
+from namestore.client.methods import METHODS
+from namestore.server.servicers import SERVICES
 from tests.support.scripted_nodes import Scene
 
 
@@ -23,6 +25,11 @@ def public(flavour: type) -> dict[str, Callable[..., Any]]:
         for name, value in inspect.getmembers(flavour, inspect.isfunction)
         if not name.startswith(("_", "begin_")) and name != "seconds"
     }
+
+
+def test_each_rpc_has_its_own_type_of_request() -> None:
+    """The client chooses the rpc by that type."""
+    assert len(METHODS) == sum(len(service.methods) for service in SERVICES.values())
 
 
 def test_both_flavours_have_the_same_methods_and_parameters() -> None:

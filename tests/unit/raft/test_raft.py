@@ -242,3 +242,14 @@ def test_a_leader_without_a_quorum_steps_down() -> None:
             follower in term 2, committed 2
         """
     )
+
+
+def test_the_only_node_leads_without_waiting_for_a_timeout() -> None:
+    """There is no other leader that it could hear."""
+    check(
+        """
+        start log=1 of=a
+        wait 0
+            leader in term 2, committed 2
+        """
+    )
