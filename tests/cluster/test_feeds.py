@@ -15,7 +15,7 @@ from namestore.localcluster import LocalCluster
 from namestore.v1 import registry_pb2 as pb
 from namestore.v1.registry_pb2_grpc import NameRegistryStub
 from tests.support.callers import Load, in_thread
-from tests.support.cluster import SERVE_SECONDS, finish, repair, role_ids
+from tests.support.cluster import SERVE_SECONDS, endpoints_of, finish, repair, role_ids
 from tests.support.history import History
 from tests.support.stubs import error_from_rpc
 
@@ -59,6 +59,24 @@ def test_a_copy_follows_through_leader_changes(cluster: LocalCluster, history: H
     assert isinstance(copy, dict)
     copy.pop("user:the-last", None)
     assert copy == expected
+
+
+def test_a_feed_leaves_a_paused_node(cluster: LocalCluster) -> None:
+    """No connection breaks; the client notices the silence and resumes at another node."""
+    with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as store:
+        with store.export() as export:
+            revision = export.revision
+        with store.watch(from_revision=revision + 1) as feed:
+            for number, paused in enumerate(cluster.node_ids):  # one of them serves the feed
+                cluster.pause(paused)
+                others = [node_id for node_id in cluster.node_ids if node_id != paused]
+                with NameStore(endpoints_of(cluster, others), timeout=SERVE_SECONDS) as writer:
+                    assert writer.register(f"user:paused-{number}")
+                event = next(feed)
+                assert event.record is not None
+                assert event.record.name == f"user:paused-{number}"
+                repair(cluster)
+            assert feed.resumes >= 1
 
 
 def test_a_node_without_a_majority_ends_its_feeds(cluster: LocalCluster) -> None:

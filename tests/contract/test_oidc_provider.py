@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import hmac
 import json
 import shutil
 import subprocess
+from base64 import urlsafe_b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
+from hashlib import sha256
 from pathlib import Path
 from urllib.error import URLError
 from urllib.parse import urlencode
@@ -102,6 +105,8 @@ def test_only_valid_tokens_of_a_provider_give_rights(authority: Authority, tmp_p
             with pytest.raises(errors.PermissionDenied):
                 register(old, "post:hello")
             refused(provider.token("https://other.example.org"), "aud")
+            for forged in _forgeries(old, first):
+                refused(forged, "not valid")
         register(old)
         with provider.running(second, first):
             register(provider.token())
@@ -111,3 +116,18 @@ def test_only_valid_tokens_of_a_provider_give_rights(authority: Authority, tmp_p
                 register(provider.token())
         with provider.running(second, fast_by_s=-700):
             refused(provider.token(), "expired")
+
+
+def _forgeries(token: str, key: RSAKey) -> Iterator[str]:
+    """Yields tokens with the claims of a valid one: unsigned, and signed with the public key."""
+    _, claims, signature = token.split(".")
+    unsigned = _encoded(b'{"alg":"none","kid":"a"}')
+    yield f"{unsigned}.{claims}."
+    yield f"{unsigned}.{claims}.{signature}"
+    signed = _encoded(b'{"alg":"HS256","kid":"a"}') + "." + claims
+    public = key.as_pem(private=False)
+    yield f"{signed}.{_encoded(hmac.digest(public, signed.encode(), sha256))}"
+
+
+def _encoded(part: bytes) -> str:
+    return urlsafe_b64encode(part).decode().rstrip("=")
