@@ -54,6 +54,14 @@ def test_an_export_that_is_left_makes_room(store: NameStore) -> None:
             assert next(iter(export)).name == NAMES[0]
 
 
+def test_an_export_of_nothing_is_an_export(store: NameStore) -> None:
+    """It has a revision and no record; a bad prefix is refused."""
+    with store.export("post:") as export:
+        assert (export.revision, list(export)) == (len(NAMES), [])
+    with pytest.raises(errors.InvalidRequest, match="prefix"):
+        store.export("x" * 600)
+
+
 def test_too_many_at_once_are_overloaded(store: NameStore) -> None:
     """Certainly nothing was done; the others go on."""
     running = [store.export() for _ in range(exports.EXPORTS_MAX - 1)]
@@ -81,6 +89,21 @@ def test_an_export_shows_one_revision(store: NameStore) -> None:
         after = list(export)
     assert after == list(store.list())
     assert "user:00000a" in [record.name for record in after]
+
+
+async def test_the_asyncio_flavour_exports(tmp_path: Path) -> None:
+    """The same, awaited; leaving early frees its thread and the node's picture."""
+    async with await embedded.open_async(tmp_path) as names:
+        await names.register_many(NAMES, "ann", b"p" * 900, timeout=60)
+        async with await names.export("user:") as export:
+            await names.release(NAMES[-1], "ann")
+            taken = [record.name async for record in export]
+        assert (taken, export.revision) == (NAMES, len(NAMES))
+        for _ in range(exports.EXPORTS_MAX + 1):
+            async with await names.export() as export:
+                async for record in export:
+                    assert record.name == NAMES[0]
+                    break
 
 
 async def test_a_cancelled_export_lets_its_stream_go(node: ServedNode) -> None:

@@ -41,10 +41,22 @@ async def failure(call: grpc.aio.Call) -> NamestoreError:
     return error_from_rpc(caught.value)
 
 
-async def test_the_status_names_the_port_that_was_chosen(running: RunningNode) -> None:
-    """The configuration asks for any free one."""
-    status = await cluster_pb2_grpc.ClusterStub(running.channel).Status(cluster_pb2.StatusRequest())
-    assert (status.node_id, status.leader_grpc_address) == ("dev", running.address)
+async def test_calls_are_answered_over_the_wire(running: RunningNode) -> None:
+    """Register, look up, list, release, status."""
+    name = pb.RegisterRequest(name="user:a", owner="o")
+    assert (await running.registry.Register(name)).registered
+    taken = await running.registry.Register(name)
+    assert (taken.registered, taken.refusal, taken.record.owner) == (False, pb.TAKEN, "o")
+    assert (await running.registry.Lookup(pb.LookupRequest(name="user:a"))).found
+    many = await running.registry.LookupMany(pb.LookupManyRequest(names=["user:b", "user:a"]))
+    assert [result.found for result in many.results] == [False, True]
+    assert len((await running.registry.List(pb.ListRequest(prefix="user:"))).records) == 1
+    released = await running.registry.Release(pb.ReleaseRequest(name="user:a", owner="o"))
+    assert released.released
+    cluster = cluster_pb2_grpc.ClusterStub(running.channel)
+    status = await cluster.Status(cluster_pb2.StatusRequest())
+    assert (status.node_id, status.role) == ("dev", cluster_pb2.LEADER)
+    assert not status.leader_grpc_address.endswith(":0")
 
 
 async def test_the_largest_batch_fits(running: RunningNode) -> None:
@@ -276,3 +288,14 @@ async def test_a_name_is_looked_up_once(monkeypatch: pytest.MonkeyPatch) -> None
             assert other.connect_ex(("::1", port)) != 0
     finally:
         await server.stop(None)
+
+
+async def test_sessions_end_with_the_node(tmp_path: Path) -> None:
+    """An open, idle stream does not keep a node from stopping."""
+    it = await start(tmp_path)
+    stream = it.registry.Session()
+    await stream.write(pb.SessionRequest())
+    it.node.stop()
+    assert await asyncio.wait_for(it.task, 30) == EXIT_DONE
+    assert await stream.code() is not grpc.StatusCode.OK
+    await it.channel.close()

@@ -78,6 +78,29 @@ async def test_an_embedded_registry_frees_what_is_over(tmp_path: Path) -> None:
         assert [holding.ended_by for holding in history.holdings] == [Ending.EXPIRED]
 
 
+async def test_a_policy_is_judged_and_its_refusals_say_why(names: aio.NameStore) -> None:
+    """Each with what is in the way, and the hold-back with its end."""
+    result = await names.put_namespace("user", USERS)
+    assert result
+    assert result.namespace.policy == USERS
+    assert await names.register("user:paypal", "me")
+    alike = await names.register("user:paypa1", "you")
+    assert alike.refusal is Refusal.CONFUSABLE
+    assert alike.record is not None
+    assert alike.record.name == "user:paypal"
+    reserved = await names.register("user:administrator", "you")
+    assert (reserved.refusal, reserved.in_way) == (Refusal.RESERVED_WORD, "admin*")
+    short = await names.register("user:ab", "you")
+    assert (short.refusal, short.policy_reason) == (Refusal.INVALID_BY_POLICY, "TOO_SHORT")
+    assert await names.register("user:second", "me")
+    third = await names.register("user:third", "me")
+    assert third.refusal is Refusal.OWNER_LIMIT
+    await names.release("user:paypal", "me")
+    held_back = await names.register("user:paypal", "you")
+    assert held_back.refusal is Refusal.HELD_BACK
+    assert held_back.until is not None
+
+
 async def test_a_full_namespace_has_room_again_after_a_release(names: aio.NameStore) -> None:
     """Names that are older than the limit count, batches stop at it exactly, and others go on."""
     assert await names.register("user:old", "me")

@@ -36,6 +36,15 @@ def _summary(log: LogStore) -> tuple[object, ...]:
     )
 
 
+def test_a_new_log_is_empty(log: MemoryLog) -> None:
+    """Before the first entry: indexes 1 to 0, term 0, no vote, nothing to sync."""
+    assert (log.first_index, log.last_index, log.last_term) == (1, 0, 0)
+    assert (log.term, log.voted_for, log.commit_index, log.synced_index) == (0, None, 0, 0)
+    assert not log.dirty
+    assert log.entries(1, 100) == []
+    assert [log.term_at(index) for index in (-1, 0, 1)] == [None, 0, None]
+
+
 def test_changes_are_seen_at_once_and_durable_after_sync(log: MemoryLog) -> None:
     """Reads see what is buffered; `synced_index` follows with `sync`, and survives a crash."""
     log.append(_run(1, 50))

@@ -69,6 +69,23 @@ def test_a_loop_that_stands_still_between_calls(node: ServedNode) -> None:
         loop.close()
 
 
+def test_more_is_asked_than_there_is_room_for(node: ServedNode) -> None:
+    """A frame is many times as long as what a new connection may carry, and its answers are."""
+    payload = b"x" * 1024
+    count = 500
+
+    async def use() -> None:
+        async with aio.NameStore(node.endpoint, timeout=30) as store:
+            assert await store.lookup("long:none") is None
+            calls = (store.register(f"long:{n}", payload=payload) for n in range(count))
+            assert all(await asyncio.gather(*calls))
+            found = await asyncio.gather(*(store.lookup(f"long:{n}") for n in range(count)))
+            assert {record.payload for record in found if record is not None} == {payload}
+            assert None not in found
+
+    asyncio.run(use())
+
+
 def test_callers_of_a_node_that_has_ended_are_told(tmp_path: Path) -> None:
     """At once, and not when their time is up."""
     loop = asyncio.new_event_loop()

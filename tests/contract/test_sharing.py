@@ -10,9 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from namestore import NameStore, aio
+from namestore import NameStore, aio, errors
 from namestore.core.commands import Command, decode_command
 from tests.properties.asking import singles
+from tests.support.eventually import until
+from tests.support.proxy import Proxy
 from tests.support.running_node import RunningNode, start
 
 
@@ -21,6 +23,27 @@ def proposed(running: RunningNode) -> list[Command]:
     proposals = running.replica.calls.proposals
     commands = [decode_command(data) for proposal in proposals for data in proposal]
     return [single for command in commands for single in singles(command)]
+
+
+async def test_concurrent_tasks_share_proposals(running: RunningNode) -> None:
+    """Hundreds of names in few proposals, each caller with its own answer, one of them an error."""
+    async with aio.NameStore(running.address, timeout=30) as store:
+        calls = [store.register(f"user:{n}", f"owner-{n}") for n in range(300)]
+        bad = asyncio.ensure_future(store.register("nonsense"))
+        results = await asyncio.gather(*calls)
+        with pytest.raises(errors.InvalidName) as caught:
+            await bad
+        assert caught.value.metadata == {"field": "name"}
+        assert [result.record.owner for result in results] == [f"owner-{n}" for n in range(300)]
+        assert all(results)
+        assert len(running.replica.calls.proposals) < 30
+        barriers = running.replica.calls.barriers
+        found = await asyncio.gather(*(store.lookup(f"user:{n}") for n in range(300)))
+        assert [record.owner for record in found if record] == [f"owner-{n}" for n in range(300)]
+        assert running.replica.calls.barriers < barriers + 30
+        with pytest.raises(errors.NotOwner):
+            await store.release("user:1", "owner-2")
+        assert await store.release("user:1", "owner-1") > 0
 
 
 async def test_concurrent_threads_share_proposals(running: RunningNode) -> None:
@@ -35,6 +58,25 @@ async def test_concurrent_threads_share_proposals(running: RunningNode) -> None:
     assert sum(await asyncio.to_thread(use)) == 1
     assert len(proposed(running)) == 320
     assert len(running.replica.calls.proposals) < 160
+
+
+async def test_names_granted_unheard_are_granted_to_the_retry(running: RunningNode) -> None:
+    """The connection breaks with items in flight: unknown, asked again under the same request_ids,
+    and every caller hears that it was granted its name."""
+    with Proxy(running.address) as proxy:
+        async with aio.NameStore(proxy.address, timeout=30) as store:
+            assert await store.register("user:first")
+            running.replica.switches.hold = True
+            calls = [asyncio.ensure_future(store.register(f"user:{n}")) for n in range(50)]
+            await until(lambda: bool(running.replica._held))
+            proxy.cut()
+            running.replica.let_go()
+            proxy.heal()
+            results = await asyncio.gather(*calls)
+    assert all(results)
+    assert running.replica.registry.meta.name_count == 51
+    assert len(set(proposed(running))) == 51
+    assert len(proposed(running)) > 51
 
 
 async def test_a_flood_ends_in_success_or_overloaded(

@@ -101,6 +101,24 @@ def _everything(state: StateStore) -> dict[bytes, bytes]:
     return dict(state.scan(b"", b""))
 
 
+def test_a_new_state_is_empty(machine: _Real | _Fake) -> None:
+    """Nothing applied, nothing durable, no key."""
+    state = machine.state
+    assert state.meta == StateMeta()
+    assert (state.durable_index, state.installed_index) == (0, 0)
+    assert _everything(state) == {}
+    assert state.get_many([b"na", META_KEY]) == [None, None]
+
+
+def test_changes_are_visible_at_once(machine: _Real | _Fake) -> None:
+    """Values, deletions and the meta of one change appear together."""
+    state = machine.state
+    _write(state, 1, {b"na": b"1", b"nb": b"2"})
+    meta = _write(state, 2, {b"na": None, b"nc": b"", b"nb": b"3"})
+    assert state.meta == meta
+    assert state.get_many([b"na", b"nb", b"nc", b"nb"]) == [None, b"3", b"", b"3"]
+
+
 def test_scan_follows_the_bytes(machine: _Real | _Fake) -> None:
     """Only keys with the prefix, from `start` on, in byte order, whatever the bytes are."""
     keys = [b"n", b"n\x00", b"na", b"na\xff", b"nb", b"n\xff\xff", b"o", b"\xff", b"\xff\xff\x01"]
@@ -223,6 +241,14 @@ def test_flush_says_what_survives(machine: _Real | _Fake) -> None:
     assert state.get_many([b"na", b"nb", b"nc"]) == [b"1", b"2", None]
 
 
+def test_closing_flushes(machine: _Real | _Fake) -> None:
+    """A state that was closed is found as it was left."""
+    meta = _write(machine.state, 7, {b"na": b"1"})
+    state = machine.reopen()
+    assert (state.meta, state.durable_index) == (meta, 7)
+    assert state.get_many([b"na"]) == [b"1"]
+
+
 def test_a_checkpoint_stands_still(machine: _Real | _Fake) -> None:
     """It names where it stands, its files are what they are said to be, and nothing changes it."""
     state = machine.state
@@ -240,6 +266,21 @@ def test_a_checkpoint_stands_still(machine: _Real | _Fake) -> None:
         assert checkpoint.read(number, 2, 3) == whole[2:5]
     assert state.durable_index == 6
     checkpoint.release()
+
+
+def test_checkpoints_never_go_back(machine: _Real | _Fake) -> None:
+    """A later one is of the same position or a newer one."""
+    state = machine.state
+    _write(state, 5, {b"na": b"1"}, term=2)
+    first, second = state.checkpoint(), state.checkpoint()
+    assert first.meta == second.meta
+    first.release()
+    assert second.files()
+    _write(state, 6, {b"na": b"2"}, term=2)
+    third = state.checkpoint()
+    assert third.meta.applied_index == 6
+    second.release()
+    third.release()
 
 
 def test_install_replaces_everything(machine: _Real | _Fake, tmp_path: Path) -> None:

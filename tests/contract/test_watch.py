@@ -40,6 +40,46 @@ def told(feed: Feed, count: int) -> list[tuple[int, str, str | None]]:
     ]
 
 
+def test_a_feed_has_begun_when_the_call_returns(store: NameStore) -> None:
+    """What is done next is in it, what was done before is not."""
+    store.register("user:before")
+    with store.watch() as feed:
+        assert feed.revision == 1
+        store.register("user:after", "ann", b"p")
+        (event,) = islice(feed, 1)
+    assert (event.revision, event.kind, event.other_name) == (2, "REGISTERED", None)
+    assert event.record == store.lookup("user:after")
+
+
+def test_every_kind_of_change_is_told(store: NameStore) -> None:
+    """Under its name, with the record and what else belongs to it."""
+    with store.watch("user:") as feed:
+        store.register("user:a", "ann", ttl=600)
+        store.confirm("user:a", "ann")
+        store.update("user:a", "ann", payload=b"p")
+        store.update("user:a", "ann", new_owner="bob")
+        store.rename("user:a", "user:b", "bob")
+        store.register("post:a")
+        store.release("user:b", "bob")
+        events = list(islice(feed, 7))
+    assert [event.kind for event in events] == [
+        "REGISTERED",
+        "CONFIRMED",
+        "UPDATED",
+        "HANDED_OVER",
+        "RENAMED_AWAY",
+        "RENAMED",
+        "RELEASED",
+    ]
+    assert [event.revision for event in events] == [1, 2, 3, 4, 5, 6, 8]
+    assert [event.other_name for event in events[4:6]] == ["user:b", "user:a"]
+    records = [event.record for event in events if event.record is not None]
+    assert [record.owner for record in records] == ["ann"] * 3 + ["bob"] * 4
+    assert [record.payload for record in records] == [b""] * 2 + [b"p"] * 5
+    # The first was reserved, and ended by itself until it was confirmed.
+    assert [record.expire_time is None for record in records] == [False] + [True] * 6
+
+
 def test_what_was_missed_is_told_squashed_or_not(store: NameStore) -> None:
     """From a revision on; squashed, each name as it stands, and from then on every change."""
     for _ in range(3):

@@ -11,8 +11,9 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from namestore import errors
 from namestore.client.connection import Silence
+from namestore.client.values import Refusal
 from namestore.v1 import registry_pb2 as pb
-from tests.support.scripted_nodes import Scene, answer_plainly, simulated
+from tests.support.scripted_nodes import Scene, answer_plainly, simulated, taken
 
 LOST, SILENT = Silence.LOST, Silence.TIMED_OUT
 
@@ -30,6 +31,20 @@ async def keep_registering(scene: Scene) -> None:
     for _ in range(20):
         await scene.names.register("user:a")
         await asyncio.sleep(0.1)
+
+
+def test_a_grant_and_a_refusal_are_answers(scene: Scene) -> None:
+    """Each call is a request of its own, and is sent once."""
+    scene.nodes["a:1"].script = [answer_plainly, taken]
+    granted = scene.run(scene.names.register("user:alice", "account-17", b"x"))
+    refused = scene.run(scene.names.register("user:alice"))
+    assert granted
+    assert granted.record is not None
+    assert (granted.record.owner, granted.record.payload) == ("account-17", b"x")
+    assert not refused
+    assert refused.refusal is Refusal.TAKEN
+    assert ids(scene) == {granted.request_id, refused.request_id}
+    assert len(scene.asked("Register")) == 2
 
 
 @pytest.mark.parametrize(
@@ -148,6 +163,16 @@ def test_the_registrys_decision_settles_an_unknown_outcome(scene: Scene) -> None
     scene.nodes["b:1"].script = [errors.NotOwner("no")]
     with pytest.raises(errors.NotOwner):
         scene.run(scene.names.release("user:alice", "me"))
+
+
+def test_an_unknown_outcome_can_be_asked_for_again(scene: Scene) -> None:
+    """The error carries the request_id, and the same call with it is the same request."""
+    scene.always(LOST)
+    with pytest.raises(errors.OutcomeUnknown) as caught:
+        scene.run(scene.names.register("user:alice", timeout=1))
+    scene.always(answer_plainly)
+    assert scene.run(scene.names.register("user:alice", request_id=caught.value.request_id))
+    assert len(ids(scene)) == 1
 
 
 def test_a_read_never_has_an_unknown_outcome(scene: Scene) -> None:
@@ -368,6 +393,26 @@ def test_an_answer_that_does_not_fit_its_batch_is_unknown(scene: Scene) -> None:
 
 
 # -- reservations ---------------------------------------------------------------------------------
+
+
+def test_a_block_confirms_or_releases(scene: Scene) -> None:
+    """By how it ends; a block that raises raises the same."""
+
+    async def use(error: Exception | None) -> None:
+        async with scene.names.reserve("user:alice", "me", ttl=60):
+            if error is not None:
+                raise error
+
+    scene.run(use(None))
+    with pytest.raises(RuntimeError, match="no room"):
+        scene.run(use(RuntimeError("no room")))
+    assert [method for _, method, _, _ in scene.seen] == [
+        "Register",
+        "Confirm",
+        "Register",
+        "Release",
+    ]
+    assert scene.asked("Register")[0].ttl.seconds == 60
 
 
 def test_a_block_whose_beginning_is_unknown_can_be_repeated(scene: Scene) -> None:

@@ -96,6 +96,14 @@ def test_a_chosen_sha_is_tried_first_then_regenerated(scene: Scene) -> None:
     assert tried(scene) == ["post:c0ffee0", "post:" + "0" * 40]
 
 
+def test_a_lost_answer_does_not_start_another_slug(scene: Scene) -> None:
+    """A retry after a lost answer asks for the same slug under the same id."""
+    scene.nodes["a:1"].script = [errors.OutcomeUnknown("?")]
+    register_slug(scene, "post:")
+    first, second = scene.asked("Register")
+    assert first == second
+
+
 def test_an_unknown_outcome_says_which_slug_it_was(scene: Scene) -> None:
     """With the name and request_id in the error, `register` continues the request."""
     scene.nodes["a:1"].script = [errors.OutcomeUnknown("?")] * 1000

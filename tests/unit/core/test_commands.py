@@ -24,12 +24,15 @@ from namestore.core.commands import (
     Release,
     Rename,
     Update,
+    Wanted,
     decode_command,
     decode_entry,
     encode_command,
     encode_entry,
     names_asked,
     names_count,
+    register,
+    rows,
 )
 from namestore.core.limits import REQUEST_ID_BYTES_MAX
 from namestore.core.policy import Policy
@@ -39,6 +42,22 @@ from tests.support.registry_driver import register_each
 
 _PLAIN = register_each("r", "user:a", "user:b")
 _PUT = PutNamespace(b"r", "user", encode_policy(Policy()), 0)
+
+
+def test_a_register_is_made_of_rows() -> None:
+    """Each column has a value for each name, one for all, or none: the rows are the same."""
+    many = [
+        Wanted("user:a", b"1", "ann", b"p", "user:A", 0, (Judgement(1, ((1, "a"),)),)),
+        Wanted("user:b", b"2", "bob"),
+    ]
+    command = register(many)
+    assert list(rows(decode_command(encode_command(command)))) == many  # type: ignore[arg-type]
+    assert register([many[1]]) == Register(("user:b",), False, (b"2",), ("bob",))
+    shared = Register(("a:a", "a:b"), False, (b"1", b"2"), ("ann",), (b"p",))
+    assert list(rows(shared)) == [
+        Wanted("a:a", b"1", "ann", b"p"),
+        Wanted("a:b", b"2", "ann", b"p"),
+    ]
 
 
 @pytest.mark.parametrize("column", COLUMNS)

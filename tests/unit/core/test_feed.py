@@ -17,6 +17,19 @@ def _kinds(registry: RegistryDriver, first: int = 1) -> list[str]:
     return [event.kind.name for event in queries.events(registry.view(), first, 1000).events]
 
 
+def test_the_feed_is_read_in_parts() -> None:
+    """From any revision on, as many as asked for, across chunks and entries."""
+    registry = RegistryDriver()
+    count = 2 * CHUNK_EVENTS_MAX + 10
+    registry.apply(*(register(f"r{n}", f"user:{n}") for n in range(count)))
+    registry.apply(register("last", "user:last"))
+    view = registry.view()
+    for first in (1, CHUNK_EVENTS_MAX, CHUNK_EVENTS_MAX + 1, count, count + 1):
+        part = queries.events(view, first, 3).events
+        assert [event.revision for event in part] == [*range(first, min(first + 3, count + 2))]
+    assert queries.events(view, count + 2, 3).events == []
+
+
 def test_old_events_are_forgotten_by_number_with_the_holdings_they_ended() -> None:
     """At least as many as promised are kept, at most a chunk more, and the oldest is said."""
     registry = RegistryDriver()

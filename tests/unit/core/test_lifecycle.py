@@ -14,6 +14,24 @@ HOUR_S = 3600
 MINUTE_MS = 60_000
 
 
+def test_due_reservations_are_listed_in_order_and_freed_once() -> None:
+    """The leader asks what is due by its clock, proposes that, and twice is as good as once."""
+    life = Life()
+    for number, ttl_ms in enumerate((3000, 1000, 2000, 9000)):
+        life.take(f"user:{number}", ttl_ms=ttl_ms)
+    view, now_ms = life.registry.view(), life.registry.clock_ms
+    assert queries.next_expiration(view)[0] == now_ms + 1000
+    assert queries.due_expirations(view, now_ms + 999) is None
+    due = queries.due_expirations(view, now_ms + 3000)
+    assert due is not None
+    assert [item.name for item in due.items] == ["user:1", "user:2", "user:0"]
+    assert [outcome.verdict for outcome in life.registry.decide(due)] == [Verdict.NOT_EXPIRED] * 3
+    life.registry.clock_ms += 3000
+    assert [outcome.verdict for outcome in life.registry.decide(due)] == [Verdict.EXPIRED] * 3
+    assert [outcome.verdict for outcome in life.registry.decide(due)] == [Verdict.NOT_EXPIRED] * 3
+    assert life.registry.names() == {"user:3"}
+
+
 def test_a_place_before_which_nothing_ends_stays_one() -> None:
     """Also for a reservation that is made later and ends sooner than all there are."""
     life = Life()

@@ -8,6 +8,7 @@ from dataclasses import fields
 from typing import Any
 
 import pytest
+from msgspec import msgpack
 
 from namestore.core.policy import (
     EMAIL_DOMAINS_MAX,
@@ -136,6 +137,14 @@ def test_a_policy_as_large_as_it_may_be_fits_into_one_entry() -> None:
     )
     assert sum(map(len, words)) == RESERVED_BYTES_MAX
     assert len(encode_policy(largest)) < 60 * 1024
+
+
+def test_a_policy_is_stored_without_its_defaults() -> None:
+    """Then a setting that a later release adds does not make existing policies unreadable."""
+    policy = Policy(length_min=3, hold_back=HoldBack(maximum_s=60))
+    stored = encode_policy(policy)
+    assert msgpack.decode(stored) == {"length_min": 3, "hold_back": {"maximum_s": 60}}
+    assert decode_policy(stored) == policy
 
 
 @pytest.mark.parametrize(

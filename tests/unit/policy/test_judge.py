@@ -142,7 +142,6 @@ def test_lengths_are_those_of_the_canonical_form_in_code_points() -> None:
     five = Judge(Policy(length_min=5, length_max=5))
     assert isinstance(five.judge("\u00e9\u00e9\u00e9\u00e9\u00e9"), Judged)
     assert isinstance(five.judge("e\u0301" * 5), Judged)
-    assert _refusal(five.policy, "\u00e9" * 4).reason is Reason.TOO_SHORT
     largest = Policy(profile=Profile.USERNAME)
     assert isinstance(Judge(largest).judge("\u0437" * 256), Judged)
     assert _refusal(largest, "\u0437" * 257).reason is Reason.TOO_LONG

@@ -151,6 +151,26 @@ def test_slug_refuses_the_rest_and_says_where(label: str, reason: Reason, said: 
 # -- username ------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(
+    ("labels", "canonical"),
+    (
+        # RFC 8265, 3.5, table 1: what a username may be.
+        ("juliet@example.com", "juliet@example.com"),
+        ("fu\u00dfball FU\u00dfBALL", "fu\u00dfball"),
+        ("\u03a3 \u03c3", "\u03c3"),
+        ("\u03c2", "\u03c2"),
+        # Case, width and normalisation.
+        ("Juliet \uff2a\uff55\uff4c\uff49\uff45\uff54", "juliet"),
+        ("zoe\u0301 ZOE\u0301", "zo\u00e9"),
+        ("\u212aelvin", "kelvin"),
+        ("a!#$%&'()*+,-./:;<=>?@[]^_`{|}~", "a!#$%&'()*+,-./:;<=>?@[]^_`{|}~"),
+    ),
+)
+def test_username_has_the_canonical_form_of_rfc_8265(labels: str, canonical: str) -> None:
+    """UsernameCaseMapped: width, then case, then NFC."""
+    assert {canonical_username(label) for label in labels.split()} == {canonical}
+
+
 def test_the_short_way_for_ascii_agrees_with_the_precis_library() -> None:
     """Each ASCII character, alone and in words."""
     precis = precis_i18n.get_profile("UsernameCaseMapped")

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from namestore.raft.bootstrap import all_new, founders_in, reason_to_refuse
+from namestore.raft.bootstrap import all_new, first_membership, founders_in, reason_to_refuse
 from namestore.raft.membership import Member, Membership
 
 INITIAL = Membership(tuple(Member(node, f"{node}:1", f"{node}:2") for node in "abc"))
@@ -34,6 +34,12 @@ def _known(cluster_id: str = "ours") -> Membership:
     return Membership(members, cluster_id, 1)
 
 
+def test_a_cluster_begins_when_all_its_members_are_there_and_new() -> None:
+    """Then none of them can have voted before."""
+    greetings = {node: [Hello(node)] * 2 for node in "bc"}
+    assert all_new("a", INITIAL, greetings.__getitem__)
+
+
 @pytest.mark.parametrize(
     "greetings",
     (
@@ -53,6 +59,13 @@ def test_a_cluster_does_not_begin_without_one_of_its_members(greetings: list[Hel
     """Who is away may hold what was acknowledged; who has a past belongs to a cluster that ran."""
     there = {"b": [Hello("b")], "c": greetings}
     assert not all_new("a", INITIAL, there.__getitem__)
+
+
+def test_the_first_membership_records_every_disk() -> None:
+    """Each member under the incarnation that it greeted with, in a cluster with an id."""
+    greetings = {node: [Hello(node, f"disk-{node}")] for node in "bc"}
+    first = first_membership("a", "disk-a", INITIAL, greetings.__getitem__, "ours", 1)
+    assert first == _known()
 
 
 def test_a_member_that_took_anothers_place_is_let_in_by_those_who_lag() -> None:

@@ -10,8 +10,9 @@ import pytest
 from google.protobuf.message import Message
 
 from namestore.core.policy import Policy, Profile
+from namestore.core.values import NamespaceState, encode_policy
 from namestore.errors import InvalidRequest, NotImplementedYet
-from namestore.rpc import policies, requests
+from namestore.rpc import policies, requests, responses
 from namestore.v1 import namespaces_pb2 as pb
 from tests.support.policies import EVERYTHING, NAME
 
@@ -101,6 +102,19 @@ def test_a_profile_of_a_later_version_is_refused() -> None:
     with pytest.raises(InvalidRequest) as caught:
         policies.policy_of(message)
     assert caught.value.metadata == {"field": "policy.profile"}
+
+
+def test_a_namespace_says_what_is_in_force_and_what_is_pending() -> None:
+    """A policy that there is none of is absent."""
+    message = pb.Namespace()
+    responses.fill_namespace(message, "user", NamespaceState())
+    assert message == pb.Namespace(name="user")
+    space = NamespaceState(3, encode_policy(NAME), 9, encode_policy(EVERYTHING), "user:b")
+    responses.fill_namespace(message, "user", space)
+    assert (message.policy_version, message.pending_version) == (3, 9)
+    assert policies.policy_of(message.policy) == NAME
+    assert policies.policy_of(message.pending_policy) == EVERYTHING
+    assert message.pending_through == "user:b"
 
 
 def test_words_are_counted_before_anything_is_done_with_them() -> None:

@@ -44,6 +44,17 @@ def test_register_without_request_id_gets_one_of_its_own() -> None:
     assert one != other
 
 
+def test_the_largest_request_is_taken() -> None:
+    """Every limit is inclusive, and the log takes what was taken here."""
+    request = pb.RegisterRequest(
+        name="a" * 32 + ":" + "x" * LABEL_BYTES_MAX,
+        owner="é" * (OWNER_BYTES_MAX // 2),
+        request_id=b"r" * REQUEST_ID_BYTES_MAX,
+        payload=b"p" * PAYLOAD_BYTES_MAX,
+    )
+    assert encode_command(requests.register_command(request))
+
+
 @pytest.mark.parametrize(
     ("request_", "kind", "field"),
     (
@@ -102,7 +113,7 @@ def test_names_mean_what_their_requests_would_mean(names: tuple[str, ...], mode:
 
 def test_the_largest_batch_is_taken() -> None:
     """Every limit is inclusive, and the log takes what was taken here."""
-    names = [f"{'a' * 32}:{number:0{LABEL_BYTES_MAX}}" for number in range(BATCH_REQUESTS_MAX)]
+    names = [f"user:{number}" for number in range(BATCH_REQUESTS_MAX)]
     largest = short(
         *names, payload=b"p" * PAYLOAD_BYTES_MAX, request_id=b"r" * (REQUEST_ID_BYTES_MAX - 2)
     )

@@ -24,6 +24,17 @@ def wish(name: str, **fields: Any) -> pb.RegisterRequest:
     return pb.RegisterRequest(name=name, **fields)
 
 
+async def test_register_grants_once_and_knows_the_retry(node: Node) -> None:
+    """The same request hears true again; any other hears who holds the name."""
+    request = wish("user:a", owner="one", request_id=b"r1", payload=b"p")
+    first = await node.register(request, WAIT)
+    assert first.registered
+    assert (first.record.owner, first.record.payload, first.revision) == ("one", b"p", 1)
+    assert await node.register(request, WAIT) == first
+    other = await node.register(wish("user:a", owner="one", request_id=b"r2"), WAIT)
+    assert (other.registered, other.refusal, other.record) == (False, pb.TAKEN, first.record)
+
+
 async def test_register_refuses_a_reused_request_id(node: Node) -> None:
     """Another request under an old id is neither the old one nor a new one."""
     await node.register(wish("user:a"), WAIT)

@@ -42,6 +42,19 @@ async def stands(node: Node) -> ns.Namespace:
     return response.namespace
 
 
+async def test_an_empty_namespace_has_its_policy_at_once(node: Node) -> None:
+    """What was put is what is read, every default with its value; a retry hears the same."""
+    assert await stands(node) == ns.Namespace(name="user")
+    request = put(request_id=b"p")
+    answer = await node.put_namespace(request, WAIT)
+    assert (answer.accepted, answer.namespace.policy_version) == (True, 1)
+    assert answer.namespace.policy.length_max == 512
+    assert await stands(node) == answer.namespace
+    listed = await node.list_namespaces(ns.ListNamespacesRequest(), WAIT)
+    assert list(listed.namespaces) == [answer.namespace]
+    assert await node.put_namespace(request, WAIT) == answer
+
+
 async def test_a_policy_that_was_taken_is_never_called_certainly_not_done(
     node: Node, replica: FakeReplica
 ) -> None:
@@ -82,6 +95,17 @@ async def test_conflicts_are_listed_within_bounds(node: Node, replica: FakeRepli
     answer = await node.put_namespace(put(), WAIT)
     assert len(answer.conflicts) == CONFLICTS_LISTED_MAX
     assert answer.conflict_count == CONFLICTS_LISTED_MAX + 20
+
+
+async def test_words_reserved_later_take_no_name_away(node: Node, replica: FakeReplica) -> None:
+    """Its holder keeps it, and nobody registers it anew."""
+    fill(replica, ["admin", "ann"])
+    policy = ns.Policy(profile=ns.Policy.USERNAME, look_alikes=True, reserved=["admin"])
+    answer = await node.put_namespace(put(policy), WAIT)
+    assert (answer.accepted, answer.namespace.pending_version) == (True, 0)
+    assert (await node.lookup(pb.LookupRequest(name="user:admin"), WAIT)).found
+    alike = await node.register(pb.RegisterRequest(name="user:Admin"), WAIT)
+    assert alike.refusal == pb.RESERVED_WORD
 
 
 async def test_a_policy_is_carried_over_every_name(node: Node, replica: FakeReplica) -> None:

@@ -172,6 +172,14 @@ async def barriers(replica: FakeReplica) -> ReadBarriers:
     return ReadBarriers(replica, CallbackQueue())
 
 
+async def test_simultaneous_reads_share_a_barrier(
+    replica: FakeReplica, barriers: ReadBarriers
+) -> None:
+    """A hundred reads need one round."""
+    await asyncio.gather(*(barriers.wait(30) for _ in range(100)))
+    assert replica.calls.barriers == 1
+
+
 async def test_a_read_joins_no_earlier_barrier(
     replica: FakeReplica, barriers: ReadBarriers
 ) -> None:
