@@ -25,6 +25,8 @@ from tests.support.http2 import RawCaller
 from tests.support.running_node import REGISTRY, RunningNode, start, until
 from tests.support.stubs import error_from_rpc
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_health_watcher_who_does_not_read_holds_up_nobody(tmp_path: Path) -> None:
     """What the others are told changes all the same, and the node drains by itself."""
@@ -253,7 +255,6 @@ async def test_one_caller_cannot_take_the_places_of_all(tmp_path: Path) -> None:
     await it.ended()
 
 
-@pytest.mark.slow
 async def test_more_than_a_thousand_calls_at_once_are_answered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

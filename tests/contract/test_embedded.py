@@ -27,6 +27,8 @@ from namestore.v1.registry_pb2 import SessionRequest
 from tests.support.eventually import eventually
 from tests.support.programs import run_python
 
+pytestmark = pytest.mark.slow
+
 
 def test_names_are_granted_once_and_survive_reopening(tmp_path: Path) -> None:
     """What was granted before a close is held after the next open."""
@@ -101,7 +103,6 @@ def _has_ended(store: NameStore) -> bool:
     return False
 
 
-@pytest.mark.slow
 def test_a_child_forked_after_a_registry_was_open_cannot_open_one(tmp_path: Path) -> None:
     """It lacks the threads of the storage engine, and would hang later. The error suggests
     spawn."""
@@ -183,7 +184,6 @@ def test_a_registry_left_open_is_closed_at_the_end_of_the_process(tmp_path: Path
         assert "user:alice" in store
 
 
-@pytest.mark.slow
 def test_a_process_that_ends_waits_for_an_interrupted_close(tmp_path: Path) -> None:
     """Else threads of the storage engine would be cut off in the middle, which ends in a crash."""
     program = """

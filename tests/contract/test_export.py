@@ -16,6 +16,8 @@ from namestore.server import export as exports
 from tests.support.eventually import eventually
 from tests.support.served_node import ServedNode, served_node
 
+pytestmark = pytest.mark.slow
+
 NAMES = [f"user:{number:05}" for number in range(3500)]
 
 

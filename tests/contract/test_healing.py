@@ -17,6 +17,8 @@ from tests.support.proxy import Proxy
 from tests.support.served_node import ServedNode, served_node
 from tests.support.servers import closed_port, plain_tcp_server
 
+pytestmark = pytest.mark.slow
+
 HOST = "registry.example"
 
 

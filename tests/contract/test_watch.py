@@ -30,6 +30,8 @@ from tests.support.proxy import Proxy
 from tests.support.served_node import ServedNode
 from tests.support.stubs import error_from_rpc
 
+pytestmark = pytest.mark.slow
+
 WAIT = 60.0
 
 

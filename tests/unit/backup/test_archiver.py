@@ -30,6 +30,8 @@ from tests.support.running_node import until
 from tests.support.served_node import served_node
 from tests.unit.backup.conftest import INTERVAL_S, Registry
 
+pytestmark = pytest.mark.slow
+
 
 async def restored(archive: Archive, until: Until, directory: Path) -> tuple[Moment, list[str]]:
     state = await rebuild(archive, until, directory)
@@ -120,7 +122,6 @@ class Faulty:
 
 
 @pytest.mark.parametrize("seed", range(2))
-@pytest.mark.slow
 async def test_what_was_archived_when_a_leader_died_is_restored_as_it_was(
     registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -181,7 +182,6 @@ async def test_a_state_that_was_archived_before_the_log_leaves_no_gap(registry: 
     assert log[-1].end == Moment.of(registry.replica.meta)
 
 
-@pytest.mark.slow
 async def test_a_gap_in_the_log_is_followed_by_a_new_state(
     registry: Registry, tmp_path: Path
 ) -> None:
@@ -203,7 +203,6 @@ async def test_a_gap_in_the_log_is_followed_by_a_new_state(
             assert Moment.of(state.meta) == moment
 
 
-@pytest.mark.slow
 async def test_what_did_not_change_is_not_uploaded_again_and_what_is_old_is_removed(
     registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
