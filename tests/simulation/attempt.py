@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 
-from namestore.errors import DiskDamaged, DiskFailed
+from namestore.errors import DiskDamaged, DiskFailed, InvalidRequest
 from tests.simulation.mutants import FAULTS, planted
 from tests.simulation.plan import Plan
 from tests.simulation.run import Result, Run
@@ -66,6 +66,8 @@ def attempt(plan: Plan, subject: str = "", trace: Callable[[str], None] | None =
             return Ending(plan, result)
         except Violation as violation:
             return Ending(plan, None, violation.check, str(violation))
+        except InvalidRequest as refusal:  # a caller got it, and did not expect it
+            return Ending(plan, None, "valid requests are accepted", str(refusal))
         except KeyboardInterrupt:
             raise
         except BaseException as crash:  # noqa: BLE001  # replay the seed to see it

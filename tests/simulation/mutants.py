@@ -403,7 +403,7 @@ class HeirsRefused(Planted):
     replaced = ((lifecycle, "held", _first_owners), (register, "held", _first_owners))
 
 
-async def _rename_in_two(node: Any, request: Any, timeout: float) -> pb.RenameResponse:
+async def _rename_in_two(node: Any, request: Any, timeout: float, by: str) -> pb.RenameResponse:
     with node.calls("Rename"):
         wanted = core.Wanted(request.to_name, request.request_id, request.owner)
         (answer,) = await node.writes.write([core.register([wanted])], timeout)
@@ -654,8 +654,8 @@ class SquashWhereOneLags(Planted):
 _change = lifecycle.change
 
 
-def _told_as_reserved(txn: Transaction, old: Record, new: Record, kind: EventKind) -> Record:
-    changed = _change(txn, old, new, kind)
+def _told_as_reserved(txn: Any, old: Record, new: Record, kind: EventKind, by: str = "") -> Record:
+    changed = _change(txn, old, new, kind, by)
     if kind is EventKind.CONFIRMED:
         reserved = structs.replace(changed, expire_time_ms=old.expire_time_ms)
         txn._records[-1] = encode(reserved)
@@ -766,12 +766,13 @@ FAULTS: dict[str, type[Any]] = {
     if isinstance(fault, type) and fault.__module__ in (__name__, mutants_engine.__name__)
     if fault is not Planted and not name.startswith("_")
 }
-# Finding these takes many thousands of seeds, because several rare events must coincide.
+# The usual 400 seeds do not find these, because several rare events must coincide.
 RARE = frozenset(
     {
         "LateOrdersCount",
         "MemberOnceCommitted",
         "MembersUnconfirmed",
+        "RedirectsToAnybody",  # tests/unit/core/test_lifecycle.py finds it
         "StandsUntilClocksComeUp",
         "SquashWhereOneLags",
     }

@@ -11,12 +11,14 @@ import shlex
 import subprocess
 import sys
 import time
+from inspect import isfunction, signature
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.simulation.attempt import attempt
+from tests.simulation.mutants import FAULTS
 from tests.simulation.plan import Plan
 from tests.simulation.scenes import SCENES
 from tests.simulation.server import SimReplica
@@ -53,6 +55,17 @@ def test_planted_faults_are_found(subject: str, seeds: int) -> None:
     ending = hunt(subject, 2000, seeds, 1)
     assert ending is not None
     assert not ending.slipped, ending.told
+
+
+@pytest.mark.parametrize("subject", [name for name in FAULTS if hasattr(FAULTS[name], "replaced")])
+def test_a_mutant_takes_the_arguments_of_the_real_code(subject: str) -> None:
+    """Otherwise it only crashes, and proves nothing about the checks."""
+    for place, name, replacement in FAULTS[subject].replaced:
+        if isfunction(real := getattr(place, name)):
+            parameters = signature(real).parameters.values()
+            by_place = [each for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
+            by_name = {each.name: each for each in parameters if each.kind is each.KEYWORD_ONLY}
+            signature(replacement).bind(*by_place, **by_name)
 
 
 def test_an_error_in_the_log_fails_a_run(monkeypatch: pytest.MonkeyPatch) -> None:

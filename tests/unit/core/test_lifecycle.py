@@ -155,3 +155,17 @@ def test_a_hold_back_goes_on_after_its_owner_had_the_name_again(ttl_ms: int) -> 
     assert life.take("user:ann", "eve") == "HELD_BACK"
     life.pass_seconds(1)
     assert life.take("user:ann", "eve") == "GRANTED"
+
+
+def test_a_redirect_never_leads_to_a_later_holder() -> None:
+    """It follows the renames of one holding. Otherwise old links would lead to a stranger."""
+    life = Life(Policy(redirect_after_rename=True))
+    life.take("user:a", "ann")
+    life.rename("user:a", "user:b")
+    life.rename("user:b", "user:c")
+    assert queries.redirected(life.registry.view(), "user:a") == life.registry.record("user:c")
+    life.let_go("user:c")
+    assert life.take("user:c", "eve") == "GRANTED"
+    assert queries.redirected(life.registry.view(), "user:a") is None
+    assert life.rename("user:c", "user:d", "eve") == "RENAMED"
+    assert queries.redirected(life.registry.view(), "user:a") is None
