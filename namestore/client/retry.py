@@ -32,7 +32,7 @@ BACKOFF_SECONDS_MIN = 0.02
 BACKOFF_SECONDS_MAX = 1.0
 # No attempt follows a wait with less time than this. It would probably time out, and so turn
 # "not applied" into "unknown".
-_ATTEMPT_SECONDS_MIN = 0.02
+_ATTEMPT_SECONDS_MIN = 0.1
 
 _log = logging.getLogger("namestore.client")
 
@@ -85,6 +85,8 @@ class Attempts:
         self._backoff = Backoff(random)
         self._findings: dict[str, str] = {}
         self._foreign: set[str] = set()
+        # By endpoint: the seconds that its last failure asked the client to wait.
+        self._retry_after: dict[str, float] = {}
         # True if an attempt may have been applied, and if any request was sent.
         self._is_uncertain = self._was_ever_sent = False
 
@@ -116,6 +118,7 @@ class Attempts:
         if everywhere or isinstance(failure, (Overloaded, ChangeUnderWay)):
             wait = self._backoff.next_wait()
         if everywhere:
+            wait += min(self._retry_after.values())
             self.tried.clear()
         if left <= (wait + _ATTEMPT_SECONDS_MIN if wait else 0.0):
             raise self.conclusion(failure)
@@ -159,6 +162,7 @@ class Attempts:
             elif failure.silence is Silence.FOREIGN:
                 self._foreign.add(endpoint)
         self._findings[endpoint] = found
+        self._retry_after[endpoint] = _retry_after(failure)
         _log.info("attempt.failed endpoint=%s method=%s %s", endpoint, self._method.name, failure)
 
     def _repeats(self, failure: Failure) -> bool:
@@ -180,6 +184,12 @@ def blames_endpoint(failure: Failure) -> bool:
     if isinstance(failure, NoAnswer):
         return failure.silence is not Silence.UNSENT
     return isinstance(failure, (ShuttingDown, NoLeader, NoQuorum, OutcomeUnknown))
+
+
+def _retry_after(failure: Failure) -> float:
+    """Returns the seconds for which the node will refuse the call again; 0 if it did not say."""
+    text = failure.metadata.get("retry_after_ms", "") if isinstance(failure, Overloaded) else ""
+    return float(text) / 1000 if text.isdecimal() else 0.0
 
 
 def _identity_of(request: object) -> dict[str, str]:

@@ -263,12 +263,31 @@ def test_an_overloaded_node_is_asked_again_after_a_wait() -> None:
 
 def test_no_attempt_begins_just_before_the_deadline() -> None:
     """It would time out, and the outcome of a refused call would become unknown."""
-    for milliseconds in range(25, 200, 5):
+    for milliseconds in range(105, 400, 10):
         scene = Scene(1)
         scene.always(errors.Overloaded("no"))
         with pytest.raises(errors.Overloaded):
             scene.run(scene.names.register("user:alice", timeout=milliseconds / 1000))
-        assert scene.passed <= milliseconds / 1000 - 0.019
+        assert scene.passed <= milliseconds / 1000 - 0.099
+
+
+def test_the_client_waits_as_long_as_an_overloaded_node_asks() -> None:
+    """If that is past the deadline, the call fails at once and was certainly not applied."""
+    scene = Scene(1)
+    scene.nodes["a:1"].script = [errors.Overloaded("no", retry_after_ms="3000")] * 2
+    with pytest.raises(errors.Overloaded):
+        scene.run(scene.names.register("user:alice", timeout=2))
+    assert scene.passed < 0.1
+    assert scene.run(scene.names.register("user:alice", timeout=5))
+    assert 3 <= scene.passed < 3.2
+
+
+def test_a_limit_at_one_node_does_not_delay_the_attempt_at_another(scene: Scene) -> None:
+    """Each node counts separately."""
+    for node in scene.nodes.values():
+        node.script = [errors.Overloaded("no", retry_after_ms="3000")]
+    scene.nodes["b:1"].script = [errors.Overloaded("no", retry_after_ms="soon")]
+    assert scene.run(scene.names.register("user:alice", timeout=2.9))
 
 
 def test_a_method_that_no_node_knows_is_reported_at_once(scene: Scene) -> None:
