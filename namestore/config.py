@@ -760,6 +760,15 @@ def split_address(text: str) -> tuple[str, int]:
     return match["six"] or match["host"], int(match["port"])
 
 
+def is_address(address: str) -> bool:
+    """Whether `address` has the form host:port."""
+    try:
+        split_address(address)
+    except ConfigError:
+        return False
+    return True
+
+
 def _is_host(name: str | None) -> bool:
     """Whether the name and its labels have valid lengths (RFC 1123, section 2.1). Accepts None."""
     if name is None:

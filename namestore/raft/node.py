@@ -106,7 +106,7 @@ class Connections:
             self.add(node_id, address)
 
     def add(self, node_id: str, address: str) -> None:
-        """Connects to a node. An empty address keeps the one that is already known."""
+        """See `raft.Connections.add`."""
         if address:
             self._transport.set_address(node_id, address)
         if node_id not in self._nodes:

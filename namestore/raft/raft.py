@@ -24,6 +24,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple, Protocol
 
+from namestore.config import is_address
 from namestore.errors import InvariantViolation, StorageError
 from namestore.logs import get_logger
 from namestore.raft import bootstrap
@@ -67,6 +68,10 @@ class Connections(Protocol):
         Args:
             addresses: Node id to address. An empty address keeps the one that is already known.
         """
+        ...
+
+    def add(self, node_id: str, address: str) -> None:
+        """Connects to a node. An empty address keeps the one that is already known."""
         ...
 
     def drop(self, node_id: str) -> None:
@@ -147,6 +152,7 @@ class Raft:
             "request_vote": self._on_request_vote,
             "vote_result": self._on_vote_result,
             "timeout_now": self._on_timeout_now,
+            "non_member": self._on_non_member,
             "append_entries": self._on_append_entries,
             "append_result": self._on_append_result,
         }
@@ -397,10 +403,8 @@ class Raft:
         if not hears or message["pre_vote"]:
             self._answer_vote(peer, message, hears=hears)
         # Otherwise there is a leader: ignore the request and its term (thesis, 4.2.3).
-        if self.is_leader and self.membership.get(peer) is None and peer not in self.departing:
-            # This member was removed, but the leader was lost before it could tell the member.
-            self.begin_farewell(peer, self.now)
-            self._connect_peers()
+        if self.membership.get(peer) is None:
+            self._report_non_member(peer)
 
     def _answer_vote(self, peer: str, message: Message, *, hears: bool) -> None:
         term, pre_vote = message["term"], message["pre_vote"]
@@ -952,6 +956,28 @@ class Raft:
     def begin_farewell(self, node_id: str, now: float) -> None:
         """Keeps sending the log to a removed member, so that it learns of its removal."""
         self.departing[node_id] = now + _FAREWELL_S
+
+    def _report_non_member(self, peer: str) -> None:
+        """Has the leader tell a node that asks for votes that it was removed.
+
+        The node has missed its farewell. A follower passes this on, because the node may not know
+        the leader or its present address.
+        """
+        address = next((each.raft_address for each in self.connections.greetings_of(peer)), "")
+        report: Message = {"type": "non_member", "node_id": peer, "raft_address": address}
+        if self.is_leader:
+            self._on_non_member(self.node_id, report)
+        elif self.leader_id is not None:
+            self.send(self.leader_id, report)
+
+    def _on_non_member(self, peer: str, message: Message) -> None:
+        node_id, address = message["node_id"], message["raft_address"]
+        if not self.is_leader or self.membership.get(peer) is None:
+            return
+        if self.membership.get(node_id) is None and node_id not in self.departing:
+            self.connections.add(node_id, address if is_address(address) else "")
+            self.begin_farewell(node_id, self.now)
+            self._connect_peers()
 
     def _end_farewells(self, now: float) -> None:
         for node_id, until in list(self.departing.items()):

@@ -170,7 +170,7 @@ class Cluster:
 
     def hello(self, node: str) -> Hello:
         """As a connecting node says it of itself."""
-        return greeting(self.engines[node].raft, "defects", "")
+        return greeting(self.engines[node].raft, "defects", f"{node}:1")
 
     def read(self, node: str, timeout: float = FOREVER_S) -> Answer:
         """A caller wants to read at that node; it hears True once it may."""

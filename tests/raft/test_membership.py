@@ -272,6 +272,19 @@ def test_a_node_that_learns_of_its_removal_from_a_snapshot_stops(chunk_bytes: in
     assert cluster.engines["c"].removed
 
 
+def test_a_removed_node_that_reaches_only_a_follower_is_told() -> None:
+    """The leader may have moved since, so the follower must give it the node's address."""
+    cluster = _behind_its_removal(Bounds(), entries=1, seconds=12)
+    cluster.rejoin("c")
+    cluster.turn("c", campaign=True)
+    cluster.take("c", "a")
+    cluster.deliver("c", "b")
+    with patch.object(cluster.wires["a"], "set_address") as set_address:
+        cluster.settle()
+    set_address.assert_any_call("c", "c:1")
+    assert cluster.engines["c"].removed
+
+
 def _behind_its_removal(bounds: Bounds, entries: int, seconds: float) -> Cluster:
     """c was removed while it was away. More entries followed, and then time passed."""
     cluster = led_by_a("abc", bounds)

@@ -24,6 +24,7 @@ from typing import Protocol
 
 from pysyncobj.node import Node
 
+from namestore.config import is_address
 from namestore.raft.transport.messages import (
     ACCEPTED,
     DIALED,
@@ -41,7 +42,7 @@ from namestore.raft.transport.messages import (
     printable,
     refusal_frame,
 )
-from namestore.raft.transport.sockets import ConnectionLost, Sockets, is_address
+from namestore.raft.transport.sockets import ConnectionLost, Sockets
 from namestore.raft.transport.tls import (
     ReloadedFiles,
     TlsContexts,

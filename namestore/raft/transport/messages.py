@@ -369,6 +369,7 @@ RAFT_ROWS = (
         "forward_traced_result",
         (*_FORWARD_RESULT, ("took_us", UINT), ("steps", list_of(_STEP, 16))),
     ),
+    MessageType(34, "non_member", (("node_id", text(256)), ("raft_address", text(300)))),
 )
 
 _SCHEMA = Schema(RAFT_ROWS, MESSAGE_BYTES_MAX)

@@ -38,15 +38,6 @@ class SocketAddress(NamedTuple):
 Lookup = Callable[[str, int], list[SocketAddress]]
 
 
-def is_address(address: str) -> bool:
-    """Whether `address` has the form host:port."""
-    try:
-        split_address(address)
-    except ConfigError:
-        return False
-    return True
-
-
 def look_up(host: str, port: int) -> list[SocketAddress]:
     """All addresses of a host, from the system's resolver. May block for a long time."""
     return _look_up(host, port, 0)

@@ -61,6 +61,7 @@ GOLDEN: dict[str, tuple[dict[str, Any], str]] = {
         "981307c20005040301",
     ),
     "timeout_now": ({"term": 7}, "921407"),
+    "non_member": ({"node_id": "n5", "raft_address": "h:1"}, "9322a26e35a3683a31"),
     "forward": (
         {"request": 1, "timeout_ms": 5000, "commands": [b"x", b"y"]},
         "941501cd138892c40178c40179",
