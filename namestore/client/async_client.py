@@ -275,7 +275,7 @@ class NameStore:
         return bool(await self._resolve(name, stale, timeout))
 
     def _resolve(self, name: str, stale: bool, timeout: float | None) -> Awaitable[LookupResult]:
-        request = Lookup(_checked_text(name, "name", InvalidName), stale)
+        request = Lookup(_checked_name(name), stale)
         return self._channel().call(methods.LOOKUP, request, self.seconds(timeout))
 
     async def lookup_many(

@@ -100,7 +100,7 @@ def _applied_when_it_serves(cluster: Cluster, node: str) -> int:
 
 
 def _told(cluster: Cluster, node: str) -> list[int]:
-    """The revisions at which somebody is told, from now on."""
+    """Returns a list that receives the revision whenever the node reports a change."""
     told: list[int] = []
     state = cluster.disks[node].state
     cluster.engines[node].apply.changed = lambda: told.append(state.meta.revision)

@@ -130,9 +130,9 @@ def test_a_node_whose_disk_hangs_says_that_it_does_not_serve() -> None:
 
 
 def test_a_full_disk_does_not_end_a_node_at_rest(monkeypatch: pytest.MonkeyPatch) -> None:
-    """All nodes come to rest at the same time, and would end together, though nobody writes."""
+    """All nodes become idle at the same time. They would stop together, though nobody writes."""
     cluster = led_by_a()
-    # What a job raised is handed to whoever began it.
+    # A background job returns its error to the code that started it.
     monkeypatch.setattr(cluster.disks["b"].state, "tidy", lambda: DiskFailed("no room"))
     cluster.settle(seconds=12.0)
     cluster.write("a", "n:alice", "ann")

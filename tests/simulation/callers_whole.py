@@ -685,23 +685,16 @@ class Recorded(NameStore):
 
     async def confirm(self, name: str, owner: str = "", **more: Any) -> NameRecord:
         """See `NameStore`."""
-        return record_from(
-            (await self._change(methods.METHODS[pb.ConfirmRequest], name, owner, **more)).record
-        )
+        return record_from((await self._change(pb.ConfirmRequest, name, owner, **more)).record)
 
     async def release(self, name: str, owner: str = "", **more: Any) -> int:
         """See `NameStore`."""
-        return int(
-            (await self._change(methods.METHODS[pb.ReleaseRequest], name, owner, **more)).revision
-        )
+        return int((await self._change(pb.ReleaseRequest, name, owner, **more)).revision)
 
     async def _change(
-        self, method: Method, name: str, owner: str, create_revision: int = 0, **_: Any
+        self, kind: Any, name: str, owner: str, create_revision: int = 0, **_: Any
     ) -> Any:
-        kind = (
-            pb.ConfirmRequest if method is methods.METHODS[pb.ConfirmRequest] else pb.ReleaseRequest
-        )
-        identity = draw_request_id()
+        method, identity = methods.METHODS[kind], draw_request_id()
         request = kind(name=name, owner=owner, request_id=identity, create_revision=create_revision)
         asked = self._note(method, request)
         try:
