@@ -30,8 +30,8 @@ from namestore.errors import (
 
 BACKOFF_SECONDS_MIN = 0.02
 BACKOFF_SECONDS_MAX = 1.0
-# No attempt follows a wait with less time than this. It would probably time out, and so turn
-# "not applied" into "unknown".
+# No attempt follows a wait with less time than this, or than a quarter of a short timeout. It would
+# probably time out, and so turn "not applied" into "unknown".
 _ATTEMPT_SECONDS_MIN = 0.1
 
 _log = logging.getLogger("namestore.client")
@@ -64,7 +64,8 @@ class Attempts:
         endpoints: The number of endpoints.
 
     Attributes:
-        tried: The endpoints that failed in this round. A new round begins when all have failed.
+        tried: The endpoints that failed in this round, or that asked for a longer wait in an
+            earlier one. A new round begins when all have failed.
         silences: The number of attempts that timed out.
     """
 
@@ -85,8 +86,8 @@ class Attempts:
         self._backoff = Backoff(random)
         self._findings: dict[str, str] = {}
         self._foreign: set[str] = set()
-        # By endpoint: the seconds that its last failure asked the client to wait.
-        self._retry_after: dict[str, float] = {}
+        # By endpoint: the seconds until the deadline at the time when it may be tried again.
+        self._ready_at: dict[str, float] = {}
         # True if an attempt may have been applied, and if any request was sent.
         self._is_uncertain = self._was_ever_sent = False
 
@@ -113,14 +114,17 @@ class Attempts:
             raise self.conclusion(failure)
         # Try another endpoint next, even after a wait, because its node may be less busy.
         self.tried.add(endpoint)
+        self._ready_at[endpoint] = left - _retry_after(failure)
         everywhere = len(self.tried) == self._endpoints
         wait = 0.0
         if everywhere or isinstance(failure, (Overloaded, ChangeUnderWay)):
             wait = self._backoff.next_wait()
         if everywhere:
-            wait += min(self._retry_after.values())
-            self.tried.clear()
-        if left <= (wait + _ATTEMPT_SECONDS_MIN if wait else 0.0):
+            ready_in = {each: left - at for each, at in self._ready_at.items()}
+            wait = max(wait, min(ready_in.values()))
+            self.tried = {each for each, seconds in ready_in.items() if seconds > wait}
+        needed = wait + min(_ATTEMPT_SECONDS_MIN, self._timeout / 4) if wait else 0.0
+        if left <= needed:
             raise self.conclusion(failure)
         return wait
 
@@ -162,7 +166,6 @@ class Attempts:
             elif failure.silence is Silence.FOREIGN:
                 self._foreign.add(endpoint)
         self._findings[endpoint] = found
-        self._retry_after[endpoint] = _retry_after(failure)
         _log.info("attempt.failed endpoint=%s method=%s %s", endpoint, self._method.name, failure)
 
     def _repeats(self, failure: Failure) -> bool:

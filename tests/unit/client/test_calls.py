@@ -263,12 +263,12 @@ def test_an_overloaded_node_is_asked_again_after_a_wait() -> None:
 
 def test_no_attempt_begins_just_before_the_deadline() -> None:
     """It would time out, and the outcome of a refused call would become unknown."""
-    for milliseconds in range(105, 400, 10):
+    for milliseconds in range(100, 600, 15):
         scene = Scene(1)
         scene.always(errors.Overloaded("no"))
         with pytest.raises(errors.Overloaded):
             scene.run(scene.names.register("user:alice", timeout=milliseconds / 1000))
-        assert scene.passed <= milliseconds / 1000 - 0.099
+        assert scene.passed <= max(0.75 * milliseconds, milliseconds - 100) / 1000 + 0.001
 
 
 def test_the_client_waits_as_long_as_an_overloaded_node_asks() -> None:
@@ -282,12 +282,20 @@ def test_the_client_waits_as_long_as_an_overloaded_node_asks() -> None:
     assert 3 <= scene.passed < 3.2
 
 
-def test_a_limit_at_one_node_does_not_delay_the_attempt_at_another(scene: Scene) -> None:
-    """Each node counts separately."""
+def test_a_node_that_asked_for_a_wait_is_skipped_until_then(scene: Scene) -> None:
+    """Each node counts its limits separately, so the others are tried meanwhile."""
     for node in scene.nodes.values():
         node.script = [errors.Overloaded("no", retry_after_ms="3000")]
-    scene.nodes["b:1"].script = [errors.Overloaded("no", retry_after_ms="soon")]
-    assert scene.run(scene.names.register("user:alice", timeout=2.9))
+    scene.nodes["b:1"].script = [errors.Overloaded("no", retry_after_ms="soon")] * 3
+    assert scene.run(scene.names.register("user:alice"))
+    assert sorted(seen[0] for seen in scene.seen) == ["n1", *["n2"] * 4, "n3"]
+
+
+def test_a_call_with_a_short_timeout_still_tries_another_node(scene: Scene) -> None:
+    """The time that a last attempt needs shrinks with the timeout."""
+    scene.nodes["a:1"].script = [errors.Overloaded("no")]
+    assert scene.run(scene.names.register("user:alice", timeout=0.1))
+    assert len(scene.seen) == 2
 
 
 def test_a_method_that_no_node_knows_is_reported_at_once(scene: Scene) -> None:
