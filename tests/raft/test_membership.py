@@ -52,10 +52,10 @@ def test_a_leader_by_its_own_vote_speaks_after_it_is_durable() -> None:
     cluster = _one_voter()
     _add(cluster, "b")
     cluster.turn("a")
-    cluster.cut("a", "b")  # so that it stays a learner
-    cluster.heal("a", "b")
+    cluster.grant("a", "n:early", "ann", among="a")  # b hears nothing, so it stays a learner
     cluster.crash("a")
     cluster.restart("a")
+    assert not cluster.engines["a"].raft._is_being_added("b")  # or a sends it nothing anyway
     log = cluster.disks["a"].log
     synced, before = log.sync, cluster.engines["a"].raft.term
 

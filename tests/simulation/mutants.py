@@ -770,6 +770,7 @@ FAULTS: dict[str, type[Any]] = {
 RARE = frozenset(
     {
         "LateOrdersCount",
+        "LeadsBeforeSync",  # tests/raft/test_membership.py finds it
         "MemberOnceCommitted",
         "MembersUnconfirmed",
         "RedirectsToAnybody",  # tests/unit/core/test_lifecycle.py finds it

@@ -40,6 +40,13 @@ class SaysBeforeSync(RaftNode):
         super()._sync()
 
 
+class LeadsBeforeSync(Raft):
+    """The only voter sends entries to a learner before its new term is durable."""
+
+    def send(self, peer: str, message: Message) -> None:
+        self.messages.append((peer, message))
+
+
 class VoteNotKept(Raft):
     """A node keeps its vote only in memory."""
 

@@ -11,18 +11,22 @@ import shlex
 import subprocess
 import sys
 import time
+from contextlib import nullcontext
 from inspect import isfunction, signature
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from namestore.storage.interfaces import LogEntry
 from tests.simulation.attempt import attempt
 from tests.simulation.mutants import FAULTS
 from tests.simulation.plan import Plan
 from tests.simulation.scenes import SCENES
 from tests.simulation.server import SimReplica
 from tests.simulation.sweep import command, hunt, sweep
+from tests.simulation.watch import Violation, Watch
 from tests.support.drawn import DRAWN
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -87,6 +91,22 @@ def test_an_error_in_the_log_fails_a_run(monkeypatch: pytest.MonkeyPatch) -> Non
     ending = attempt(Plan.draw(8))
     assert ending.check == "no error is logged"
     assert "a fault of the caller" in ending.told
+
+
+@pytest.mark.parametrize("term_after_crash", (6, 7))
+def test_entries_of_a_term_may_differ_only_if_a_crash_undid_it(term_after_crash: int) -> None:
+    """The only voter leads in term 7 before that is durable. It must not send entries yet."""
+    watch = Watch()
+    watch.book = Mock()
+    log = Mock(durable_vote=(6, "n1"), term=term_after_crash, last_term=6, lost="")
+    host = Mock(node_id="n1", leads=True, log=log)
+    watch.appends(host, [LogEntry(b"\x00first", 133, 7)])
+    with pytest.raises(Violation, match="leads in term 7"):
+        watch.said(host, "n2", {"type": "append_entries", "term": 7})
+    watch.opened(host)
+    refused = pytest.raises(Violation, match="another entry")
+    with refused if term_after_crash == 7 else nullcontext():
+        watch.appends(host, [LogEntry(b"\x00second", 133, 7)])
 
 
 def test_a_death_between_reserve_and_confirm_burns_no_name() -> None:

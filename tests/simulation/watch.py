@@ -67,6 +67,8 @@ class Watch:
         self._acknowledged: dict[tuple[str, str], tuple[int, int]] = {}
         # By index and term: the command, and the term of the previous entry.
         self._entries: dict[tuple[int, int], tuple[bytes, int | None]] = {}
+        # By disk: the index and term of entries that it proposed before that term was durable.
+        self._provisional: dict[tuple[str, str], list[tuple[int, int]]] = {}
         self._committed: dict[int, LogEntry] = {}
         self._committed_in_term: dict[int, int] = {}
         self._seen_commit: dict[str, int] = {}
@@ -85,6 +87,11 @@ class Watch:
         """Called after a process has opened its log, before it reads anything else."""
         if host.log.lost:
             raise Violation("durable and found", f"{host.node_id}: {host.log.lost}")
+        # The only voter leads before its term is durable. If a crash undoes the term, it may lead
+        # in it again with other entries: `said` has checked that no node received the first ones.
+        for index, term in self._provisional.pop(host.disk_id, ()):
+            if term > max(host.log.term, host.log.last_term):
+                del self._entries[index, term]
 
     def started(self, host: Any) -> None:
         """Called after a process has started. Its committed entries are checked again."""
@@ -212,6 +219,8 @@ class Watch:
                     "log matching", f"{host.node_id} has another entry {entry.index, entry.term}"
                 )
             before = entry.term
+            if host.leads and host.log.durable_vote[0] < entry.term:
+                self._provisional.setdefault(host.disk_id, []).append((entry.index, entry.term))
             if entry.command[0] == KIND_MEMBERSHIP:
                 self._check_change(host, entry)
 
@@ -299,6 +308,8 @@ class Watch:
         self.messages += 1
         kind, log, node_id = message["type"], host.log, host.node_id
         self._note(kind, node_id, target, message.get("term"), message.get("index"))
+        if kind == "append_entries" and log.durable_vote[0] < message["term"]:
+            raise Violation("durable before said", f"{node_id} leads in term {message['term']}")
         if kind not in ("append_result", "request_vote", "vote_result") or message.get("pre_vote"):
             return
         term, vote = log.durable_vote
