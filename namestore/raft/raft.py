@@ -20,7 +20,7 @@ of one voter at a time with learners (4.1, 4.2.1), and a leader's step-down with
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple, Protocol
 
@@ -213,7 +213,7 @@ class Raft:
         """Starts an election if no leader is heard; steps down if this leader lost its quorum."""
         self.now = now
         if self.is_leader:
-            if not self._quorum_answers():
+            if not self.quorum_answers():
                 self.become_follower(self.term, None)
             elif self.transfer_to is not None and now >= self._transfer_until:
                 self._end_transfer()
@@ -314,15 +314,17 @@ class Raft:
     def _leader_has_ended(self) -> bool:
         return self.leader_id is not None and self.connections.has_ended(self.leader_id)
 
-    def _quorum_answers(self) -> bool:
+    def quorum_answers(self, without: Container[str] = ()) -> bool:
+        """Whether a majority has answered this leader recently, not counting the given peers."""
         horizon = self.now - self.settings.timing.election_max
         answering = [p for p, progress in self.progress.items() if progress.answered_at >= horizon]
-        return self.membership.majority_of([*answering, self.node_id])
+        counted = [peer for peer in answering if peer not in without]
+        return self.membership.majority_of([*counted, self.node_id])
 
     def _hears_leader(self) -> bool:
         """Whether there is a leader: this node with its quorum, or one heard from recently."""
         if self.is_leader:
-            return self._quorum_answers()
+            return self.quorum_answers()
         heard_at = self.heard_leader_at
         return (
             self.leader_id is not None

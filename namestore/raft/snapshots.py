@@ -149,12 +149,15 @@ class SnapshotSender:
     def advance(self, now: float) -> None:
         """Creates a checkpoint when a follower needs one, and releases it when it is idle."""
         raft, offer = self._raft, self._offer
+        paused = [peer for peer, until in self._complained.items() if now < until]
+        if paused and not raft.quorum_answers(without=paused):
+            paused = []  # nothing commits without them
         wanting = sorted(
             peer
             for peer, progress in raft.progress.items()
             if progress.phase is Phase.SNAPSHOT
             and raft.connections.is_connected(peer)
-            and now >= self._complained.get(peer, 0.0)
+            and peer not in paused
         )
         if offer is None:
             if wanting and raft.is_leader and not self._preparing:
@@ -264,7 +267,8 @@ class SnapshotSender:
 
         The first report of each follower withdraws the checkpoint, and the other followers must
         start again with a new one. After a second report, the leader assumes that the follower's
-        disk is faulty, and pauses its offers so that the log can be compacted.
+        disk is faulty, and pauses its offers so that the log can be compacted. There is no pause
+        while the majority needs this follower.
         """
         offer = self._offer
         if offer is None or not offer.files or message["snapshot_id"] != offer.snapshot_id:
