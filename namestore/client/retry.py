@@ -30,8 +30,8 @@ from namestore.errors import (
 
 BACKOFF_SECONDS_MIN = 0.02
 BACKOFF_SECONDS_MAX = 1.0
-# No attempt follows a wait with less time than this, or than a quarter of a short timeout. It would
-# probably time out, and so turn "not applied" into "unknown".
+# An attempt after a wait needs this much time, or a quarter of the timeout if that is less. With
+# less, it would probably time out, and so turn "not applied" into "unknown".
 _ATTEMPT_SECONDS_MIN = 0.1
 
 _log = logging.getLogger("namestore.client")
@@ -86,7 +86,7 @@ class Attempts:
         self._backoff = Backoff(random)
         self._findings: dict[str, str] = {}
         self._foreign: set[str] = set()
-        # By endpoint: the seconds until the deadline at the time when it may be tried again.
+        # By endpoint: it may be tried again when this many seconds are left until the deadline.
         self._ready_at: dict[str, float] = {}
         # True if an attempt may have been applied, and if any request was sent.
         self._is_uncertain = self._was_ever_sent = False

@@ -144,7 +144,7 @@ def test_a_node_whose_disk_hangs_says_that_it_does_not_serve() -> None:
 
 
 def test_a_full_disk_does_not_end_a_node_at_rest(monkeypatch: pytest.MonkeyPatch) -> None:
-    """All nodes become idle at the same time. They would stop together, though nobody writes."""
+    """Idle nodes all compact their files at once, so a full disk could stop them all."""
     cluster = led_by_a()
     # A background job returns its error to the code that started it.
     monkeypatch.setattr(cluster.disks["b"].state, "tidy", lambda: DiskFailed("no room"))
