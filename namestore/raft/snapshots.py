@@ -131,6 +131,8 @@ class _Offer:
         self.files: list[CheckpointFile] | None = None  # None while checksums are computed
         self.used_at = used_at
         self.told_at: dict[str, float] = {}
+        # The followers that found it damaged. The damage may be here, so they need a new one.
+        self.refused_by: set[str] = set()
 
 
 class SnapshotSender:
@@ -147,8 +149,8 @@ class SnapshotSender:
         self._complained: dict[str, float] = {}
 
     def advance(self, now: float) -> None:
-        """Creates a checkpoint when a follower needs one, and releases it when it is idle."""
-        raft, offer = self._raft, self._offer
+        """Creates a checkpoint when a follower needs one, and releases it when it is of no use."""
+        raft, offer, interval = self._raft, self._offer, self._settings.timing.election_min
         paused = [peer for peer, until in self._complained.items() if now < until]
         if paused and not raft.quorum_answers(without=paused):
             paused = []  # nothing commits without them
@@ -166,9 +168,13 @@ class SnapshotSender:
             return
         elif now - offer.used_at > _OFFER_IDLE_S or not raft.is_leader:
             self.withdraw()
+        elif wanting and offer.refused_by.issuperset(wanting):
+            if now - offer.used_at >= interval:  # else a bad disk would keep this leader busy
+                self.withdraw()
         else:
             for peer in wanting:
-                if now - offer.told_at.get(peer, -math.inf) >= self._settings.timing.election_min:
+                is_due = now - offer.told_at.get(peer, -math.inf) >= interval
+                if is_due and peer not in offer.refused_by:
                     offer.told_at[peer] = now
                     raft.send(peer, self._message(offer))
 
@@ -268,12 +274,14 @@ class SnapshotSender:
         The first report of each follower withdraws the checkpoint, and the other followers must
         start again with a new one. After a second report, the leader assumes that the follower's
         disk is faulty, and pauses its offers so that the log can be compacted. There is no pause
-        while the majority needs this follower.
+        while the majority needs this follower: it gets a new checkpoint as soon as the other
+        followers have finished with this one.
         """
         offer = self._offer
         if offer is None or not offer.files or message["snapshot_id"] != offer.snapshot_id:
             return
         if peer in self._complained:
+            offer.refused_by.add(peer)
             self._complained[peer] = self._clock() + _DAMAGED_PAUSE_S
             _log.warning("snapshot.offer.refused", peer=peer, reason="its disk seems to be bad")
         else:

@@ -8,7 +8,7 @@ import pytest
 
 from namestore.errors import DiskFailed
 from namestore.raft.admin import Transfer
-from namestore.raft.config import Bounds
+from namestore.raft.config import Bounds, Timing
 from namestore.raft.raft import CAUGHT_UP_ENTRIES
 from tests.raft.cluster import Cluster, led_by_a
 
@@ -94,6 +94,22 @@ def test_a_follower_with_a_bad_disk_gets_no_snapshot_until_the_majority_needs_it
     answer = cluster.write("a", "n:alice", "ann")
     cluster.settle(seconds=10)
     assert answer.granted
+
+
+def test_a_follower_is_never_offered_a_checkpoint_that_it_found_damaged() -> None:
+    """The damage may be at the leader. New checkpoints are expensive, so they come slowly."""
+    cluster = _c_needs_a_snapshot()
+    incoming = cluster.disks["c"].incoming
+    cluster.crash("b")
+    cluster.rejoin("c")
+    with (
+        patch.object(incoming, "verify", side_effect=lambda: bool(incoming.discard())),
+        patch.object(incoming, "begin", wraps=incoming.begin) as begin,
+    ):
+        cluster.settle(seconds=20)
+    fetched = [call.args[0] for call in begin.call_args_list]
+    assert len(set(fetched)) == len(fetched)
+    assert 3 <= len(fetched) <= 20 / Timing().election_min
 
 
 def test_no_snapshot_is_made_for_a_follower_that_is_away() -> None:
