@@ -198,6 +198,12 @@ class Overloaded(Unavailable):
 
     REASON = "OVERLOADED"
 
+    @property
+    def retry_after(self) -> float:
+        """Seconds for which this node will refuse the call again; 0 if it did not say."""
+        text = self.metadata.get("retry_after_ms", "")
+        return float(text) / 1000 if text.isdecimal() else 0.0
+
 
 class ShuttingDown(Unavailable):
     """The node is shutting down: retry at another one."""

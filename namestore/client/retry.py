@@ -114,7 +114,8 @@ class Attempts:
             raise self.conclusion(failure)
         # Try another endpoint next, even after a wait, because its node may be less busy.
         self.tried.add(endpoint)
-        self._ready_at[endpoint] = left - _retry_after(failure)
+        retry_after = failure.retry_after if isinstance(failure, Overloaded) else 0.0
+        self._ready_at[endpoint] = left - retry_after
         everywhere = len(self.tried) == self._endpoints
         wait = 0.0
         if everywhere or isinstance(failure, (Overloaded, ChangeUnderWay)):
@@ -187,12 +188,6 @@ def blames_endpoint(failure: Failure) -> bool:
     if isinstance(failure, NoAnswer):
         return failure.silence is not Silence.UNSENT
     return isinstance(failure, (ShuttingDown, NoLeader, NoQuorum, OutcomeUnknown))
-
-
-def _retry_after(failure: Failure) -> float:
-    """Returns the seconds for which the node will refuse the call again; 0 if it did not say."""
-    text = failure.metadata.get("retry_after_ms", "") if isinstance(failure, Overloaded) else ""
-    return float(text) / 1000 if text.isdecimal() else 0.0
 
 
 def _identity_of(request: object) -> dict[str, str]:

@@ -82,11 +82,10 @@ async def _create_slug(operation: Operation, call: Call) -> Response:
                 answer = await call.node.register(call.message, deadline - clock())
                 break
             except Overloaded as error:
-                wait_s = int(error.metadata.get("retry_after_ms", "0")) / 1000
-                if answer is None or not 0 < wait_s < deadline - clock():
+                if answer is None or not 0 < error.retry_after < deadline - clock():
                     raise
                 # A retry would start with the first candidate, and could reach the limit again.
-                await asyncio.sleep(wait_s)
+                await asyncio.sleep(error.retry_after)
         refusal = pb.Refusal.Name(answer.refusal)
         if answer.registered or ends_search(candidate, slug, refusal, short=short):
             break
