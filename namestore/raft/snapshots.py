@@ -149,8 +149,8 @@ class SnapshotSender:
         self._complained: dict[str, float] = {}
 
     def advance(self, now: float) -> None:
-        """Creates a checkpoint when a follower needs one, and releases it when it is of no use."""
-        raft, offer, interval = self._raft, self._offer, self._settings.timing.election_min
+        """Creates a checkpoint when a follower needs one, and releases it when it is idle."""
+        raft, offer = self._raft, self._offer
         paused = [peer for peer, until in self._complained.items() if now < until]
         if paused and not raft.quorum_answers(without=paused):
             paused = []  # nothing commits without them
@@ -168,10 +168,8 @@ class SnapshotSender:
             return
         elif now - offer.used_at > _OFFER_IDLE_S or not raft.is_leader:
             self.withdraw()
-        elif wanting and offer.refused_by.issuperset(wanting):
-            if now - offer.used_at >= interval:  # else a bad disk would keep this leader busy
-                self.withdraw()
         else:
+            interval = self._settings.timing.election_min
             for peer in wanting:
                 is_due = now - offer.told_at.get(peer, -math.inf) >= interval
                 if is_due and peer not in offer.refused_by:
@@ -274,8 +272,8 @@ class SnapshotSender:
         The first report of each follower withdraws the checkpoint, and the other followers must
         start again with a new one. After a second report, the leader assumes that the follower's
         disk is faulty, and pauses its offers so that the log can be compacted. There is no pause
-        while the majority needs this follower: it gets a new checkpoint as soon as the other
-        followers have finished with this one.
+        while the majority needs this follower: it gets a new checkpoint once this one has been
+        released as idle.
         """
         offer = self._offer
         if offer is None or not offer.files or message["snapshot_id"] != offer.snapshot_id:

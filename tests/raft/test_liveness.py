@@ -8,7 +8,7 @@ import pytest
 
 from namestore.errors import DiskFailed
 from namestore.raft.admin import Transfer
-from namestore.raft.config import Bounds, Timing
+from namestore.raft.config import Bounds
 from namestore.raft.raft import CAUGHT_UP_ENTRIES
 from tests.raft.cluster import Cluster, led_by_a
 
@@ -92,12 +92,13 @@ def test_a_follower_with_a_bad_disk_gets_no_snapshot_until_the_majority_needs_it
     assert verify.call_count == 2
     cluster.crash("b")
     answer = cluster.write("a", "n:alice", "ann")
-    cluster.settle(seconds=10)
+    cluster.settle(seconds=15)
     assert answer.granted
 
 
 def test_a_follower_is_never_offered_a_checkpoint_that_it_found_damaged() -> None:
-    """The damage may be at the leader. New checkpoints are expensive, so they come slowly."""
+    """The damage may be at the leader. The majority needs c, so it gets a new one: at once after
+    its first report, and then every 30 s."""
     cluster = _c_needs_a_snapshot()
     incoming = cluster.disks["c"].incoming
     cluster.crash("b")
@@ -106,10 +107,9 @@ def test_a_follower_is_never_offered_a_checkpoint_that_it_found_damaged() -> Non
         patch.object(incoming, "verify", side_effect=lambda: bool(incoming.discard())),
         patch.object(incoming, "begin", wraps=incoming.begin) as begin,
     ):
-        cluster.settle(seconds=20)
+        cluster.settle(seconds=80)
     fetched = [call.args[0] for call in begin.call_args_list]
-    assert len(set(fetched)) == len(fetched)
-    assert 3 <= len(fetched) <= 20 / Timing().election_min
+    assert len(set(fetched)) == len(fetched) == 4
 
 
 def test_no_snapshot_is_made_for_a_follower_that_is_away() -> None:
