@@ -2,7 +2,6 @@
 
 VENV ?= .venv
 PYTHON := $(VENV)/bin/python
-STAMP := $(VENV)/.namestore-installed
 # Each test run has its own scratch directory, inside the clone. Several processes share the test files, in
 # the order of `testpaths` in pyproject.toml.
 # More than one for each of two cores, since the tests often wait for timeouts and disks.
@@ -30,11 +29,13 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## List all targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' Makefile
 
-env: $(STAMP) ## Create or update .venv with namestore and all tools
+env: $(VENV)/.installed-dev ## Create or update .venv with namestore and all tools
 
-$(STAMP): pyproject.toml tools/make_env.sh
-	@bash tools/make_env.sh "$(VENV)"
-	@touch "$@"
+# Installs the server and one extra of pyproject.toml. The demo does without the development tools,
+# which take most of the time.
+$(VENV)/.installed-%: pyproject.toml tools/make_env.sh
+	@bash tools/make_env.sh "$(VENV)" "$*"
+	@touch "$@" "$(VENV)/.installed-server"
 
 protos: env ## Generate namestore/v1/ from protos/
 	$(PYTHON) tools/protos.py write
@@ -67,13 +68,8 @@ simulate: env ## Run simulated clusters under faults; SEEDS= FIRST_SEED= JOBS=
 torture: env ## Run a real cluster under faults; MINUTES= SEED= NODES=3|5
 	$(PYTHON) -m tests.torture --minutes $(MINUTES) --nodes $(NODES) $(if $(SEED),--seed $(SEED))
 
-bench: $(VENV)/.namestore-bench ## Compare with etcd, ZooKeeper, PostgreSQL, Redis; ARGS=--quick
+bench: env $(VENV)/.installed-bench ## Compare with etcd, ZooKeeper, PostgreSQL, Redis; ARGS=--quick
 	$(PYTHON) -m benchmarks $(ARGS)
-
-$(VENV)/.namestore-bench: $(STAMP)
-	@echo "installing Python clients of the other systems into $(VENV)"
-	@$(PYTHON) -m pip install --quiet --editable '.[bench]'
-	@touch "$@"
 
 simulate-coverage: env ## Report which lines of the engine and the core the simulation reaches
 	$(PYTHON) -m coverage run --source=namestore/raft,namestore/core -m tests.simulation run --jobs 1 \
@@ -81,7 +77,7 @@ simulate-coverage: env ## Report which lines of the engine and the core the simu
 	$(PYTHON) -m coverage combine
 	$(PYTHON) -m coverage report
 
-demo: env ## Demonstrate a cluster of three nodes, with explanations
+demo: $(VENV)/.installed-server ## Demonstrate a cluster of three nodes, with explanations
 	@$(PYTHON) examples/demo.py
 
 clean: ## Remove everything that the other targets created

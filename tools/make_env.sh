@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Creates or updates the virtual environment DIR with namestore (editable) and its tools.
+# Creates or updates the virtual environment DIR with namestore[server,tls,EXTRA], editable.
 #
-# usage: tools/make_env.sh DIR      set NAMESTORE_PYTHON=/path/to/python to choose the Python
+# usage: tools/make_env.sh DIR EXTRA      set NAMESTORE_PYTHON=/path/to/python to choose the Python
 set -euo pipefail
 cd "$(dirname "$0")/.."
 dir=$1
+extra=$2
 
 is_usable() {
     "$1" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1
@@ -32,5 +33,5 @@ if ! is_usable "$dir/bin/python"; then
     echo "creating $dir with $("$python" --version)"
     "$python" -m venv --clear "$dir"
 fi
-echo "installing namestore and its tools into $dir (about a minute the first time)"
-"$dir/bin/python" -m pip install --quiet --editable '.[dev]'
+echo "installing namestore[$extra] into $dir (the first time, this can take minutes)"
+"$dir/bin/python" -m pip install --quiet --editable ".[server,tls,$extra]"
