@@ -43,16 +43,16 @@ def test_sign_up_grants_a_name_once(readme: dict[str, Any]) -> None:
     assert readme["sign_up"]("bob", "account-2") == "bob is taken"
 
 
-def test_a_sign_up_with_a_row_keeps_the_name_only_with_the_row(readme: dict[str, Any]) -> None:
-    """The name is permanent after the block, and free again if the row could not be written."""
-    readme["sign_up_with_row"]("carol", "account-1")
+def test_a_row_is_written_only_after_its_name_was_granted(readme: dict[str, Any]) -> None:
+    """The name stays held if writing the row fails, because the row may exist."""
+    assert readme["sign_up_with_row"]("carol", "account-1")
+    assert not readme["sign_up_with_row"]("carol", "account-2")
     assert readme["rows"] == [("carol", "account-1")]
-    assert readme["names"].lookup("user:carol").expire_time is None
 
     readme["insert_user_row"] = lambda username, account: 1 / 0
     with pytest.raises(ZeroDivisionError):
         readme["sign_up_with_row"]("dave", "account-1")
-    assert "user:dave" not in readme["names"]
+    assert readme["names"].lookup("user:dave").expire_time is None
 
 
 def test_posts_get_the_chosen_slug_or_a_short_one(readme: dict[str, Any]) -> None:
@@ -68,7 +68,6 @@ import namestore.aio
 
 class UsernameNotAvailable(Exception): ...
 def insert_user_row(username: str, account_id: str) -> None: ...
-def delete_user_row(account_id: str) -> None: ...
 
 async def taken_by(names: namestore.aio.NameStore) -> str:
     result = await names.register("user:alice", owner="account-17")
