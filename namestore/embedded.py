@@ -28,6 +28,7 @@ from namestore.client.local import LocalNetwork, SessionStream
 from namestore.client.portal import portal
 from namestore.client.sync_client import NameStore
 from namestore.config import ClusterConfig, NodeConfig, RaftConfig
+from namestore.engine import Engine
 from namestore.errors import (
     ClientMisuse,
     InvalidRequest,
@@ -36,9 +37,8 @@ from namestore.errors import (
     NoLeader,
 )
 from namestore.raft.node import open_replica
-from namestore.raft.replica import Replica
-from namestore.server.node import Node, method_of
-from namestore.server.session import Session
+from namestore.server.service.node import Node, method_of
+from namestore.server.service.session import Session
 
 _NODE_ID = "embedded"
 _START_SECONDS = 10.0
@@ -177,7 +177,7 @@ class _LocalNode:
 
 
 def network_to(
-    replica: Replica, config: ClusterConfig, failure: _Failure | None = None
+    replica: Engine, config: ClusterConfig, failure: _Failure | None = None
 ) -> LocalNetwork:
     """Returns a network with a running replica as its only node. Stopping it stops the replica."""
     node = Node(replica, config, config.nodes[0].id)

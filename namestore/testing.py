@@ -36,17 +36,17 @@ from namestore.core.commands import Entry
 from namestore.core.state_machine import apply_entry
 from namestore.core.values import StateMeta
 from namestore.embedded import network_to
-from namestore.errors import InvalidRequest, InvariantViolation, NamestoreError, NoQuorum
-from namestore.raft.replica import (
+from namestore.engine import (
     BarrierDone,
     Changed,
+    EngineStatus,
     MemberInfo,
     MembersDone,
     ProposalDone,
-    ReplicaStatus,
     Role,
     Step,
 )
+from namestore.errors import InvalidRequest, InvariantViolation, NamestoreError, NoQuorum
 from namestore.rpc.request_ids import draw_request_id
 from namestore.storage.interfaces import StateView
 from namestore.v1.registry_pb2 import RegisterManyRequest
@@ -194,7 +194,7 @@ class _View:
 
 
 class _MemoryReplica:
-    """A `Replica` without peers. It applies commands at once, on the caller's thread."""
+    """An `Engine` without peers. It applies commands at once, on the caller's thread."""
 
     def __init__(self) -> None:
         self._state = _View({}, [], StateMeta())
@@ -203,7 +203,7 @@ class _MemoryReplica:
         self._lock = threading.Lock()
 
     def start(self) -> None:
-        """See `Replica`."""
+        """See `Engine`."""
 
     def propose(
         self,
@@ -212,7 +212,7 @@ class _MemoryReplica:
         done: ProposalDone,
         steps: list[Step] | None = None,
     ) -> None:
-        """See `Replica`."""
+        """See `Engine`."""
         del timeout, steps
         with self._lock:
             if self._is_shared:
@@ -227,16 +227,16 @@ class _MemoryReplica:
         done(applied.decisions)
 
     def refuse_proposals(self, reason: str) -> None:
-        """See `Replica`. Does nothing, because there is no disk to fill up."""
+        """See `Engine`. Does nothing, because there is no disk to fill up."""
 
     def read_barrier(self, timeout: float, done: BarrierDone) -> None:
-        """See `Replica`."""
+        """See `Engine`."""
         del timeout
         done(None)
 
     @contextmanager
     def view(self, keys: Sequence[bytes] | None = None) -> Iterator[StateView]:
-        """See `Replica`."""
+        """See `Engine`."""
         with self._lock:
             if keys is None:
                 self._is_shared, view = True, self._state
@@ -248,17 +248,17 @@ class _MemoryReplica:
 
     @property
     def meta(self) -> StateMeta:
-        """See `Replica`."""
+        """See `Engine`."""
         return self._state.meta
 
     def on_change(self, changed: Changed | None) -> None:
-        """See `Replica`."""
+        """See `Engine`."""
         self._changed = changed
 
-    def status(self) -> ReplicaStatus:
-        """See `Replica`."""
+    def status(self) -> EngineStatus:
+        """See `Engine`."""
         meta = self.meta
-        return ReplicaStatus(
+        return EngineStatus(
             node_id=_NODE_ID,
             role=Role.LEADER,
             leader_id=_NODE_ID,
@@ -278,22 +278,22 @@ class _MemoryReplica:
     def transfer_leadership(
         self, node_id: str | None, timeout: float, done: Callable[[str | NamestoreError], None]
     ) -> None:
-        """See `Replica`."""
+        """See `Engine`."""
         del node_id, timeout
         done(_alone())
 
     def add_member(self, member: MemberInfo, timeout: float, done: MembersDone) -> None:
-        """See `Replica`."""
+        """See `Engine`."""
         del member, timeout
         done(_alone())
 
     def remove_member(self, node_id: str, timeout: float, done: MembersDone) -> None:
-        """See `Replica`."""
+        """See `Engine`."""
         del node_id, timeout
         done(_alone())
 
     def stop(self, timeout: float) -> None:
-        """See `Replica`."""
+        """See `Engine`."""
 
 
 def _alone() -> InvalidRequest:

@@ -18,7 +18,6 @@ from namestore import needs_server  # noqa: F401
 from namestore.cli.options import DamagedFile, Session
 from namestore.cli.output import DONE, fields_of, json_line
 from namestore.client.values import record_from, time_from_ms
-from namestore.console import Progress, tell
 from namestore.core import keys
 from namestore.core.backup import CHUNK_ROWS_MAX, Row, encode_chunk, read_chunk
 from namestore.core.values import (
@@ -32,6 +31,7 @@ from namestore.core.values import (
 )
 from namestore.errors import InvalidRequest, InvariantViolation, StaleFence
 from namestore.rpc.responses import name_record
+from namestore.terminal import Progress, tell
 
 _CHUNK_BYTES_MAX: Final = 256 * 1024
 # Timeout of one chunk; long enough for an election.

@@ -25,8 +25,8 @@ from namestore.cli.output import (
     shown,
 )
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, NodeStatus
-from namestore.console import Progress, emit, table, tell
 from namestore.errors import Unavailable, Unreachable
+from namestore.terminal import Progress, emit, table, tell
 
 if TYPE_CHECKING:
     from namestore import NameStore

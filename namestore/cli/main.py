@@ -26,8 +26,8 @@ from namestore.cli.output import (
     UNAVAILABLE,
     exit_code,
 )
-from namestore.console import SafeGroup, emit, end_process, show_usage, tell
 from namestore.errors import NamestoreError
+from namestore.terminal import SafeGroup, emit, end_process, show_usage, tell
 
 
 class CommandLine(SafeGroup):

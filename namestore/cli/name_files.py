@@ -40,10 +40,10 @@ from namestore.cli.output import (
     shown,
 )
 from namestore.client.values import NameRecord, NewName, Refusal, RegisterResult, value
-from namestore.console import Progress, emit, tell, writing_output
 from namestore.core.limits import BATCH_REQUESTS_MAX, OWNER_BYTES_MAX
 from namestore.core.names import canonical_name
 from namestore.errors import InvalidName, NamestoreError, Unavailable
+from namestore.terminal import Progress, emit, tell, writing_output
 
 if TYPE_CHECKING:
     from namestore import NameStore

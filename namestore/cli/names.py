@@ -42,9 +42,9 @@ from namestore.client.values import (
     Refusal,
     RegisterResult,
 )
-from namestore.console import tell
 from namestore.core.names import canonical_name
 from namestore.errors import InvalidRequest, NamestoreError, NameTaken, OutcomeUnknown, Refused
+from namestore.terminal import tell
 
 # Collects the commands of this module. The help of the program lists them in this order.
 group = click.Group()

@@ -24,8 +24,8 @@ from namestore.cli.name_files import (
 from namestore.cli.options import Session, command, request_id_option
 from namestore.cli.output import DONE, REFUSED, fields_of, shown
 from namestore.client.values import NamespaceState, PolicyConflict, PutResult
-from namestore.console import tell
 from namestore.policy import Policy, policy_from, policy_to, read_words
+from namestore.terminal import tell
 
 # Timeout of `set`, during which the server checks all existing names.
 _SET_SECONDS: Final = 600.0

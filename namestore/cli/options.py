@@ -15,8 +15,8 @@ import click
 
 from namestore.cli.output import PROGRAM, advice, json_line, reason, shown
 from namestore.client.credentials import Credentials
-from namestore.console import OutputLost, PipeClosed, SafeCommand, emit, tell
 from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
+from namestore.terminal import OutputLost, PipeClosed, SafeCommand, emit, tell
 
 if TYPE_CHECKING:
     from namestore import NameStore

@@ -21,9 +21,9 @@ from typing import Any, Final, TypeVar
 
 from namestore import errors
 from namestore.client.values import LIMIT_TEXTS, EndpointStatus, NameRecord, NotGranted, Refusal
-from namestore.console import tell
 from namestore.errors import NamestoreError
 from namestore.policy import Policy, policy_to
+from namestore.terminal import tell
 
 T = TypeVar("T")
 

@@ -14,10 +14,10 @@ import click
 
 from namestore.client.values import NodeStatus
 from namestore.config import NODES_MAX
-from namestore.console import SafeGroup, emit, show_usage, table, tell
 from namestore.errors import ConfigError, NamestoreError
 from namestore.localcluster.cluster import BASE_PORT_DEFAULT, NODES_DEFAULT, LocalCluster
 from namestore.localcluster.process import LocalClusterError, termination_interrupts
+from namestore.terminal import SafeGroup, emit, show_usage, table, tell
 
 _DIRECTORY_DEFAULT = Path(".namestore")
 _EXIT_NOT_SERVING = 1

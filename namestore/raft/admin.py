@@ -34,11 +34,11 @@ from namestore.errors import (
     ShuttingDown,
 )
 from namestore.logs import get_logger
-from namestore.raft.config import Settings
 from namestore.raft.membership import Member, Membership, decode_membership, encode_membership
 from namestore.raft.proposals import why_unavailable
 from namestore.raft.raft import CAUGHT_UP_ENTRIES, Raft
 from namestore.raft.read_index import Read, ReadIndex
+from namestore.raft.settings import Settings
 from namestore.raft.transport.messages import Message, RequestNumbers
 
 # The possible errors of a request, by the reason that nodes send to each other.

@@ -19,12 +19,12 @@ from typing import NamedTuple
 from namestore.core.commands import decode_entry
 from namestore.core.state_machine import Applied, apply_entry, apply_nothing
 from namestore.core.values import StateMeta
+from namestore.engine import Changed
 from namestore.errors import InvariantViolation
 from namestore.logs import get_logger
 from namestore.raft.membership import Membership, decode_membership
 from namestore.raft.proposals import Proposals
 from namestore.raft.raft import KIND_COMMANDS, KIND_MEMBERSHIP, KIND_NOTHING, Raft
-from namestore.raft.replica import Changed
 from namestore.storage.interfaces import LogEntry, StateStore
 
 # The key of the last applied membership in the state.

@@ -2,7 +2,7 @@
 
 `RaftNode` is a `pysyncobj.SyncObj` whose tick runs `raft.Raft` and its collaborators. It uses only
 PySyncObj's public extension points (docs/pysyncobj.md). `RaftReplica` opens the stores and runs the
-node on its own thread. The server uses it as its `Replica`.
+node on its own thread. The server uses it as its `Engine`.
 """
 
 from __future__ import annotations
@@ -26,6 +26,17 @@ from pysyncobj.node import Node
 
 from namestore.config import ClusterConfig
 from namestore.core.values import StateMeta
+from namestore.engine import (
+    BarrierDone,
+    Changed,
+    Durations,
+    EngineStatus,
+    MemberInfo,
+    MembersDone,
+    PeerInfo,
+    ProposalDone,
+    Step,
+)
 from namestore.errors import (
     DiskDamaged,
     DiskFailed,
@@ -40,22 +51,11 @@ from namestore.logs import get_logger
 from namestore.raft.admin import Add, Admin, AdminAnswer, AdminDone, AdminRequest, Remove, Transfer
 from namestore.raft.apply import Applier
 from namestore.raft.bootstrap import Greeting, JoinDiagnostics, founders_in
-from namestore.raft.config import Identity, Seams, Settings, bounds, initial_membership, timing
 from namestore.raft.membership import Membership
 from namestore.raft.proposals import Proposal, Proposals, why_unavailable
 from namestore.raft.raft import Raft
 from namestore.raft.read_index import Read, ReadIndex
-from namestore.raft.replica import (
-    BarrierDone,
-    Changed,
-    Durations,
-    MemberInfo,
-    MembersDone,
-    PeerInfo,
-    ProposalDone,
-    ReplicaStatus,
-    Step,
-)
+from namestore.raft.settings import Identity, Seams, Settings, bounds, initial_membership, timing
 from namestore.raft.snapshots import LogCompaction, SnapshotReceiver, SnapshotSender
 from namestore.raft.transport.messages import Hello, Message, RequestNumbers
 from namestore.raft.transport.tcp import SingleNodeTransport, TcpTransport
@@ -408,7 +408,7 @@ class RaftNode(pysyncobj.SyncObj):
 
     # -- status and shutdown ----------------------------------------------------------------
 
-    def status(self, warnings: tuple[str, ...] = ()) -> ReplicaStatus:
+    def status(self, warnings: tuple[str, ...] = ()) -> EngineStatus:
         """This node's view of the cluster. Thread-safe: it reads fields that change one by one."""
         raft, now = self.raft, self._clock()
         membership, leads, leader_id = raft.membership, raft.is_leader, raft.leader_id
@@ -421,7 +421,7 @@ class RaftNode(pysyncobj.SyncObj):
         takes_turns = now - self._turn_at < max(_HANGS_S_MIN, self.settings.timing.election_min)
         heard_at = raft.heard_leader_at
         cluster_time = raft.cluster_time_at if leads else None
-        return ReplicaStatus(
+        return EngineStatus(
             node_id=raft.node_id,
             role=raft.role,
             leader_id=leader_id,
@@ -469,14 +469,14 @@ class RaftNode(pysyncobj.SyncObj):
 
 
 def member_infos(membership: Membership) -> tuple[MemberInfo, ...]:
-    """The members of a membership as `ReplicaStatus` lists them."""
+    """The members of a membership as `EngineStatus` lists them."""
     return tuple(
         MemberInfo(m.node_id, m.raft_address, m.grpc_address, m.voter) for m in membership.members
     )
 
 
 class NodeCalls(ABC):
-    """Implements `replica.Replica` on a `RaftNode`, except `start` and `stop`. Thread-safe.
+    """Implements `Engine` on a `RaftNode`, except `start` and `stop`. Thread-safe.
 
     This class does not run the node. `RaftReplica` runs it on a thread; the simulation runs it turn
     by turn.
@@ -507,7 +507,7 @@ class NodeCalls(ABC):
         done: ProposalDone,
         steps: list[Step] | None = None,
     ) -> None:
-        """See `Replica.propose`."""
+        """See `Engine.propose`."""
         proposal = Proposal(commands, self._clock() + timeout, done, steps=steps)
         refused = self._raft_node.proposals.put(proposal)
         if refused is not None:
@@ -516,11 +516,11 @@ class NodeCalls(ABC):
             self._transport.wake()
 
     def refuse_proposals(self, reason: str) -> None:
-        """See `Replica.refuse_proposals`."""
+        """See `Engine.refuse_proposals`."""
         self._raft_node.proposals.refuses = reason
 
     def read_barrier(self, timeout: float, done: BarrierDone) -> None:
-        """See `Replica.read_barrier`."""
+        """See `Engine.read_barrier`."""
         refused = self._raft_node.reads.put(Read(self._clock() + timeout, done))
         if refused is not None:
             done(refused)
@@ -529,7 +529,7 @@ class NodeCalls(ABC):
 
     @contextmanager
     def view(self, keys: Sequence[bytes] | None = None) -> Iterator[StateView]:
-        """See `Replica.view`. A disk fault on any thread stops the node."""
+        """See `Engine.view`. A disk fault on any thread stops the node."""
         try:
             with self._state.view(keys) as view:
                 yield view
@@ -540,15 +540,15 @@ class NodeCalls(ABC):
 
     @property
     def meta(self) -> StateMeta:
-        """See `Replica.meta`."""
+        """See `Engine.meta`."""
         return self._state.meta
 
     def on_change(self, changed: Changed | None) -> None:
-        """See `Replica.on_change`."""
+        """See `Engine.on_change`."""
         self._raft_node.apply.changed = changed
 
-    def status(self) -> ReplicaStatus:
-        """See `Replica.status`."""
+    def status(self) -> EngineStatus:
+        """See `Engine.status`."""
         raft, transport = self._raft_node.raft, self._transport
         initial = raft.settings.identity.initial
         diagnostics = JoinDiagnostics(
@@ -567,7 +567,7 @@ class NodeCalls(ABC):
     def transfer_leadership(
         self, node_id: str | None, timeout: float, done: Callable[[str | NamestoreError], None]
     ) -> None:
-        """See `Replica.transfer_leadership`."""
+        """See `Engine.transfer_leadership`."""
 
         def answered(answer: AdminAnswer) -> None:
             done(answer if not isinstance(answer, Membership) else self._raft_node.raft.node_id)
@@ -575,12 +575,12 @@ class NodeCalls(ABC):
         self._request(Transfer(node_id or ""), timeout, answered)
 
     def add_member(self, member: MemberInfo, timeout: float, done: MembersDone) -> None:
-        """See `Replica.add_member`."""
+        """See `Engine.add_member`."""
         order = Add(member.node_id, member.raft_address, member.grpc_address)
         self._request(order, timeout, lambda answer: done(_members(answer)))
 
     def remove_member(self, node_id: str, timeout: float, done: MembersDone) -> None:
-        """See `Replica.remove_member`."""
+        """See `Engine.remove_member`."""
         self._request(Remove(node_id), timeout, lambda answer: done(_members(answer)))
 
     def _request(self, order: AdminRequest, timeout: float, done: AdminDone) -> None:
@@ -601,7 +601,7 @@ def _members(answer: AdminAnswer) -> tuple[MemberInfo, ...] | NamestoreError:
 
 
 class RaftReplica(NodeCalls):
-    """One node of the cluster on its own thread; implements `replica.Replica`.
+    """One node of the cluster on its own thread; implements `Engine`.
 
     The thread runs until `stop`, until the node is removed from the cluster, or until an error that
     the process must not survive. In the last two cases it calls `on_fatal`.
@@ -682,7 +682,7 @@ class RaftReplica(NodeCalls):
                 self._directory.close()
 
     def add_member(self, member: MemberInfo, timeout: float, done: MembersDone) -> None:
-        """See `Replica.add_member`."""
+        """See `Engine.add_member`."""
         if isinstance(self._transport, SingleNodeTransport):
             reason = "a node started by itself stays so; begin with a cluster.toml instead"
             done(InvalidRequest(reason, field="member"))

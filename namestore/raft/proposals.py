@@ -25,6 +25,7 @@ from namestore.core.commands import (
     names_count,
 )
 from namestore.core.values import Decision, decode_decision, encode_decision
+from namestore.engine import ProposalDone, Step
 from namestore.errors import (
     InvalidRequest,
     NamestoreError,
@@ -35,9 +36,8 @@ from namestore.errors import (
     ShuttingDown,
 )
 from namestore.logs import get_logger
-from namestore.raft.config import Bounds
 from namestore.raft.raft import KIND_COMMANDS, Raft
-from namestore.raft.replica import ProposalDone, Step
+from namestore.raft.settings import Bounds
 from namestore.raft.transport.messages import (
     DECIDED,
     LOST,
@@ -71,7 +71,7 @@ class Proposal:
         attempted: Whether the commands may be in a log, so that their outcome can be unknown.
         repeated: Whether they may already have been in a log when they were last forwarded.
         answered: Whether `done` was called.
-        steps: See `Replica.propose`.
+        steps: See `Engine.propose`.
     """
 
     commands: Sequence[bytes]

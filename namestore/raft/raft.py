@@ -25,11 +25,11 @@ from dataclasses import replace
 from typing import NamedTuple, Protocol
 
 from namestore.config import is_address
+from namestore.engine import Role
 from namestore.errors import InvariantViolation, StorageError
 from namestore.logs import get_logger
 from namestore.raft import bootstrap
 from namestore.raft.cluster_time import ClusterTime
-from namestore.raft.config import Settings
 from namestore.raft.membership import (
     Membership,
     MembershipLog,
@@ -37,7 +37,7 @@ from namestore.raft.membership import (
     encode_membership,
 )
 from namestore.raft.progress import Phase, Progress
-from namestore.raft.replica import Role
+from namestore.raft.settings import Settings
 from namestore.raft.transport.messages import LIST_ITEMS_MAX, Message
 from namestore.storage.interfaces import LogEntry
 

@@ -15,10 +15,10 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from namestore.engine import BarrierDone
 from namestore.errors import NamestoreError, Overloaded, ShuttingDown
 from namestore.logs import get_logger
 from namestore.raft.raft import Raft
-from namestore.raft.replica import BarrierDone
 from namestore.raft.transport.messages import DECIDED, NOT_LEADING, Message, RequestNumbers
 
 _log = get_logger(__name__)

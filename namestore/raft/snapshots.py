@@ -17,9 +17,9 @@ from collections.abc import Callable
 
 from namestore.errors import InvariantViolation
 from namestore.logs import get_logger
-from namestore.raft.config import Settings
 from namestore.raft.progress import Phase
 from namestore.raft.raft import Raft
+from namestore.raft.settings import Settings
 from namestore.raft.transport.messages import Message
 from namestore.storage.interfaces import Checkpoint, CheckpointFile
 

@@ -40,7 +40,6 @@ from namestore.config import (
     load,
     split_address,
 )
-from namestore.console import SafeCommand, emit, hush, tell
 from namestore.errors import (
     ConfigError,
     DirectoryInUse,
@@ -50,6 +49,7 @@ from namestore.errors import (
     Unavailable,
 )
 from namestore.server import EXIT_FAILED, EXIT_FATAL, EXIT_STORAGE, EXIT_USAGE
+from namestore.terminal import SafeCommand, emit, hush, tell
 
 # Other modules are imported where they are used, so that --help is fast.
 if TYPE_CHECKING:
@@ -206,8 +206,8 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
         StorageError: The data directory cannot be used.
     """
     from namestore.backup.objects import ObjectStore
-    from namestore.server.ports import claim, not_served
-    from namestore.server.tls import CertificateWarnings, check_certificates
+    from namestore.server.access.ports import claim, not_served
+    from namestore.server.access.tls import CertificateWarnings, check_certificates
     from namestore.storage.data_dir import check_restored, check_usable
 
     node = config.node(node_id)
@@ -245,7 +245,7 @@ def _end(code: int) -> NoReturn:
 def _rejoin(config: ClusterConfig, node_id: str, *, dev: bool, yes: bool) -> int:
     if dev:
         raise click.UsageError("--dev has no cluster to rejoin; remove its data directory instead")
-    from namestore.server.rejoin import join, leave_and_wipe
+    from namestore.server.recovery.rejoin import join, leave_and_wipe
 
     if not leave_and_wipe(config, node_id, partial(_confirm, yes=yes)):
         tell("nothing was done")
@@ -254,7 +254,7 @@ def _rejoin(config: ClusterConfig, node_id: str, *, dev: bool, yes: bool) -> int
 
 
 def _recover(config: ClusterConfig, node_id: str, *, yes: bool) -> int:
-    from namestore.server.recover import recover_alone
+    from namestore.server.recovery.recover import recover_alone
 
     if not recover_alone(config, node_id, partial(_confirm, yes=yes)):
         tell("nothing was done")
@@ -275,7 +275,7 @@ def _confirm(what: str, *, yes: bool) -> bool:
 
 def _restore(config: ClusterConfig, node_id: str, url: str, until: str | None) -> int:
     from namestore.backup.rebuild import NEWEST
-    from namestore.server.restore import restore, until_from
+    from namestore.server.recovery.restore import restore, until_from
 
     restore(url, NEWEST if until is None else until_from(until), config, node_id)
     return serve(config, node_id)
@@ -302,9 +302,9 @@ def serve(
     import uvloop
 
     from namestore.raft.node import open_replica
-    from namestore.server import memory
+    from namestore.server.access import memory
     from namestore.server.process import ServerProcess
-    from namestore.server.restore import BackupCheck
+    from namestore.server.recovery.restore import BackupCheck
     from namestore.storage.data_dir import check_restored
 
     check_restored(config.node(node_id).data_dir)

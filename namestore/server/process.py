@@ -21,16 +21,17 @@ from typing import Any, Protocol
 
 from namestore import logs
 from namestore.config import ClusterConfig, NodeConfig, load, needs_restart
+from namestore.engine import Engine
 from namestore.errors import ConfigError, DiskDamaged, MemberRemoved, NamestoreError
-from namestore.raft.replica import Replica
 from namestore.server import EXIT_DONE, EXIT_FAILED, EXIT_FATAL, EXIT_REMOVED, EXIT_STORAGE
-from namestore.server.background import HAND_OVER_S_MAX
-from namestore.server.grpc_server import REGISTRY_SERVICE, GrpcServer, Health
-from namestore.server.http import console, monitoring
+from namestore.server.console import routes as console
+from namestore.server.grpc.server import REGISTRY_SERVICE, GrpcServer, Health
+from namestore.server.http import monitoring
 from namestore.server.http.access import NodeAccess
 from namestore.server.http.app import application
 from namestore.server.http.listener import HttpServer
-from namestore.server.node import Node
+from namestore.server.service.background import HAND_OVER_S_MAX
+from namestore.server.service.node import Node
 from namestore.server.systemd import Systemd
 
 _log = logs.get_logger(__name__)
@@ -52,7 +53,7 @@ class OpenReplica(Protocol):
 
     def __call__(
         self, config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]
-    ) -> Replica:
+    ) -> Engine:
         """Returns the replica."""
         ...
 
@@ -159,7 +160,7 @@ class ServerProcess:
         """Starts to shut down, like the first signal. Call it on the event loop only."""
         self._stopping.set()
 
-    async def _watch_health(self, node: Node, replica: Replica, report: monitoring.Metrics) -> None:
+    async def _watch_health(self, node: Node, replica: Engine, report: monitoring.Metrics) -> None:
         """Keeps the health service up to date, and logs changes and warnings."""
         was_serving: bool | None = None
         log = WarningLog(self._node_id)
@@ -228,7 +229,7 @@ class ServerProcess:
         self._systemd.reloaded()
 
     async def _drain(
-        self, node: Node, server: GrpcServer, http: HttpServer, replica: Replica
+        self, node: Node, server: GrpcServer, http: HttpServer, replica: Engine
     ) -> None:
         total_s = self._config.limits.drain_timeout_ms / 1000
         watchdog = Watchdog(total_s, self._end_process)
@@ -305,10 +306,10 @@ def _on_signal(number: int, handler: Callable[..., object], *arguments: object) 
         asyncio.get_running_loop().add_signal_handler(number, handler, *arguments)
 
 
-async def _archive(replica: Replica, node: Node, config: ClusterConfig, node_id: str) -> None:
+async def _archive(replica: Engine, node: Node, config: ClusterConfig, node_id: str) -> None:
     """Runs the continuous backup."""
     # Imported here, because only some nodes need it.
-    from namestore.server.archiver import archiver_of
+    from namestore.server.recovery.archiver import archiver_of
 
     archiver = archiver_of(replica, node, config, node_id)
     try:

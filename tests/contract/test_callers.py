@@ -29,8 +29,8 @@ from namestore.config import (
     load,
 )
 from namestore.policy import Policy
-from namestore.server import grpc_server
-from namestore.server.callers import Callers
+from namestore.server.access.callers import Callers
+from namestore.server.grpc import server as grpc_server
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually
 from tests.support.proxy import Proxy
@@ -42,7 +42,7 @@ pytest.importorskip("joserfc")
 from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
-from namestore.server.issuers import LEEWAY_S
+from namestore.server.access.issuers import LEEWAY_S
 
 TOKENS = (
     TokenConfig("admin", sha256(b"admin-token").digest(), ("*",)),

@@ -18,7 +18,10 @@ from h2.connection import H2Connection
 
 from namestore import errors
 from namestore.core.commands import names_asked
-from namestore.server import EXIT_DONE, grpc_server, limits, servicers
+from namestore.server import EXIT_DONE
+from namestore.server.access import limits
+from namestore.server.grpc import server as grpc_server
+from namestore.server.grpc import servicers
 from namestore.v1 import cluster_pb2, cluster_pb2_grpc
 from namestore.v1 import registry_pb2 as pb
 from tests.support.http2 import RawCaller

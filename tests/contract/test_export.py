@@ -12,7 +12,7 @@ import pytest
 
 from namestore import NameStore, aio, embedded, errors
 from namestore.client import connection, streams
-from namestore.server import export as exports
+from namestore.server.service import export as exports
 from tests.support.eventually import eventually
 from tests.support.served_node import ServedNode, served_node
 

@@ -17,11 +17,11 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from namestore import errors
 from namestore.config import LimitsConfig
+from namestore.engine import PeerInfo
 from namestore.errors import NamestoreError
-from namestore.raft.replica import PeerInfo
 from namestore.server import EXIT_DONE, EXIT_FATAL, EXIT_REMOVED
-from namestore.server.grpc_server import GrpcServer
-from namestore.server.limits import time_left
+from namestore.server.access.limits import time_left
+from namestore.server.grpc.server import GrpcServer
 from namestore.v1 import (
     cluster_pb2,
     cluster_pb2_grpc,

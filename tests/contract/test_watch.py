@@ -22,7 +22,7 @@ import pytest
 from namestore import NameStore, aio, embedded, errors
 from namestore.client import connection, streams
 from namestore.client.sync_client import Feed
-from namestore.server import servicers
+from namestore.server.grpc import servicers
 from namestore.v1 import registry_pb2 as pb
 from namestore.v1.registry_pb2_grpc import NameRegistryStub
 from tests.support.eventually import eventually

@@ -18,7 +18,7 @@ import pytest
 from namestore import NameStore, aio
 from namestore.config import CallersConfig, ClusterConfig, IssuerConfig, NodeConfig, TokenConfig
 from namestore.policy import Policy, Profile
-from namestore.server.http.cluster_view import ClusterView
+from namestore.server.console.cluster_view import ClusterView
 from namestore.v1 import cluster_pb2 as pb
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually

@@ -9,8 +9,8 @@ import pytest
 from namestore.core.commands import ENTRY_VERSION
 from namestore.errors import InvariantViolation
 from namestore.raft import apply
-from namestore.raft.config import Bounds
 from namestore.raft.raft import KIND_COMMANDS
+from namestore.raft.settings import Bounds
 from namestore.storage.interfaces import LogEntry
 from tests.raft.cluster import UNJOINED, Cluster, led_by_a
 

@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from namestore.core.commands import encode_command
+from namestore.engine import Step
 from namestore.errors import OutcomeUnknown, Overloaded, Unavailable
-from namestore.raft.config import Bounds
 from namestore.raft.proposals import Proposal
-from namestore.raft.replica import Step
+from namestore.raft.settings import Bounds
 from namestore.raft.transport.messages import decode
 from tests.raft.cluster import UNJOINED, Answer, Cluster, led_by_a
 from tests.support.registry_driver import register, register_all, register_each

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from namestore.raft.config import Bounds
+from namestore.raft.settings import Bounds
 from namestore.raft.transport.messages import decode, encode
 from namestore.storage.interfaces import Checkpoint
 from tests.raft.cluster import Cluster, led_by_a

@@ -8,8 +8,8 @@ import pytest
 
 from namestore.errors import DiskFailed
 from namestore.raft.admin import Transfer
-from namestore.raft.config import Bounds
 from namestore.raft.raft import CAUGHT_UP_ENTRIES
+from namestore.raft.settings import Bounds
 from tests.raft.cluster import Cluster, led_by_a
 
 

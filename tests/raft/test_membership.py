@@ -7,11 +7,11 @@ from unittest.mock import patch
 
 import pytest
 
+from namestore.engine import Role
 from namestore.errors import ChangeUnderWay, NoLeader, NoQuorum, OutcomeUnknown
 from namestore.raft.admin import Add, Remove
-from namestore.raft.config import Bounds
 from namestore.raft.membership import Member, Membership
-from namestore.raft.replica import Role
+from namestore.raft.settings import Bounds
 from namestore.raft.transport.messages import decode
 from tests.raft.cluster import Cluster, led_by_a
 from tests.support.memory_files import Killed

@@ -7,7 +7,7 @@ import pytest
 from namestore.core.commands import Register, Release, encode_command
 from namestore.errors import InvalidRequest
 from namestore.raft import snapshots
-from namestore.raft.config import Bounds
+from namestore.raft.settings import Bounds
 from namestore.raft.transport.messages import LOST, decode
 from tests.raft.cluster import Cluster, led_by_a
 from tests.support.registry_driver import register

@@ -10,7 +10,7 @@ import pytest
 from namestore.core.commands import ENTRY_VERSION, Entry, decode_entry, encode_entry
 from namestore.errors import StorageError
 from namestore.raft import apply, proposals
-from namestore.raft.config import Formats
+from namestore.raft.settings import Formats
 from tests.raft.cluster import UNJOINED, Cluster
 
 OLD, NEW = ENTRY_VERSION, ENTRY_VERSION + 1

@@ -16,9 +16,9 @@ from pysyncobj.node import Node
 from namestore.errors import DiskDamaged, DiskFailed, NamestoreError, OutcomeUnknown, Unavailable
 from namestore.raft import node
 from namestore.raft.admin import AdminRequest, Transfer
-from namestore.raft.config import Identity, Seams, Settings, Timing
 from namestore.raft.membership import Member, Membership
 from namestore.raft.raft import Raft
+from namestore.raft.settings import Identity, Seams, Settings, Timing
 from namestore.raft.transport.messages import Hello, decode, encode
 from namestore.storage.data_dir import reconcile
 from namestore.storage.errors import REMEDY

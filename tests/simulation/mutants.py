@@ -42,11 +42,18 @@ from namestore.raft.cluster_time import ClusterTime
 from namestore.raft.raft import KIND_COMMANDS
 from namestore.rpc import requests, responses
 from namestore.rpc.requests import Feed
-from namestore.server import background, policy_check, policy_rollout, read_path, watch, write_path
-from namestore.server import read_path as pages
-from namestore.server.callbacks import PendingFuture, set_result
-from namestore.server.node import Node
-from namestore.server.read_path import ReadBarriers
+from namestore.server.service import (
+    background,
+    policy_check,
+    policy_rollout,
+    read_path,
+    watch,
+    write_path,
+)
+from namestore.server.service import read_path as pages
+from namestore.server.service.callbacks import PendingFuture, set_result
+from namestore.server.service.node import Node
+from namestore.server.service.read_path import ReadBarriers
 from namestore.storage import wal, wal_format, wal_recovery
 from namestore.storage.interfaces import LogEntry
 from namestore.storage.wal_format import ENTRY_HEAD_BYTES, entry_bytes

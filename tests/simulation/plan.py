@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from typing import Any
 
-from namestore.raft.config import Bounds
+from namestore.raft.settings import Bounds
 
 KINDS = (
     "kill",

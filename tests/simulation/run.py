@@ -15,7 +15,7 @@ from namestore.core.commands import Register, decode_command, decode_entry
 from namestore.raft import node
 from namestore.raft.raft import KIND_COMMANDS
 from namestore.rpc import request_ids
-from namestore.server import background, export, policy_check, policy_rollout, watch
+from namestore.server.service import background, export, policy_check, policy_rollout, watch
 from namestore.storage.interfaces import LogEntry
 from tests.simulation.callers import (
     Caller,

@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 
-from namestore.raft.config import Bounds
+from namestore.raft.settings import Bounds
 from tests.simulation.plan import KINDS, DiskFaults, LineFaults, LinkFaults, Lives, Plan
 
 # Assigned to seeds in turn, so a few consecutive seeds cover all scenes.

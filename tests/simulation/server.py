@@ -20,14 +20,14 @@ from typing import Any, NoReturn
 from namestore.client.methods import METHODS
 from namestore.config import ClusterConfig, HistoryConfig, LimitsConfig, NodeConfig
 from namestore.core.limits import PAGE_SIZE_MAX
+from namestore.engine import BarrierDone
 from namestore.errors import DiskDamaged, DiskFailed, NamestoreError
 from namestore.raft.node import NodeCalls
-from namestore.raft.replica import BarrierDone
 from namestore.rpc.errors import STATUS_OF_ERROR
-from namestore.server.background import Housekeeping
-from namestore.server.node import Node
-from namestore.server.rights import Caller, GuardedNode, Rights
-from namestore.server.servicers import Servicers
+from namestore.server.access.rights import Caller, GuardedNode, Rights
+from namestore.server.grpc.servicers import Servicers
+from namestore.server.service.background import Housekeeping
+from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
 from namestore.v1.namespaces_pb2 import PutNamespaceRequest
 from tests.simulation.plan import Plan

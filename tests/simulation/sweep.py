@@ -13,7 +13,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from namestore.raft.config import Bounds
+from namestore.raft.settings import Bounds
 from tests.simulation.attempt import Ending, attempt
 from tests.simulation.plan import DiskFaults, LineFaults, LinkFaults, Lives, Plan
 from tests.simulation.run import Result

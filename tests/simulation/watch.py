@@ -25,10 +25,10 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from namestore.core.values import StateMeta
+from namestore.engine import Role
 from namestore.errors import DiskDamaged, DiskFailed
 from namestore.raft.membership import decode_membership
 from namestore.raft.raft import KIND_MEMBERSHIP
-from namestore.raft.replica import Role
 from namestore.storage.interfaces import LogEntry
 
 

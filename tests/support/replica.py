@@ -15,16 +15,16 @@ from typing import Any
 
 from namestore.core.commands import Entry, encode_entry
 from namestore.core.values import StateMeta
-from namestore.errors import NamestoreError, NoLeader, NoQuorum, Overloaded, ShuttingDown
-from namestore.raft.replica import (
+from namestore.engine import (
     BarrierDone,
+    EngineStatus,
     MemberInfo,
     MembersDone,
     PeerInfo,
     ProposalDone,
-    ReplicaStatus,
     Role,
 )
+from namestore.errors import NamestoreError, NoLeader, NoQuorum, Overloaded, ShuttingDown
 from namestore.storage.interfaces import StateView
 from tests.support.registry_driver import RegistryDriver
 
@@ -74,7 +74,7 @@ class Calls:
 
 
 class FakeReplica:
-    """Implements `namestore.raft.replica.Replica`.
+    """Implements `namestore.engine.Engine`.
 
     Attributes:
         before: Called once, before the next proposal is processed.
@@ -113,7 +113,7 @@ class FakeReplica:
         for answer in held:
             answer()
 
-    # -- Replica ----------------------------------------------------------------------------
+    # -- Engine ----------------------------------------------------------------------------
 
     def start(self) -> None:
         """There is nothing to open."""
@@ -165,10 +165,10 @@ class FakeReplica:
     def on_change(self, changed: Callable[[], None] | None) -> None:
         self.changed = changed
 
-    def status(self) -> ReplicaStatus:
+    def status(self) -> EngineStatus:
         meta = self.registry.meta
         up = self.switches.leader and self.switches.quorum
-        return ReplicaStatus(
+        return EngineStatus(
             node_id=self._node_id,
             role=self._role(up),
             leader_id=(self._node_id if self.switches.leads else "other") if up else None,

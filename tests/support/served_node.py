@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from namestore.config import CallersConfig, ClusterConfig, NodeConfig, dev_config
+from namestore.engine import Engine
 from namestore.raft.node import open_replica
-from namestore.raft.replica import Replica
 from namestore.server import EXIT_DONE
 from namestore.server.process import ServerProcess
 
@@ -62,7 +62,7 @@ class ServedNode:
 
     def _open(
         self, config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]
-    ) -> Replica:
+    ) -> Engine:
         self._served.set_result(config.node(node_id))
         return open_replica(config, node_id, on_fatal=on_fatal)
 

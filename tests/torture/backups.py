@@ -27,10 +27,11 @@ from namestore.backup.rebuild import NEWEST, RebuiltState, load, rebuild
 from namestore.cli.backup import found
 from namestore.config import ClusterConfig
 from namestore.core.values import StateMeta
+from namestore.engine import Engine
 from namestore.localcluster import LocalCluster
-from namestore.raft.replica import Replica
-from namestore.server import archiver, main
-from namestore.server.node import Node
+from namestore.server import main
+from namestore.server.recovery import archiver
+from namestore.server.service.node import Node
 from namestore.storage.data_dir import DataDirectory
 from tests.support.callers import Load
 from tests.support.cluster import SERVE_SECONDS, logs_of_failures, run_in_new_directory
@@ -69,7 +70,7 @@ def node() -> None:
     """Runs a node that archives its state without a pause."""
     archiver_of = archiver.archiver_of
 
-    def hasty(replica: Replica, own: Node, config: ClusterConfig, node_id: str) -> object:
+    def hasty(replica: Engine, own: Node, config: ClusterConfig, node_id: str) -> object:
         assert config.backup is not None
         backup = replace(config.backup, interval_s=0, keep_s=_KEEP_SECONDS)
         return archiver_of(replica, own, replace(config, backup=backup), node_id)

@@ -22,7 +22,7 @@ from namestore.config import (
     split_address,
 )
 from namestore.errors import ConfigError, Unavailable
-from namestore.server.ports import claim
+from namestore.server.access.ports import claim
 
 EXAMPLE = Path(__file__).parents[2] / "cluster.example.toml"
 

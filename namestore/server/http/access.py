@@ -13,10 +13,10 @@ from starlette.requests import Request
 
 from namestore.config import CallersConfig, is_loopback
 from namestore.errors import NoLeader, PermissionDenied, Unauthenticated
-from namestore.server.callers import Callers
+from namestore.server.access.callers import Callers
+from namestore.server.access.rights import GuardedNode
 from namestore.server.http.listener import Connection
-from namestore.server.node import Node
-from namestore.server.rights import GuardedNode
+from namestore.server.service.node import Node
 
 # Returns the node with the rights of a request's caller. Raises `Unauthenticated`, `Overloaded`, or
 # `NoLeader` while the node starts.

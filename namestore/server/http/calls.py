@@ -37,11 +37,11 @@ from namestore.config import LimitsConfig
 from namestore.core.limits import REQUEST_ID_BYTES_MAX
 from namestore.core.names import shown
 from namestore.errors import InvalidName, InvalidRequest
+from namestore.server.access.limits import CallerLimits, time_for
 from namestore.server.http import problems
 from namestore.server.http.access import NodeFor
 from namestore.server.http.operations import METHODS, Operation
-from namestore.server.limits import CallerLimits, time_for
-from namestore.server.node import method_of, stated_error
+from namestore.server.service.node import method_of, stated_error
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 

@@ -24,11 +24,11 @@ from starlette.routing import BaseRoute
 from starlette.types import Receive, Scope, Send
 
 from namestore.errors import InvalidRequest
+from namestore.server.access.rights import GuardedNode
 from namestore.server.http import problems
 from namestore.server.http.calls import Call, Calls, off_loop
 from namestore.server.http.operations import WATCH, Operation
-from namestore.server.node import stated_error
-from namestore.server.rights import GuardedNode
+from namestore.server.service.node import stated_error
 from namestore.v1 import registry_pb2 as pb
 
 # Interval in which an idle feed sends its position. Proxies close connections that are silent for a

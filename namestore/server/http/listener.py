@@ -25,9 +25,9 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
 from namestore.logs import get_logger
-from namestore.server.limits import HTTP_CONNECTIONS_MAX
-from namestore.server.ports import claim, not_served, with_port
-from namestore.server.tls import CertificateFiles
+from namestore.server.access.limits import HTTP_CONNECTIONS_MAX
+from namestore.server.access.ports import claim, not_served, with_port
+from namestore.server.access.tls import CertificateFiles
 
 HEADERS_BYTES_MAX = 16 * 1024
 # Maximum time without a request: for the handshake, for the headers, and after an answer.

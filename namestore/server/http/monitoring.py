@@ -31,15 +31,15 @@ from starlette.routing import BaseRoute, Route
 
 from namestore.config import ClusterConfig
 from namestore.core.keys import NAME_COUNT_PREFIX, read_number
+from namestore.engine import BUCKETS_S, Durations, EngineStatus
 from namestore.errors import NamestoreError
-from namestore.raft.replica import BUCKETS_S, Durations, ReplicaStatus
-from namestore.server.call_metrics import NAMESPACES_MAX, OTHER_NAMESPACES
-from namestore.server.callers import Callers
+from namestore.server.access.callers import Callers
+from namestore.server.access.limits import CallerLimits
+from namestore.server.access.tls import expires_at
 from namestore.server.http import problems
 from namestore.server.http.access import NodeAccess, NodeFor
-from namestore.server.limits import CallerLimits
-from namestore.server.node import Node
-from namestore.server.tls import expires_at
+from namestore.server.service.call_metrics import NAMESPACES_MAX, OTHER_NAMESPACES
+from namestore.server.service.node import Node
 from namestore.storage.interfaces import StateView
 from namestore.v1 import cluster_pb2
 
@@ -112,11 +112,11 @@ class Metrics:
         self._callers = callers
         shown = [each.certificate for each in (config.callers, config.tls) if each is not None]
         self._certificates = dict.fromkeys(shown)
-        self._replica: ReplicaStatus | None = None
+        self._replica: EngineStatus | None = None
         self._leader: tuple[str, int] | None = None
         self._leader_changes = 0
 
-    def observe(self, status: ReplicaStatus) -> None:
+    def observe(self, status: EngineStatus) -> None:
         """Records the replica's status.
 
         Call it often: two changes between two calls count as one.

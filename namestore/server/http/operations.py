@@ -14,7 +14,7 @@ from http import HTTPStatus
 
 from google.protobuf.descriptor import FieldDescriptor, MethodDescriptor
 
-from namestore.server.servicers import SERVICES, can_write
+from namestore.server.grpc.servicers import SERVICES, can_write
 
 BODY_BYTES_MAX = 64 * 1024
 

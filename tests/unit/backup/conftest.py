@@ -19,8 +19,8 @@ from namestore.core import backup
 from namestore.errors import Refused
 from namestore.raft.node import open_replica
 from namestore.rpc.request_ids import draw_request_id
-from namestore.server.archiver import Archiver, archiver_of
-from namestore.server.node import Node
+from namestore.server.recovery.archiver import Archiver, archiver_of
+from namestore.server.service.node import Node
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import eventually

@@ -300,12 +300,12 @@ def test_a_node_that_stops_archives_the_last_changes(
     def archived() -> int:
         return max((each.moment.revision for each in found(url)), default=0)
 
-    monkeypatch.setattr("namestore.server.archiver.PAUSE_S", 0.1)
+    monkeypatch.setattr("namestore.server.recovery.archiver.PAUSE_S", 0.1)
     with served_node(tmp_path / "node", backup=config.backup) as node:
         with NameStore(node.endpoint) as names:
             names.register("user:first", owner="o")
             eventually(lambda: archived() == 1, "a backup")
-            monkeypatch.setattr("namestore.server.archiver.PAUSE_S", 3600.0)
+            monkeypatch.setattr("namestore.server.recovery.archiver.PAUSE_S", 3600.0)
             time.sleep(0.3)  # until it sleeps for so long
             names.register("user:last", owner="o")
         assert archived() == 1

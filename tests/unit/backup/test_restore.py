@@ -20,8 +20,8 @@ from namestore.core.values import StateMeta
 from namestore.errors import ConfigError, StorageError, Unavailable
 from namestore.raft.node import open_replica
 from namestore.server.main import serve
-from namestore.server.recover import recover_alone
-from namestore.server.restore import BackupCheck, restore
+from namestore.server.recovery.recover import recover_alone
+from namestore.server.recovery.restore import BackupCheck, restore
 from namestore.storage.data_dir import check_restored
 from namestore.v1.cluster_pb2 import BackupChunk
 from tests.support.eventually import eventually
@@ -65,7 +65,7 @@ async def test_a_node_does_not_start_with_a_part_of_a_backup(
     await registry.begun()
 
     with monkeypatch.context() as patch:
-        patch.setattr("namestore.server.restore.begin", Mock(side_effect=SystemExit))
+        patch.setattr("namestore.server.recovery.restore.begin", Mock(side_effect=SystemExit))
         with pytest.raises(SystemExit):
             await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
     with pytest.raises(StorageError, match="with --restore again"):
@@ -81,7 +81,7 @@ async def test_a_refused_restore_leaves_the_node_as_it_was(
     await registry.begun()
     two = SimpleNamespace(members=("dev", "other"))
     member = SimpleNamespace(start=lambda: None, stop=lambda _: None, status=lambda: two)
-    monkeypatch.setattr("namestore.server.restore.open_replica", lambda *_, **__: member)
+    monkeypatch.setattr("namestore.server.recovery.restore.open_replica", lambda *_, **__: member)
     with pytest.raises(StorageError, match="has data"):
         await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
     check_restored(new_config.node("dev").data_dir)
@@ -116,8 +116,8 @@ def test_no_cluster_begins_until_its_backup_can_be_read(
             return []
         raise Unavailable(f"{url}: it could not be listed")
 
-    monkeypatch.setattr("namestore.server.restore.archives", archives)
-    monkeypatch.setattr("namestore.server.restore._LOOK_EVERY_S", 0.01)
+    monkeypatch.setattr("namestore.server.recovery.restore.archives", archives)
+    monkeypatch.setattr("namestore.server.recovery.restore._LOOK_EVERY_S", 0.01)
     check = BackupCheck(config.backup)
     assert check()
     eventually(lambda: "could not be listed" in check(), "the reason")

@@ -15,7 +15,7 @@ import namestore
 from namestore import NameStore, aio, embedded, errors
 from namestore.client import portal
 from namestore.client.methods import METHODS
-from namestore.server.servicers import SERVICES
+from namestore.server.grpc.servicers import SERVICES
 from tests.support.scripted_nodes import Scene
 
 

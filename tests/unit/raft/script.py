@@ -23,10 +23,10 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import Mock
 
-from namestore.raft.config import Identity, Seams, Settings, Timing
 from namestore.raft.membership import Member, Membership
 from namestore.raft.raft import KIND_COMMANDS, Raft
 from namestore.raft.read_index import Read, ReadIndex
+from namestore.raft.settings import Identity, Seams, Settings, Timing
 from namestore.raft.transport.messages import RequestNumbers
 from namestore.storage.interfaces import LogEntry
 from tests.support.memory_stores import MemoryIncoming, MemoryLog, MemoryState

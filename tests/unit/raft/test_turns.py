@@ -14,7 +14,7 @@ from namestore.core.commands import (
 )
 from namestore.core.values import Verdict
 from namestore.errors import OutcomeUnknown, Overloaded
-from namestore.raft.config import Bounds
+from namestore.raft.settings import Bounds
 from tests.raft.cluster import Answer, Cluster, led_by_a
 from tests.support.registry_driver import register, register_each
 

@@ -36,7 +36,7 @@ def test_every_field_of_a_policy_is_on_the_wire() -> None:
 
 def test_every_field_of_a_policy_is_in_the_console_and_in_the_documents() -> None:
     """Its form and docs/policies.md do not come from the code."""
-    form = (ROOT / "namestore/server/http/console/policies.js").read_text()
+    form = (ROOT / "namestore/server/console/static/policies.js").read_text()
     document = (ROOT / "docs/policies.md").read_text()
     for field in pb.Policy.DESCRIPTOR.fields:
         assert f'name: "{field.json_name}' in form, field.name

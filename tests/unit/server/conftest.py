@@ -10,7 +10,7 @@ import pytest
 from google.protobuf.message import Message
 
 from namestore.config import LimitsConfig, dev_config
-from namestore.server.node import Node
+from namestore.server.service.node import Node
 from tests.support.replica import FakeReplica
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from namestore.config import LimitsConfig
 from namestore.errors import Overloaded
-from namestore.server.admission import NAMES_ALWAYS, WAIT_S_MAX, Admission
-from namestore.server.limits import RateLimit
+from namestore.server.access.limits import RateLimit
+from namestore.server.service.admission import NAMES_ALWAYS, WAIT_S_MAX, Admission
 from tests.unit.server.conftest import Clock
 
 

@@ -19,10 +19,10 @@ from namestore.core.keys import EXPIRY_PREFIX, expiry_key, number
 from namestore.core.policy import Policy, Profile
 from namestore.core.queries import events, namespace_state
 from namestore.core.values import NamespaceState, encode_policy
-from namestore.raft.replica import PeerInfo, Role
-from namestore.server import background, policy_rollout
-from namestore.server.background import EXPIRED_AT_ONCE, PAUSE_S, Housekeeping
-from namestore.server.node import Node
+from namestore.engine import PeerInfo, Role
+from namestore.server.service import background, policy_rollout
+from namestore.server.service.background import EXPIRED_AT_ONCE, PAUSE_S, Housekeeping
+from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.registry_driver import DictView, register

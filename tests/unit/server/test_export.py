@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from namestore import errors
-from namestore.server import export as exports
-from namestore.server.node import Node
+from namestore.server.service import export as exports
+from namestore.server.service.node import Node
 from namestore.storage.interfaces import StateView
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import until

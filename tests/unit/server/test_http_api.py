@@ -17,13 +17,14 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from namestore import errors
 from namestore.config import LimitsConfig, dev_config
 from namestore.rpc.errors import STATUS_OF_ERROR
-from namestore.server.http import console, events, problems
+from namestore.server.access.limits import REQUEST_BYTES_MAX, CallerLimits, RateLimit
+from namestore.server.access.rights import Caller, GuardedNode, Rights
+from namestore.server.console import routes as console
+from namestore.server.http import events, problems
 from namestore.server.http.app import application
 from namestore.server.http.openapi import document
 from namestore.server.http.operations import METHODS, OPERATIONS, WATCH
-from namestore.server.limits import REQUEST_BYTES_MAX, CallerLimits, RateLimit
-from namestore.server.node import Node
-from namestore.server.rights import Caller, GuardedNode, Rights
+from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
 from tests.support.replica import FakeReplica
 

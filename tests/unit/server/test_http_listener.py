@@ -14,9 +14,9 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from namestore.config import CallersConfig
 from namestore.errors import ConfigError
+from namestore.server.access.tls import CertificateFiles
 from namestore.server.http import listener
 from namestore.server.http.listener import HttpServer
-from namestore.server.tls import CertificateFiles
 from tests.support.certificates import Authority
 
 MEGABYTES = 50

@@ -16,7 +16,7 @@ import pytest
 
 from namestore.config import IssuerConfig
 from namestore.errors import Overloaded, Unauthenticated
-from namestore.server.rights import Caller
+from namestore.server.access.rights import Caller
 from tests.support.running_node import until
 from tests.support.servers import plain_tcp_server
 
@@ -25,7 +25,7 @@ pytest.importorskip("joserfc")
 from joserfc import jws, jwt
 from joserfc.jwk import ECKey, KeySet, RSAKey
 
-from namestore.server.issuers import FETCH_EVERY_S, LEEWAY_S, Issuers, fetch
+from namestore.server.access.issuers import FETCH_EVERY_S, LEEWAY_S, Issuers, fetch
 
 ISSUER = "https://login.example.com"
 # All tests share them, because RSA keys take long to generate.

@@ -6,8 +6,8 @@ import pytest
 from google.protobuf.message import Message
 
 from namestore import errors
-from namestore.raft.replica import MemberInfo, PeerInfo
-from namestore.server.node import Node
+from namestore.engine import MemberInfo, PeerInfo
+from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2 as pb
 from tests.support.replica import FakeReplica
 

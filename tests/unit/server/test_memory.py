@@ -11,8 +11,8 @@ from math import inf
 
 import pytest
 
-from namestore.server import memory
-from namestore.server.memory import MemoryGuard, Wait, finished
+from namestore.server.access import memory
+from namestore.server.access.memory import MemoryGuard, Wait, finished
 
 
 async def _keep_waiting(guard: MemoryGuard, peer: str) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from namestore import errors
 from namestore.config import LimitsConfig, dev_config
-from namestore.server.node import Node
+from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import turns

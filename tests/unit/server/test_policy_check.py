@@ -12,8 +12,8 @@ from namestore.config import dev_config
 from namestore.core.commands import PutNamespace
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import encode_policy
-from namestore.server import policy_check
-from namestore.server.node import Node
+from namestore.server.service import policy_check
+from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
 from tests.support.programs import run_python
 from tests.support.replica import FakeReplica
@@ -23,7 +23,7 @@ FRESH = """
 import sys
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import encode_policy
-from namestore.server import policy_check
+from namestore.server.service import policy_check
 from namestore.policy import confusables
 read, packaged = [], confusables.packaged
 confusables.packaged = lambda name: read.append(name) or packaged(name)

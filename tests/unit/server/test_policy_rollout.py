@@ -13,9 +13,9 @@ from namestore.core.commands import AbandonPolicy, decode_command
 from namestore.core.queries import namespace_state
 from namestore.core.values import Verdict
 from namestore.rpc import requests
-from namestore.server import policy_rollout
-from namestore.server.node import Node
-from namestore.server.policy_rollout import CONFLICTS_LISTED_MAX
+from namestore.server.service import policy_rollout
+from namestore.server.service.node import Node
+from namestore.server.service.policy_rollout import CONFLICTS_LISTED_MAX
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.support.registry_driver import register

@@ -9,9 +9,9 @@ from namestore.core.commands import PutNamespace
 from namestore.core.policy import HoldBack, Policy, Profile
 from namestore.core.values import encode_policy
 from namestore.errors import InvalidRequest, PermissionDenied
-from namestore.server.node import Node
-from namestore.server.preview import PolicyTrial
-from namestore.server.rights import Caller, GuardedNode, Rights
+from namestore.server.access.rights import Caller, GuardedNode, Rights
+from namestore.server.service.node import Node
+from namestore.server.service.preview import PolicyTrial
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.replica import FakeReplica

@@ -15,10 +15,10 @@ from namestore.core.policy import Policy
 from namestore.core.queries import history
 from namestore.core.values import EventKind, Holding, encode, encode_policy
 from namestore.rpc import responses
-from namestore.server import policy_check, read_path
-from namestore.server.callbacks import CallbackQueue
-from namestore.server.node import Node
-from namestore.server.read_path import ReadBarriers
+from namestore.server.service import policy_check, read_path
+from namestore.server.service.callbacks import CallbackQueue
+from namestore.server.service.node import Node
+from namestore.server.service.read_path import ReadBarriers
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import turns
@@ -110,7 +110,7 @@ async def test_only_one_policy_is_looked_at_at_a_time(
         going_on.wait(WAIT)
         return iter(())
 
-    monkeypatch.setattr("namestore.server.policy_rollout.records", records)
+    monkeypatch.setattr("namestore.server.service.policy_rollout.records", records)
     space = ns.Namespace(name="user", policy=ns.Policy(profile=ns.Policy.SLUG))
     ask = ns.PutNamespaceRequest(namespace=space, check_only=True)
     first = asyncio.ensure_future(node.put_namespace(ask, WAIT))

@@ -10,7 +10,7 @@ import pytest
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, PeerState
 from namestore.config import ClusterConfig, NodeConfig
 from namestore.errors import ConfigError, NoQuorum, OutcomeUnknown
-from namestore.server import rejoin
+from namestore.server.recovery import rejoin
 from tests.support.observed_store import status_of
 
 NODES = ("n1", "n2", "n3")

@@ -34,15 +34,16 @@ from namestore.core.policy import Policy, Profile
 from namestore.core.values import encode_policy
 from namestore.errors import InvalidRequest, NameNotFound, PermissionDenied, Unauthenticated
 from namestore.rpc.errors import Code
-from namestore.server.callers import Callers
-from namestore.server.http import console, monitoring
+from namestore.server.access.callers import Callers
+from namestore.server.access.limits import CallerLimits
+from namestore.server.access.rights import Caller, GuardedNode, Rights
+from namestore.server.console import routes as console
+from namestore.server.grpc.servicers import SERVICES, Servicers
+from namestore.server.http import monitoring
 from namestore.server.http.access import NodeAccess
 from namestore.server.http.app import application
 from namestore.server.http.operations import OPERATIONS, Operation
-from namestore.server.limits import CallerLimits
-from namestore.server.node import Node, method_of
-from namestore.server.rights import Caller, GuardedNode, Rights
-from namestore.server.servicers import SERVICES, Servicers
+from namestore.server.service.node import Node, method_of
 from namestore.v1 import cluster_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.replica import FakeReplica
@@ -405,7 +406,7 @@ async def test_a_caller_may_be_bound_to_one_owner(node: Node) -> None:
 
 async def test_the_log_says_who_did_what(caplog: pytest.LogCaptureFixture) -> None:
     """Administrative calls with their target and result; changes of names only for `debug`."""
-    caplog.set_level("DEBUG", "namestore.server.rights")
+    caplog.set_level("DEBUG", "namestore.server.access.rights")
     node: Any = Reached()
     with pytest.raises(NameNotFound):
         await guarded(node, "*").remove_member(cluster_pb2.RemoveMemberRequest(node_id="n3"), 5)

@@ -10,9 +10,9 @@ import pytest
 from google.protobuf.message import Message
 
 from namestore.rpc.errors import Code
-from namestore.server import servicers
-from namestore.server.node import Node
-from namestore.server.servicers import Servicers
+from namestore.server.grpc import servicers
+from namestore.server.grpc.servicers import Servicers
+from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
 from tests.unit.server.conftest import Aborted, Call
 

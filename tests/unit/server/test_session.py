@@ -15,7 +15,7 @@ from namestore.core.commands import PutNamespace
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import encode_policy
 from namestore.rpc.errors import error_from_call_error
-from namestore.server.session import WINDOW_CALLS, Session
+from namestore.server.service.session import WINDOW_CALLS, Session
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import until
 from tests.support.replica import FakeReplica

@@ -11,11 +11,11 @@ import pytest
 from namestore import certificates
 from namestore.certificates import issue_certificate, make_authority
 from namestore.config import CallersConfig, ClusterConfig, NodeConfig
+from namestore.engine import MemberInfo, PeerInfo
 from namestore.errors import NoLeader
-from namestore.raft.replica import MemberInfo, PeerInfo
-from namestore.server.call_metrics import WINDOW_SECONDS, CallFigures, CallMetrics
 from namestore.server.process import WarningLog
-from namestore.server.status import StatusReport
+from namestore.server.service.call_metrics import WINDOW_SECONDS, CallFigures, CallMetrics
+from namestore.server.service.status import StatusReport
 from tests.support.replica import FakeReplica
 from tests.unit.server.conftest import Clock
 

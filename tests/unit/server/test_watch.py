@@ -13,8 +13,8 @@ import pytest
 from namestore import errors
 from namestore.core.commands import PAYLOAD_BYTES_MAX, KeepEvents
 from namestore.rpc.requests import EVENTS_MAX
-from namestore.server import watch as module
-from namestore.server.watch import OUT_OF_TOUCH_S_MAX, PAUSE_S
+from namestore.server.service import watch as module
+from namestore.server.service.watch import OUT_OF_TOUCH_S_MAX, PAUSE_S
 from namestore.v1 import cluster_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import until

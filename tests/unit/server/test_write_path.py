@@ -18,7 +18,7 @@ from namestore.core.commands import (
 )
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import Verdict, encode_policy
-from namestore.server.node import Node
+from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
 from tests.support.replica import FakeReplica
 

@@ -23,13 +23,13 @@ from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import describe
 from namestore.config import BackupConfig, ClusterConfig
 from namestore.core.values import StateMeta
+from namestore.engine import Engine, Role
 from namestore.errors import ConfigError, DiskDamaged, NamestoreError
 from namestore.logs import get_logger
 from namestore.raft.apply import MEMBERSHIP_KEY
-from namestore.raft.replica import Replica, Role
-from namestore.server.export import cluster_id
-from namestore.server.node import Node
-from namestore.server.status import BackupStatus
+from namestore.server.service.export import cluster_id
+from namestore.server.service.node import Node
+from namestore.server.service.status import BackupStatus
 from namestore.storage.interfaces import LogEntry
 from namestore.v1.cluster_pb2 import BackupRequest
 
@@ -62,7 +62,7 @@ class Archiver:
 
     def __init__(
         self,
-        replica: Replica,
+        replica: Engine,
         chunks: Callable[[], AsyncGenerator[bytes, None]],
         config: BackupConfig,
         log: Path,
@@ -275,7 +275,7 @@ async def _ends_of_log(archive: Archive, bases: Sequence[Moment]) -> list[Moment
 
 
 def archiver_of(
-    replica: Replica,
+    replica: Engine,
     node: Node,
     config: ClusterConfig,
     node_id: str,

@@ -23,13 +23,13 @@ from typing import TypeVar
 from namestore.core import queries
 from namestore.core.keys import name_keys
 from namestore.core.values import Record, StateMeta
+from namestore.engine import Engine
 from namestore.errors import NamestoreError, NoLeader, NoQuorum, Overloaded
-from namestore.raft.replica import Replica
 from namestore.rpc import responses
 from namestore.rpc.requests import Page, write_token
-from namestore.server.admission import Admission
-from namestore.server.callbacks import CallbackQueue, PendingFuture
-from namestore.server.policy_check import NotCompiled, Rulebook, canonical_name, rulebook
+from namestore.server.service.admission import Admission
+from namestore.server.service.callbacks import CallbackQueue, PendingFuture
+from namestore.server.service.policy_check import NotCompiled, Rulebook, canonical_name, rulebook
 from namestore.storage.interfaces import StateView
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
@@ -61,7 +61,7 @@ class ReadPath:
 
     def __init__(
         self,
-        replica: Replica,
+        replica: Engine,
         admission: Admission,
         callbacks: CallbackQueue,
         clock: Callable[[], float],
@@ -242,7 +242,7 @@ class _Batch:
 class ReadBarriers:
     """Issues one barrier at a time, and shares it among the waiting reads."""
 
-    def __init__(self, replica: Replica, callbacks: CallbackQueue) -> None:
+    def __init__(self, replica: Engine, callbacks: CallbackQueue) -> None:
         self._replica = replica
         self._callbacks = callbacks
         self._under_way = False

@@ -31,7 +31,7 @@ from namestore.config import IssuerConfig, is_secure_url
 from namestore.core.names import shown
 from namestore.errors import Overloaded, Unauthenticated
 from namestore.logs import get_logger
-from namestore.server.rights import Caller, Rights
+from namestore.server.access.rights import Caller, Rights
 
 # Only asymmetric ones. With others, a provider's public key would serve as the secret to sign with.
 _ALGORITHMS = (

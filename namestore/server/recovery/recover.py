@@ -25,8 +25,8 @@ from namestore.config import ClusterConfig, split_address
 from namestore.core.backup import chunks, read_chunk
 from namestore.errors import Refused, StorageError
 from namestore.logs import get_logger
-from namestore.server.rejoin import Confirm
-from namestore.server.restore import begin, temporary
+from namestore.server.recovery.rejoin import Confirm
+from namestore.server.recovery.restore import begin, temporary
 from namestore.storage.data_dir import DataDirectory, reconcile
 from namestore.storage.errors import unusable
 from namestore.storage.files import sync_directory

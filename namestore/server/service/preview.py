@@ -24,8 +24,8 @@ from namestore.errors import InvalidRequest, Overloaded
 from namestore.policy.check import Finding, check
 from namestore.rpc.requests import asked_policy, register_command
 from namestore.rpc.responses import Answer, Result, register_response
-from namestore.server import policy_check
-from namestore.server.read_path import ReadPath
+from namestore.server.service import policy_check
+from namestore.server.service.read_path import ReadPath
 from namestore.storage.interfaces import StateView
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb

@@ -25,24 +25,24 @@ from namestore.core.backup import restore_command
 from namestore.core.commands import Register, encode_command, names_count, sent_by
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.values import Decision, Verdict
+from namestore.engine import Engine, EngineStatus, Role
 from namestore.errors import ChangeUnderWay, NamestoreError, OutcomeUnknown, StaleFence
 from namestore.logs import get_logger
-from namestore.raft.replica import Replica, ReplicaStatus, Role
 from namestore.rpc import requests, responses
 from namestore.rpc.errors import STATUS_OF_ERROR, Code
-from namestore.server import background, read_path
-from namestore.server.admission import Admission, shutting_down
-from namestore.server.call_metrics import CallMetrics
-from namestore.server.callbacks import CallbackQueue
-from namestore.server.export import Exports
-from namestore.server.membership import MembershipChanges
-from namestore.server.policy_check import canonical_name, rulebook
-from namestore.server.policy_rollout import Namespaces
-from namestore.server.preview import Previews
-from namestore.server.read_path import ReadPath
-from namestore.server.status import BackupStatus, StatusReport
-from namestore.server.watch import Watches
-from namestore.server.write_path import WritePath
+from namestore.server.service import background, read_path
+from namestore.server.service.admission import Admission, shutting_down
+from namestore.server.service.call_metrics import CallMetrics
+from namestore.server.service.callbacks import CallbackQueue
+from namestore.server.service.export import Exports
+from namestore.server.service.membership import MembershipChanges
+from namestore.server.service.policy_check import canonical_name, rulebook
+from namestore.server.service.policy_rollout import Namespaces
+from namestore.server.service.preview import Previews
+from namestore.server.service.read_path import ReadPath
+from namestore.server.service.status import BackupStatus, StatusReport
+from namestore.server.service.watch import Watches
+from namestore.server.service.write_path import WritePath
 from namestore.storage.interfaces import StateView
 from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb
@@ -74,7 +74,7 @@ class Node:
 
     def __init__(
         self,
-        replica: Replica,
+        replica: Engine,
         config: ClusterConfig,
         node_id: str,
         *,
@@ -306,7 +306,7 @@ class Node:
         """Returns whether the node can answer calls now, and warnings for operators."""
         return self._health(self._replica.status())
 
-    def _health(self, status: ReplicaStatus) -> tuple[bool, tuple[str, ...]]:
+    def _health(self, status: EngineStatus) -> tuple[bool, tuple[str, ...]]:
         serving = not self.is_draining and status.serving
         warnings = *self.disk.warnings, *self.backup_status.warnings
         return serving, (*self._report.warnings(status), *warnings)

@@ -23,12 +23,12 @@ from typing import Protocol, TypeVar
 from namestore.core import queries
 from namestore.core.queries import latest
 from namestore.core.values import Event, StateMeta
+from namestore.engine import Engine, Role
 from namestore.errors import NamestoreError, NoLeader, NoQuorum, Overloaded, RevisionCompacted
 from namestore.logs import get_logger
-from namestore.raft.replica import Replica, Role
 from namestore.rpc.requests import Feed, watch_feed
 from namestore.rpc.responses import event_message, gathered, progress_message
-from namestore.server.callbacks import CallbackQueue
+from namestore.server.service.callbacks import CallbackQueue
 from namestore.storage.interfaces import StateView
 from namestore.v1 import registry_pb2 as pb
 
@@ -107,7 +107,7 @@ class Watches:
     def __init__(
         self,
         host: Host,
-        replica: Replica,
+        replica: Engine,
         callbacks: CallbackQueue,
         watchers_max: int,
         clock: Callable[[], float],
@@ -352,7 +352,7 @@ class EventReader:
         clock: Returns monotonic seconds.
     """
 
-    def __init__(self, host: Host, replica: Replica, clock: Callable[[], float]) -> None:
+    def __init__(self, host: Host, replica: Engine, clock: Callable[[], float]) -> None:
         self._host = host
         self._replica = replica
         self._clock = clock

@@ -37,7 +37,7 @@ from namestore.errors import (
 from namestore.logs import get_logger
 from namestore.raft.node import open_replica
 from namestore.raft.raft import KIND_COMMANDS
-from namestore.server.node import Node
+from namestore.server.service.node import Node
 from namestore.storage.data_dir import DataDirectory, forget_restore, restoring
 from namestore.storage.errors import unusable
 from namestore.storage.interfaces import LogStore, StateStore

@@ -34,18 +34,18 @@ from namestore.core.commands import (
 )
 from namestore.core.queries import decided_before
 from namestore.core.values import Decision, Outcome, Verdict, encode
+from namestore.engine import Engine, Step
 from namestore.errors import (
     NamestoreError,
     OutcomeUnknown,
     Overloaded,
 )
 from namestore.logs import get_logger
-from namestore.raft.replica import Replica, Step
 from namestore.rpc.responses import Answer, Result
-from namestore.server import policy_check
-from namestore.server.admission import Admission, Ticket
-from namestore.server.callbacks import CallbackQueue, Pending, set_result
-from namestore.server.read_path import NAMES_ON_LOOP_MAX
+from namestore.server.service import policy_check
+from namestore.server.service.admission import Admission, Ticket
+from namestore.server.service.callbacks import CallbackQueue, Pending, set_result
+from namestore.server.service.read_path import NAMES_ON_LOOP_MAX
 from namestore.storage.interfaces import StateView
 
 T = TypeVar("T")
@@ -95,7 +95,7 @@ class WritePath:
 
     def __init__(
         self,
-        replica: Replica,
+        replica: Engine,
         admission: Admission,
         checks: Admission,
         reads: Reads,

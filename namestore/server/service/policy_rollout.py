@@ -41,8 +41,8 @@ from namestore.policy.judge import Judge, Refusal
 from namestore.rpc import responses
 from namestore.rpc.request_ids import draw_request_id
 from namestore.rpc.requests import checked_namespace, put_command, read_token
-from namestore.server import read_path
-from namestore.server.policy_check import check_label, compile_policy
+from namestore.server.service import read_path
+from namestore.server.service.policy_check import check_label, compile_policy
 from namestore.storage.interfaces import StateView
 from namestore.v1 import namespaces_pb2 as pb
 

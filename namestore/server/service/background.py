@@ -25,11 +25,11 @@ from namestore.config import DAY_MS, HistoryConfig
 from namestore.core.commands import Expire, KeepEvents, encode_command
 from namestore.core.queries import due_expirations, namespaces, next_expiration
 from namestore.core.values import NamespaceState, Verdict
+from namestore.engine import Engine, Role
 from namestore.errors import NamestoreError
 from namestore.logs import get_logger
-from namestore.raft.replica import Replica, Role
 from namestore.rpc.request_ids import draw_request_id
-from namestore.server import policy_rollout
+from namestore.server.service import policy_rollout
 from namestore.storage.interfaces import StateView
 
 _log = get_logger(__name__)
@@ -99,7 +99,7 @@ class Housekeeping:
 
     def __init__(
         self,
-        replica: Replica,
+        replica: Engine,
         proposer: policy_rollout.Proposer,
         history: HistoryConfig | None = None,
         *,
@@ -270,7 +270,7 @@ class DiskMonitor:
 
 
 async def leave_leadership(
-    replica: Replica, disk: DiskMonitor, hand_over: Callable[[float], Awaitable[None]]
+    replica: Engine, disk: DiskMonitor, hand_over: Callable[[float], Awaitable[None]]
 ) -> None:
     """Transfers leadership away while the disk is full or slow. Another node's may be better.
 

@@ -31,7 +31,7 @@ from namestore.errors import (
 from namestore.logs import get_logger
 from namestore.rpc.errors import call_error
 from namestore.rpc.requests import checked_name, checked_prefix
-from namestore.server.node import Node
+from namestore.server.service.node import Node
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 

@@ -15,8 +15,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from namestore.core.keys import namespace_of
+from namestore.engine import Durations
 from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
-from namestore.raft.replica import Durations
 from namestore.rpc.errors import Code, status_code
 from namestore.v1 import registry_pb2 as pb
 

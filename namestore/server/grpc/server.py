@@ -17,13 +17,13 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
 from namestore.config import CallersConfig, LimitsConfig
 from namestore.errors import Overloaded
-from namestore.server.callers import Callers
-from namestore.server.limits import HTTP_CONNECTIONS_MAX, REQUEST_BYTES_MAX, CallerLimits
-from namestore.server.memory import Wait
-from namestore.server.node import Node
-from namestore.server.ports import claim, not_served, with_port
-from namestore.server.servicers import SERVICES, SESSIONS_MAX, Servicers
-from namestore.server.tls import CertificateFiles
+from namestore.server.access.callers import Callers
+from namestore.server.access.limits import HTTP_CONNECTIONS_MAX, REQUEST_BYTES_MAX, CallerLimits
+from namestore.server.access.memory import Wait
+from namestore.server.access.ports import claim, not_served, with_port
+from namestore.server.access.tls import CertificateFiles
+from namestore.server.grpc.servicers import SERVICES, SESSIONS_MAX, Servicers
+from namestore.server.service.node import Node
 
 REGISTRY_SERVICE = "namestore.v1.NameRegistry"
 

@@ -111,7 +111,7 @@ def _asked(values: Mapping[str, Any]) -> tuple[str, dict[str, str]]:
 
 
 def _discover(issuer: str) -> Mapping[str, Any]:
-    from namestore.server.issuers import discover  # needs namestore[oidc], like all issuers
+    from namestore.server.access.issuers import discover  # needs namestore[oidc], like all issuers
 
     try:
         about = discover(issuer)
@@ -125,7 +125,7 @@ def _discover(issuer: str) -> Mapping[str, Any]:
 
 
 def _exchange(issuer: str, endpoint: str, form: Mapping[str, str]) -> dict[str, str]:
-    from namestore.server.issuers import read_answer
+    from namestore.server.access.issuers import read_answer
 
     try:
         # `_discover` has checked the endpoint.

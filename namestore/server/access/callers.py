@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Protocol
 from namestore.config import CallersConfig, IssuerConfig, check_issuers, load
 from namestore.errors import ConfigError, NotInstalled, Overloaded, Unauthenticated
 from namestore.logs import get_logger
-from namestore.server.limits import RateLimit
-from namestore.server.node import Node
-from namestore.server.rights import Caller, GuardedNode, Rights
+from namestore.server.access.limits import RateLimit
+from namestore.server.access.rights import Caller, GuardedNode, Rights
+from namestore.server.service.node import Node
 
 if TYPE_CHECKING:
-    from namestore.server.issuers import Issuers
+    from namestore.server.access.issuers import Issuers
 
 _log = get_logger(__name__)
 
@@ -244,7 +244,7 @@ class Callers:
 
 def _issuers(configs: Iterable[IssuerConfig], earlier: Issuers | None) -> Issuers:
     try:
-        from namestore.server.issuers import Issuers
+        from namestore.server.access.issuers import Issuers
     except ImportError as error:
         raise NotInstalled(
             "[[callers.issuers]] needs another package; run: pip install 'namestore[oidc]'"

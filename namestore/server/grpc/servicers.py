@@ -28,13 +28,13 @@ from google.protobuf.message_factory import GetMessageClass
 from namestore import tracing
 from namestore.errors import InvalidRequest, OutcomeUnknown, Overloaded, Unauthenticated
 from namestore.rpc import errors
-from namestore.server.callers import CallContext, Callers
-from namestore.server.export import EXPORTS_MAX
-from namestore.server.limits import CallerLimits, time_for, time_left
-from namestore.server.memory import Wait, finished
-from namestore.server.node import Node, method_of, stated_error
-from namestore.server.rights import GuardedNode
-from namestore.server.session import Session
+from namestore.server.access.callers import CallContext, Callers
+from namestore.server.access.limits import CallerLimits, time_for, time_left
+from namestore.server.access.memory import Wait, finished
+from namestore.server.access.rights import GuardedNode
+from namestore.server.service.export import EXPORTS_MAX
+from namestore.server.service.node import Node, method_of, stated_error
+from namestore.server.service.session import Session
 from namestore.v1 import cluster_pb2, namespaces_pb2, registry_pb2
 
 SERVICES = {

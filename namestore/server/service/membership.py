@@ -12,12 +12,12 @@ from contextlib import AbstractContextManager
 from typing import TypeVar
 
 from namestore.config import split_address, unusable_node_id
+from namestore.engine import Engine, MemberInfo
 from namestore.errors import ConfigError, InvalidRequest, OutcomeUnknown
-from namestore.raft.replica import MemberInfo, Replica
 from namestore.rpc.requests import check_known
-from namestore.server.callbacks import CallbackQueue, PendingFuture
-from namestore.server.status import member_message
-from namestore.server.write_path import replica_timeout
+from namestore.server.service.callbacks import CallbackQueue, PendingFuture
+from namestore.server.service.status import member_message
+from namestore.server.service.write_path import replica_timeout
 from namestore.v1 import cluster_pb2 as pb
 
 T = TypeVar("T")
@@ -35,7 +35,7 @@ class MembershipChanges:
 
     def __init__(
         self,
-        replica: Replica,
+        replica: Engine,
         callbacks: CallbackQueue,
         unmeasured: Callable[[str], AbstractContextManager[None]],
     ) -> None:

@@ -1,6 +1,6 @@
 """The interface between the server and the Raft layer.
 
-A `Replica` is one node's copy of the registry and its part in the cluster. All calls are
+An `Engine` is one node's copy of the registry and its part in the cluster. All calls are
 thread-safe and never block. Results arrive through callbacks on the replica's own thread.
 """
 
@@ -73,7 +73,7 @@ class PeerInfo:
 
 
 @dataclass(frozen=True, slots=True)
-class ReplicaStatus:
+class EngineStatus:
     """One node's view of itself and of the cluster.
 
     Attributes:
@@ -138,7 +138,7 @@ MembersDone = Callable[[tuple[MemberInfo, ...] | NamestoreError], None]
 Changed = Callable[[], None]
 
 
-class Replica(Protocol):
+class Engine(Protocol):
     """One node's copy of the registry and its part in the cluster."""
 
     def start(self) -> None:
@@ -205,7 +205,7 @@ class Replica(Protocol):
         """
         ...
 
-    def status(self) -> ReplicaStatus:
+    def status(self) -> EngineStatus:
         """This node's view of itself and the cluster. Asks no other node."""
         ...
 

@@ -18,7 +18,7 @@ from math import inf
 from typing import Any
 
 from namestore.errors import Overloaded
-from namestore.server.memory import MemoryGuard, Wait, finished
+from namestore.server.access.memory import MemoryGuard, Wait, finished
 
 # Large enough for 1000 requests of the largest kind.
 REQUEST_BYTES_MAX = 3 * 1024 * 1024

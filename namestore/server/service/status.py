@@ -9,10 +9,10 @@ from google.protobuf.duration_pb2 import Duration
 
 from namestore import __version__
 from namestore.config import ClusterConfig
-from namestore.raft.replica import MemberInfo, PeerInfo, ReplicaStatus, Role
+from namestore.engine import EngineStatus, MemberInfo, PeerInfo, Role
 from namestore.rpc.responses import timestamp
-from namestore.server.call_metrics import CallFigures
-from namestore.server.tls import CertificateWarnings
+from namestore.server.access.tls import CertificateWarnings
+from namestore.server.service.call_metrics import CallFigures
 from namestore.v1 import cluster_pb2 as pb
 
 _ROLES = {
@@ -74,7 +74,7 @@ class StatusReport:
         self._certificates = CertificateWarnings(config, node_id, wall_clock)
 
     def response(
-        self, status: ReplicaStatus, figures: CallFigures, warnings: Iterable[str]
+        self, status: EngineStatus, figures: CallFigures, warnings: Iterable[str]
     ) -> pb.StatusResponse:
         """Returns the present status."""
         leader_id = status.leader_id or ""
@@ -105,7 +105,7 @@ class StatusReport:
             response.last_heartbeat.CopyFrom(timestamp(int(heard_ms)))
         return response
 
-    def warnings(self, status: ReplicaStatus) -> tuple[str, ...]:
+    def warnings(self, status: EngineStatus) -> tuple[str, ...]:
         """Returns the replica's warnings, and where the configuration and the members differ.
 
         The configurations of two nodes may contain different addresses for good reasons. So an
@@ -148,12 +148,12 @@ class StatusReport:
         lost = [] if status.has_quorum else [alone]
         return (*lost, *status.warnings, *slow, *clocks, *unnamed, *outside, *unreached, *tls)
 
-    def _grpc_address(self, node_id: str, status: ReplicaStatus) -> str:
+    def _grpc_address(self, node_id: str, status: EngineStatus) -> str:
         """Returns the address from the configuration, or else the one with which it was added."""
         added = (m.grpc_address for m in status.members if m.node_id == node_id)
         return self._grpc_addresses.get(node_id) or next(added, "")
 
-    def _unreached(self, status: ReplicaStatus) -> list[str]:
+    def _unreached(self, status: EngineStatus) -> list[str]:
         """Returns the configured members without a connection."""
         known = {member.node_id for member in status.members} & set(self._raft_addresses)
         return [

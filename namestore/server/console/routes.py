@@ -24,16 +24,16 @@ from starlette.routing import BaseRoute, Route
 from namestore.client.values import LIMIT_TEXTS
 from namestore.config import VERBS, ClusterConfig
 from namestore.policy.confusables import script_name
-from namestore.server.callers import Callers
+from namestore.server.access.callers import Callers
+from namestore.server.access.rights import GuardedNode
+from namestore.server.console.cluster_view import ClusterView
+from namestore.server.console.sign_in import SignIn
 from namestore.server.http import problems
 from namestore.server.http.access import NodeFor
 from namestore.server.http.calls import read_body
-from namestore.server.http.cluster_view import ClusterView
 from namestore.server.http.operations import LONG_BODY_BYTES_MAX
-from namestore.server.http.sign_in import SignIn
-from namestore.server.node import stated_error
-from namestore.server.preview import PolicyTrial
-from namestore.server.rights import GuardedNode
+from namestore.server.service.node import stated_error
+from namestore.server.service.preview import PolicyTrial
 from namestore.v1 import cluster_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 
@@ -81,7 +81,7 @@ def routes(
     """
     files = {
         file.name: file.read_bytes()
-        for file in resources.files("namestore.server.http").joinpath("console").iterdir()
+        for file in resources.files("namestore.server.console").joinpath("static").iterdir()
         if file.name.rpartition(".")[2] in _TYPES
     }
     timeout = config.limits.request_timeout_ms / 1000

@@ -24,7 +24,7 @@ from namestore.errors import NamestoreError, Overloaded, StorageError
 from namestore.raft.apply import MEMBERSHIP_KEY
 from namestore.raft.membership import decode_membership
 from namestore.rpc import requests, responses
-from namestore.server.admission import shutting_down
+from namestore.server.service.admission import shutting_down
 from namestore.storage.interfaces import StateView
 from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb

@@ -25,8 +25,8 @@ from namestore.errors import InvalidRequest, NamestoreError, Overloaded
 from namestore.rpc import requests
 from namestore.rpc.errors import Code, call_error
 from namestore.rpc.requests import SingleCall
-from namestore.server.memory import Wait
-from namestore.server.node import stated_error
+from namestore.server.access.memory import Wait
+from namestore.server.service.node import stated_error
 from namestore.v1 import registry_pb2 as pb
 
 # Maximum number of calls in a message, and of unanswered calls of a stream. A call counts until its

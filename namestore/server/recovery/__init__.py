@@ -1,0 +1,1 @@
+"""Continuous backups, and the ways to bring back a node or a cluster."""
