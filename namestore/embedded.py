@@ -36,7 +36,7 @@ from namestore.errors import (
     NamestoreError,
     NoLeader,
 )
-from namestore.raft.node import open_replica
+from namestore.raft.node import open_engine
 from namestore.server.service.node import Node, method_of
 from namestore.server.service.session import Session
 
@@ -133,19 +133,19 @@ def _start(path: Path) -> LocalNetwork:
     """Starts the node and waits until it serves calls."""
     _check_process()
     config, failure = _config(path), _Failure(path)
-    replica = open_replica(config, _NODE_ID, on_fatal=failure.failed)
+    engine = open_engine(config, _NODE_ID, on_fatal=failure.failed)
     try:
-        replica.start()
+        engine.start()
         deadline = time.monotonic() + _START_SECONDS
-        while not replica.status().serving:
+        while not engine.status().serving:
             if failure.error is not None:
                 raise failure.error
             if time.monotonic() > deadline:
                 raise NoLeader(f"the registry in {path} did not start in time")
             time.sleep(_POLL_SECONDS)
-        return network_to(replica, config, failure)
+        return network_to(engine, config, failure)
     except BaseException:
-        replica.stop(_STOP_SECONDS)
+        engine.stop(_STOP_SECONDS)
         raise
 
 
@@ -177,11 +177,11 @@ class _LocalNode:
 
 
 def network_to(
-    replica: Engine, config: ClusterConfig, failure: _Failure | None = None
+    engine: Engine, config: ClusterConfig, failure: _Failure | None = None
 ) -> LocalNetwork:
-    """Returns a network with a running replica as its only node. Stopping it stops the replica."""
-    node = Node(replica, config, config.nodes[0].id)
-    stop = partial(replica.stop, _STOP_SECONDS)
+    """Returns a network with a running engine as its only node. Stopping it stops the engine."""
+    node = Node(engine, config, config.nodes[0].id)
+    stop = partial(engine.stop, _STOP_SECONDS)
     network = LocalNetwork(_LocalNode(node), stop, node.run_background)
     if failure is not None:
         failure.network = network

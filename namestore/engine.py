@@ -1,7 +1,7 @@
-"""The interface between the server and the Raft layer.
+"""The interface between the server and the engine that orders and stores changes.
 
-An `Engine` is one node's copy of the registry and its part in the cluster. All calls are
-thread-safe and never block. Results arrive through callbacks on the replica's own thread.
+Every engine implements `Engine`. The Raft engine (`namestore.raft`) also implements `RaftControls`.
+All calls are thread-safe and never block. Results arrive through callbacks on the engine's thread.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from namestore.core.values import Decision, StateMeta
 from namestore.errors import NamestoreError
@@ -72,44 +72,53 @@ class PeerInfo:
     clock_ahead_ms: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class EngineStatus:
     """One node's view of itself and of the cluster.
 
+    Every engine sets the fields up to `meta`. The fields from `role` on describe replication; their
+    defaults describe a node without peers.
+
     Attributes:
-        leader_id: The leader, or None if none is known.
-        has_quorum: Whether this node is connected to a majority of the voters, including itself.
-        serving: Whether writes and linearizable reads can be answered soon: a leader is known, a
-            majority is connected, and this node has almost caught up.
+        cluster_id: Hexadecimal; empty until the cluster has started.
+        serving: Whether writes and linearizable reads can be answered soon. With Raft: a leader is
+            known, a majority is connected, and this node has almost caught up.
+        writer_id: The node to which clients should send writes, or None if it is unknown. With
+            Raft: the leader.
+        does_housekeeping: Whether this node should expire reservations and continue rollouts. Two
+            nodes may believe so at the same time.
+        log_time_ms: The cluster time, accurate to a heartbeat. None if this node does no
+            housekeeping, or does not know the time yet.
+        meta: The metadata of this node's state.
         warnings: Reasons why this node or another one does not take part, for operators.
+        has_quorum: Whether this node is connected to a majority of the voters, including itself.
         heartbeat_age_ms: The time since the last message from the leader; 0 on the leader; None if
             there was none.
-        log_time_ms: The cluster time, accurate to a heartbeat. None if this node is not the leader,
-            or if too few clocks of voters are known.
         disk_is_slow: Whether every sync of the log takes longer than a heartbeat. Another node
             should lead then.
         syncs: The durations of all log syncs since the start. The object continues to count.
-        cluster_id: Hexadecimal; empty before there was a leader.
     """
 
     node_id: str
-    role: Role
-    leader_id: str | None
-    term: int
-    commit_index: int
-    applied_index: int
-    last_index: int
-    has_quorum: bool
+    cluster_id: str
     serving: bool
-    heartbeat_age_ms: float | None
+    writer_id: str | None
+    does_housekeeping: bool
+    log_time_ms: int | None
     meta: StateMeta
-    peers: tuple[PeerInfo, ...]
-    members: tuple[MemberInfo, ...]
     warnings: tuple[str, ...] = ()
-    log_time_ms: int | None = None
+
+    role: Role = Role.LEADER
+    term: int = 0
+    commit_index: int = 0
+    applied_index: int = 0
+    last_index: int = 0
+    has_quorum: bool = True
+    heartbeat_age_ms: float | None = 0.0
+    peers: tuple[PeerInfo, ...] = ()
+    members: tuple[MemberInfo, ...] = ()
     disk_is_slow: bool = False
     syncs: Durations = field(default_factory=Durations)
-    cluster_id: str = ""
 
 
 class Step(NamedTuple):
@@ -129,20 +138,20 @@ class Step(NamedTuple):
     ended: float
 
 
-# Called exactly once with the result or an error. The call comes from the replica's thread, or from
+# Called exactly once with the result or an error. The call comes from the engine's thread, or from
 # the caller's if the request is refused at once. It must return quickly and must not raise.
 ProposalDone = Callable[[list[Decision] | NamestoreError], None]
 BarrierDone = Callable[[NamestoreError | None], None]
 MembersDone = Callable[[tuple[MemberInfo, ...] | NamestoreError], None]
-# Called on the replica's thread. It must return quickly and must not raise.
+# Called on the engine's thread. It must return quickly and must not raise.
 Changed = Callable[[], None]
 
 
 class Engine(Protocol):
-    """One node's copy of the registry and its part in the cluster."""
+    """Orders commands, applies them to the state of the registry, and lets the server read it."""
 
     def start(self) -> None:
-        """Opens the stores, replays the log and joins the cluster.
+        """Opens the stores and joins the cluster.
 
         Raises:
             StorageError: The data directory is unusable.
@@ -159,8 +168,8 @@ class Engine(Protocol):
     ) -> None:
         """Proposes encoded commands, which are decided in order, next to each other in the log.
 
-        A follower forwards them to the leader, and to the next leader if that one is lost. The
-        request ids of the commands make this safe.
+        The engine may submit them more than once, for example to a new leader. The request ids of
+        the commands make this safe.
 
         Args:
             commands: 1 to 1000 commands from `encode_command`.
@@ -173,19 +182,11 @@ class Engine(Protocol):
         """
         ...
 
-    def refuse_proposals(self, reason: str) -> None:
-        """Refuses proposals with `Overloaded` and this reason while this node is the leader.
-
-        As a follower it still forwards proposals and applies entries. An empty reason ends this.
-        """
-        ...
-
     def read_barrier(self, timeout: float, done: BarrierDone) -> None:
         """Calls `done(None)` once `view()` includes every write acknowledged before this call.
 
-        Uses ReadIndex (Raft thesis, section 6.4): it writes nothing to the log, and many barriers
-        share one round. On failure `done` receives `NoQuorum`, `NoLeader`, `Overloaded` or
-        `ShuttingDown`.
+        It writes nothing, and many barriers share one round (with Raft: thesis, section 6.4). On
+        failure `done` receives `NoQuorum`, `NoLeader`, `Overloaded` or `ShuttingDown`.
         """
         ...
 
@@ -209,6 +210,22 @@ class Engine(Protocol):
         """This node's view of itself and the cluster. Asks no other node."""
         ...
 
+    def stop(self, timeout: float) -> None:
+        """Answers all callers, flushes and closes the stores, within about `timeout` seconds."""
+        ...
+
+
+@runtime_checkable
+class RaftControls(Protocol):
+    """The calls about members and leadership, which only the Raft engine has."""
+
+    def refuse_proposals(self, reason: str) -> None:
+        """Refuses proposals with `Overloaded` and this reason while this node is the leader.
+
+        As a follower it still forwards proposals and applies entries. An empty reason ends this.
+        """
+        ...
+
     def transfer_leadership(
         self, node_id: str | None, timeout: float, done: Callable[[str | NamestoreError], None]
     ) -> None:
@@ -229,8 +246,4 @@ class Engine(Protocol):
 
     def remove_member(self, node_id: str, timeout: float, done: MembersDone) -> None:
         """Removes a node, which stops once it learns of it. `done` is as in `add_member`."""
-        ...
-
-    def stop(self, timeout: float) -> None:
-        """Answers all callers, flushes and closes the stores, within about `timeout` seconds."""
         ...

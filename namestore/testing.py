@@ -16,7 +16,7 @@ import threading
 import time
 from bisect import bisect_left, insort
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
@@ -40,13 +40,10 @@ from namestore.engine import (
     BarrierDone,
     Changed,
     EngineStatus,
-    MemberInfo,
-    MembersDone,
     ProposalDone,
-    Role,
     Step,
 )
-from namestore.errors import InvalidRequest, InvariantViolation, NamestoreError, NoQuorum
+from namestore.errors import InvalidRequest, InvariantViolation, NoQuorum
 from namestore.rpc.request_ids import draw_request_id
 from namestore.storage.interfaces import StateView
 from namestore.v1.registry_pb2 import RegisterManyRequest
@@ -97,7 +94,7 @@ def registry() -> Iterator[MemoryStore]:
     With unittest: `self.names = self.enterContext(namestore.testing.registry())`.
     """
     node = NodeConfig(id=_NODE_ID, grpc="127.0.0.1:0", raft="127.0.0.1:0", data_dir=Path("/"))
-    network = network_to(_MemoryReplica(), ClusterConfig(name=_NODE_ID, nodes=(node,)))
+    network = network_to(_MemoryEngine(), ClusterConfig(name=_NODE_ID, nodes=(node,)))
     try:
         yield MemoryStore.wrapping(_Client.over(network, (_NODE_ID,), 5.0, Random()))
     finally:
@@ -193,7 +190,7 @@ class _View:
         self.meta = meta
 
 
-class _MemoryReplica:
+class _MemoryEngine:
     """An `Engine` without peers. It applies commands at once, on the caller's thread."""
 
     def __init__(self) -> None:
@@ -226,9 +223,6 @@ class _MemoryReplica:
             self._changed()
         done(applied.decisions)
 
-    def refuse_proposals(self, reason: str) -> None:
-        """See `Engine`. Does nothing, because there is no disk to fill up."""
-
     def read_barrier(self, timeout: float, done: BarrierDone) -> None:
         """See `Engine`."""
         del timeout
@@ -260,44 +254,18 @@ class _MemoryReplica:
         meta = self.meta
         return EngineStatus(
             node_id=_NODE_ID,
-            role=Role.LEADER,
-            leader_id=_NODE_ID,
-            term=1,
+            cluster_id="",
+            serving=True,
+            writer_id=_NODE_ID,
+            does_housekeeping=True,
+            log_time_ms=_now_ms(),
+            meta=meta,
             commit_index=meta.applied_index,
             applied_index=meta.applied_index,
-            last_index=meta.applied_index,
-            has_quorum=True,
-            serving=True,
-            heartbeat_age_ms=0.0,
-            meta=meta,
-            peers=(),
-            members=(MemberInfo(_NODE_ID, "127.0.0.1:0", "127.0.0.1:0", voter=True),),
-            log_time_ms=_now_ms(),
         )
-
-    def transfer_leadership(
-        self, node_id: str | None, timeout: float, done: Callable[[str | NamestoreError], None]
-    ) -> None:
-        """See `Engine`."""
-        del node_id, timeout
-        done(_alone())
-
-    def add_member(self, member: MemberInfo, timeout: float, done: MembersDone) -> None:
-        """See `Engine`."""
-        del member, timeout
-        done(_alone())
-
-    def remove_member(self, node_id: str, timeout: float, done: MembersDone) -> None:
-        """See `Engine`."""
-        del node_id, timeout
-        done(_alone())
 
     def stop(self, timeout: float) -> None:
         """See `Engine`."""
-
-
-def _alone() -> InvalidRequest:
-    return InvalidRequest("a registry in memory has no other members")
 
 
 def _now_ms() -> int:

@@ -1,7 +1,7 @@
 """One node of the cluster: the Raft algorithm with its network, disks, clocks and thread.
 
 `RaftNode` is a `pysyncobj.SyncObj` whose tick runs `raft.Raft` and its collaborators. It uses only
-PySyncObj's public extension points (docs/pysyncobj.md). `RaftReplica` opens the stores and runs the
+PySyncObj's public extension points (docs/pysyncobj.md). `RaftEngine` opens the stores and runs the
 node on its own thread. The server uses it as its `Engine`.
 """
 
@@ -156,7 +156,7 @@ class Connections:
             self._transport.send(node, message)
 
 
-class DiskMonitor:
+class SyncMonitor:
     """Detects a slow log disk. The Raft thread writes it; any thread may read it.
 
     A leader whose syncs take longer than a heartbeat delays its callers and its heartbeats, so
@@ -209,7 +209,7 @@ class RaftNode(pysyncobj.SyncObj):
         self._transport = transport
         self._clock = seams.clock
         self._state = seams.state
-        self._disk = DiskMonitor()
+        self._disk = SyncMonitor()
         self._chores_at = -math.inf
         self._expire_at = 0.0
         self._turn_at = math.inf  # when the latest turn began; read by any thread
@@ -424,7 +424,8 @@ class RaftNode(pysyncobj.SyncObj):
         return EngineStatus(
             node_id=raft.node_id,
             role=raft.role,
-            leader_id=leader_id,
+            writer_id=leader_id,
+            does_housekeeping=leads,
             term=raft.term,
             commit_index=raft.commit_index,
             applied_index=self.apply.applied_index,
@@ -476,10 +477,10 @@ def member_infos(membership: Membership) -> tuple[MemberInfo, ...]:
 
 
 class NodeCalls(ABC):
-    """Implements `Engine` on a `RaftNode`, except `start` and `stop`. Thread-safe.
+    """Implements `Engine` and `RaftControls` on a `RaftNode`, except `start` and `stop`.
 
-    This class does not run the node. `RaftReplica` runs it on a thread; the simulation runs it turn
-    by turn.
+    All calls are thread-safe. This class does not run the node: `RaftEngine` runs it on a thread,
+    and the simulation runs it turn by turn.
 
     Args:
         clock: The node's clock, in monotonic seconds.
@@ -516,7 +517,7 @@ class NodeCalls(ABC):
             self._transport.wake()
 
     def refuse_proposals(self, reason: str) -> None:
-        """See `Engine.refuse_proposals`."""
+        """See `RaftControls.refuse_proposals`."""
         self._raft_node.proposals.refuses = reason
 
     def read_barrier(self, timeout: float, done: BarrierDone) -> None:
@@ -567,7 +568,7 @@ class NodeCalls(ABC):
     def transfer_leadership(
         self, node_id: str | None, timeout: float, done: Callable[[str | NamestoreError], None]
     ) -> None:
-        """See `Engine.transfer_leadership`."""
+        """See `RaftControls.transfer_leadership`."""
 
         def answered(answer: AdminAnswer) -> None:
             done(answer if not isinstance(answer, Membership) else self._raft_node.raft.node_id)
@@ -575,12 +576,12 @@ class NodeCalls(ABC):
         self._request(Transfer(node_id or ""), timeout, answered)
 
     def add_member(self, member: MemberInfo, timeout: float, done: MembersDone) -> None:
-        """See `Engine.add_member`."""
+        """See `RaftControls.add_member`."""
         order = Add(member.node_id, member.raft_address, member.grpc_address)
         self._request(order, timeout, lambda answer: done(_members(answer)))
 
     def remove_member(self, node_id: str, timeout: float, done: MembersDone) -> None:
-        """See `Engine.remove_member`."""
+        """See `RaftControls.remove_member`."""
         self._request(Remove(node_id), timeout, lambda answer: done(_members(answer)))
 
     def _request(self, order: AdminRequest, timeout: float, done: AdminDone) -> None:
@@ -600,8 +601,8 @@ def _members(answer: AdminAnswer) -> tuple[MemberInfo, ...] | NamestoreError:
     return member_infos(answer) if isinstance(answer, Membership) else answer
 
 
-class RaftReplica(NodeCalls):
-    """One node of the cluster on its own thread; implements `Engine`.
+class RaftEngine(NodeCalls):
+    """One node of the cluster on its own thread; implements `Engine` and `RaftControls`.
 
     The thread runs until `stop`, until the node is removed from the cluster, or until an error that
     the process must not survive. In the last two cases it calls `on_fatal`.
@@ -675,14 +676,14 @@ class RaftReplica(NodeCalls):
             self._transport.wake()
             self._thread.join(timeout)
             if self._thread.is_alive():
-                _log.warning("replica.stop.timed_out", seconds=timeout)
+                _log.warning("engine.stop.timed_out", seconds=timeout)
                 return
         if self._disk_failed:  # close the files without writing to them
             with suppress(StorageError):
                 self._directory.close()
 
     def add_member(self, member: MemberInfo, timeout: float, done: MembersDone) -> None:
-        """See `Engine.add_member`."""
+        """See `RaftControls.add_member`."""
         if isinstance(self._transport, SingleNodeTransport):
             reason = "a node started by itself stays so; begin with a cluster.toml instead"
             done(InvalidRequest(reason, field="member"))
@@ -715,7 +716,7 @@ class RaftReplica(NodeCalls):
             # Neither flush nor close the stores: the memory may be wrong, but the disk is right.
             # Send nothing either: it could promise something that was never synced.
             trace = not isinstance(error, StorageError)  # a disk fault needs no stack trace
-            _log.critical("replica.failed", node=self._node.id, reason=str(error), exc_info=trace)
+            _log.critical("engine.failed", node=self._node.id, reason=str(error), exc_info=trace)
             self._disk_failed = isinstance(error, StorageError)
             self._stopping.set()
             raft_node.answer_everybody()
@@ -774,14 +775,14 @@ def greeting(raft: Raft, cluster_name: str, raft_address: str) -> Hello:
     )
 
 
-def open_replica(
+def open_engine(
     config: ClusterConfig,
     node_id: str,
     *,
     on_fatal: Callable[[Exception], None],
     waits: Callable[[], str] = str,
-) -> RaftReplica:
-    """Creates the replica of one node of `config`; `start` starts it.
+) -> RaftEngine:
+    """Creates the engine of one node of `config`; `start` starts it.
 
     Args:
         config: The cluster configuration from this node's file.
@@ -789,4 +790,4 @@ def open_replica(
         on_fatal: Called once, on the Raft thread, when the process must stop.
         waits: See `Identity.waits`. Not called if the node has a log.
     """
-    return RaftReplica(config, node_id, on_fatal, waits)
+    return RaftEngine(config, node_id, on_fatal, waits)

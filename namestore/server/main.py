@@ -301,7 +301,7 @@ def serve(
     gc.set_threshold(*_GC_THRESHOLDS)  # before the imports, which it makes faster
     import uvloop
 
-    from namestore.raft.node import open_replica
+    from namestore.raft.node import open_engine
     from namestore.server.access import memory
     from namestore.server.process import ServerProcess
     from namestore.server.recovery.restore import BackupCheck
@@ -315,7 +315,7 @@ def serve(
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     gc.freeze()
     try:
-        opening = partial(open_replica, waits=BackupCheck(config.backup))
+        opening = partial(open_engine, waits=BackupCheck(config.backup))
         process = ServerProcess(config, node_id, opening, side_task=side_task)
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             return runner.run(process.run())

@@ -1,8 +1,8 @@
 """One server process, from start to end.
 
-Start: take the ports, because a port in use is the most common mistake; open the replica; serve.
+Start: take the ports, because a port in use is the most common mistake; open the engine; serve.
 End: refuse new calls, finish those in progress, transfer leadership, stop the servers, stop the
-replica. Each step has its share of `drain_timeout_ms`, and a timer on a separate thread ends the
+engine. Each step has its share of `drain_timeout_ms`, and a timer on a separate thread ends the
 process if they take longer. The data on disk is consistent at any moment, so this breaks no
 promise.
 """
@@ -48,13 +48,13 @@ EndProcess = Callable[[int], object]
 SideTask = Callable[[Node], Coroutine[Any, Any, None]]
 
 
-class OpenReplica(Protocol):
-    """Creates a replica without starting it. `on_fatal` is called when the process must end."""
+class OpenEngine(Protocol):
+    """Creates an engine without starting it. `on_fatal` is called when the process must end."""
 
     def __call__(
         self, config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]
     ) -> Engine:
-        """Returns the replica."""
+        """Returns the engine."""
         ...
 
 
@@ -64,7 +64,7 @@ class ServerProcess:
     Args:
         config: A configuration that was checked for this node.
         node_id: The node to run.
-        open_replica: Makes the replica.
+        open_engine: Makes the engine.
         end_process: Ends the process at once, without cleaning up.
         side_task: A task that runs while the node serves. If it raises a `NamestoreError`, the node
             stops.
@@ -74,13 +74,13 @@ class ServerProcess:
         self,
         config: ClusterConfig,
         node_id: str,
-        open_replica: OpenReplica,
+        open_engine: OpenEngine,
         end_process: EndProcess = os._exit,
         side_task: SideTask | None = None,
     ) -> None:
         self._config = config
         self._node_id = node_id
-        self._open_replica = open_replica
+        self._open_engine = open_engine
         self._end_process = end_process
         self._side_task = side_task
         self._exit_code = EXIT_DONE
@@ -109,8 +109,8 @@ class ServerProcess:
         if own.http:
             own = replace(own, http=http.bind(own.http))
         config = _with_node(self._config, own)
-        replica = self._open_replica(config, self._node_id, on_fatal=self._fatal)
-        node = Node(replica, config, self._node_id, caller_warnings=server.warnings)
+        engine = self._open_engine(config, self._node_id, on_fatal=self._fatal)
+        node = Node(engine, config, self._node_id, caller_warnings=server.warnings)
         server.add_services(node, self._health)
         self._listen_to_signals()
         access = NodeAccess(node, server.callers, config.callers)
@@ -124,27 +124,27 @@ class ServerProcess:
             ]
             http.start(application(access, config.limits, limits, origins, routes))
         # In a thread, because signals must be handled while a long log is replayed.
-        await asyncio.to_thread(replica.start)
+        await asyncio.to_thread(engine.start)
         access.is_open = True
         self._health.set_serving(node.health()[0])
         await server.start()
         self._log_start(own)
         _on_signal(signal.SIGHUP, self._hung_up, server)
         tasks = [
-            asyncio.create_task(self._watch_health(node, replica, report)),
+            asyncio.create_task(self._watch_health(node, engine, report)),
             asyncio.create_task(node.run_background()),
             asyncio.create_task(server.caller_limits.memory.run()),
         ]
         if self._side_task is not None:
             tasks.append(asyncio.create_task(self._run_side_task(self._side_task, node)))
         if config.backup is not None:
-            tasks.append(asyncio.create_task(_archive(replica, node, config, self._node_id)))
+            tasks.append(asyncio.create_task(_archive(engine, node, config, self._node_id)))
         for task in tasks:
             task.add_done_callback(_log_failure)
         await self._stopping.wait()
         for task in tasks:
             task.cancel()
-        await self._drain(node, server, http, replica)
+        await self._drain(node, server, http, engine)
         await asyncio.wait(tasks, timeout=_BACKUP_S_MAX)
         return self._exit_code
 
@@ -160,13 +160,13 @@ class ServerProcess:
         """Starts to shut down, like the first signal. Call it on the event loop only."""
         self._stopping.set()
 
-    async def _watch_health(self, node: Node, replica: Engine, report: monitoring.Metrics) -> None:
+    async def _watch_health(self, node: Node, engine: Engine, report: monitoring.Metrics) -> None:
         """Keeps the health service up to date, and logs changes and warnings."""
         was_serving: bool | None = None
         log = WarningLog(self._node_id)
         while True:
             serving, warnings = node.health()
-            report.observe(replica.status())
+            report.observe(engine.status())
             log.update(warnings, asyncio.get_running_loop().time())
             self._health.set_serving(serving)
             self._systemd.report(serving=serving, warnings=warnings)
@@ -187,7 +187,7 @@ class ServerProcess:
         )
 
     def _fatal(self, error: Exception) -> None:
-        """Ends the process at once, because the replica failed. Any thread can call it."""
+        """Ends the process at once, because the engine failed. Any thread can call it."""
         if isinstance(error, MemberRemoved):
             _log.warning("server.removed", node=self._node_id, reason=error.message)
         else:
@@ -229,7 +229,7 @@ class ServerProcess:
         self._systemd.reloaded()
 
     async def _drain(
-        self, node: Node, server: GrpcServer, http: HttpServer, replica: Engine
+        self, node: Node, server: GrpcServer, http: HttpServer, engine: Engine
     ) -> None:
         total_s = self._config.limits.drain_timeout_ms / 1000
         watchdog = Watchdog(total_s, self._end_process)
@@ -252,7 +252,7 @@ class ServerProcess:
         left_s = max(0.05, (deadline - loop.time()) * 0.8)
         # In a separate thread, because those of the loop may all be reading for a while.
         with ThreadPoolExecutor(1) as thread:
-            await loop.run_in_executor(thread, replica.stop, left_s)
+            await loop.run_in_executor(thread, engine.stop, left_s)
         _log.info("server.drain.complete", node=self._node_id)
         watchdog.exit_code = EXIT_DONE
 
@@ -306,12 +306,12 @@ def _on_signal(number: int, handler: Callable[..., object], *arguments: object) 
         asyncio.get_running_loop().add_signal_handler(number, handler, *arguments)
 
 
-async def _archive(replica: Engine, node: Node, config: ClusterConfig, node_id: str) -> None:
+async def _archive(engine: Engine, node: Node, config: ClusterConfig, node_id: str) -> None:
     """Runs the continuous backup."""
     # Imported here, because only some nodes need it.
     from namestore.server.recovery.archiver import archiver_of
 
-    archiver = archiver_of(replica, node, config, node_id)
+    archiver = archiver_of(engine, node, config, node_id)
     try:
         await archiver.run()
     except asyncio.CancelledError:

@@ -79,12 +79,12 @@ async def test_probes_are_answered_while_a_node_starts(tmp_path: Path) -> None:
         def start(self) -> None:
             may_start.wait(30)
 
-    def open_replica(config: ClusterConfig, node_id: str, **_: Any) -> FakeReplica:
+    def open_engine(config: ClusterConfig, node_id: str, **_: Any) -> FakeReplica:
         opened.set_result(config.node(node_id).http)
         return SlowReplica(node_id, threaded=True)
 
     config = dev_config(tmp_path, "127.0.0.1:0", http="127.0.0.1:0")
-    process = ServerProcess(config, "dev", open_replica, lambda code: None)
+    process = ServerProcess(config, "dev", open_engine, lambda code: None)
     running = asyncio.create_task(process.run())
     async with httpx.AsyncClient(base_url=f"http://{await opened}") as client:
         assert (await client.get("/livez")).status_code == 200

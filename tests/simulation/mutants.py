@@ -597,7 +597,7 @@ async def _from_the_tail(reader: Any, what: Any, from_revision: int, *, squash: 
     recent = reader._recent
     if recent is None or squash or from_revision < recent.first_revision:
         return await _read(reader, what, from_revision, squash=squash)
-    if reader._replica.meta.revision >= recent.next_revision:
+    if reader._engine.meta.revision >= recent.next_revision:
         recent = await reader._read_recent()
     return recent.part(from_revision, what.prefix)
 
@@ -635,7 +635,7 @@ async def _from_what_is_here(watches: Any, what: Feed, timeout: float) -> int:
 
 
 def _next(watches: Any) -> int:
-    revision: int = watches._replica.meta.revision
+    revision: int = watches._engine.meta.revision
     return revision + 1
 
 

@@ -55,7 +55,7 @@ def cluster_config(file: Mapping[str, str], plan: Plan) -> ClusterConfig:
     return ClusterConfig("sim", nodes, limits=limits, history=history)
 
 
-class SimReplica(NodeCalls):
+class SimEngine(NodeCalls):
     """The replica of one life of a simulated node.
 
     Attributes:
@@ -120,7 +120,7 @@ class NodeServer:
         self.loop = SimulatedLoop(
             host.world, host.clock, lambda: host.paused_until, host.plan.lines.lag_max
         )
-        self.replica = SimReplica(host)
+        self.replica = SimEngine(host)
         self.node = Node(
             self.replica,  # type: ignore[arg-type]  # the host starts and stops it
             config,

@@ -24,7 +24,7 @@ from tests.simulation.attempt import attempt
 from tests.simulation.mutants import FAULTS
 from tests.simulation.plan import Plan
 from tests.simulation.scenes import SCENES
-from tests.simulation.server import SimReplica
+from tests.simulation.server import SimEngine
 from tests.simulation.sweep import command, hunt, sweep
 from tests.simulation.watch import Violation, Watch
 from tests.support.drawn import DRAWN
@@ -74,7 +74,7 @@ def test_a_mutant_takes_the_arguments_of_the_real_code(subject: str) -> None:
 
 def test_an_error_in_the_log_fails_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
     """An error in the log fails a run, even if callers only get "outcome unknown"."""
-    propose = SimReplica.propose
+    propose = SimEngine.propose
 
     def raising(self: Any, commands: Any, timeout: float, done: Any, steps: Any) -> None:
         asking = True
@@ -87,7 +87,7 @@ def test_an_error_in_the_log_fails_a_run(monkeypatch: pytest.MonkeyPatch) -> Non
         propose(self, commands, timeout, answered, steps)
         asking = False
 
-    monkeypatch.setattr(SimReplica, "propose", raising)
+    monkeypatch.setattr(SimEngine, "propose", raising)
     ending = attempt(Plan.draw(8))
     assert ending.check == "no error is logged"
     assert "a fault of the caller" in ending.told

@@ -74,7 +74,7 @@ class Calls:
 
 
 class FakeReplica:
-    """Implements `namestore.engine.Engine`.
+    """Implements `Engine` and `RaftControls` of `namestore.engine`.
 
     Attributes:
         before: Called once, before the next proposal is processed.
@@ -171,7 +171,9 @@ class FakeReplica:
         return EngineStatus(
             node_id=self._node_id,
             role=self._role(up),
-            leader_id=(self._node_id if self.switches.leads else "other") if up else None,
+            cluster_id="",
+            does_housekeeping=self._role(up) is Role.LEADER,
+            writer_id=(self._node_id if self.switches.leads else "other") if up else None,
             term=1,
             commit_index=meta.applied_index,
             applied_index=meta.applied_index,

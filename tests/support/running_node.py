@@ -60,7 +60,7 @@ async def start(directory: Path, **limits: int) -> RunningNode:
     opened: asyncio.Future[tuple[NodeConfig, FakeReplica]]
     opened = asyncio.get_running_loop().create_future()
 
-    def open_replica(
+    def open_engine(
         config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]
     ) -> FakeReplica:
         replica = FakeReplica(node_id, threaded=True)
@@ -69,7 +69,7 @@ async def start(directory: Path, **limits: int) -> RunningNode:
         return replica
 
     exits: list[int] = []
-    node = ServerProcess(config, "dev", open_replica, exits.append)
+    node = ServerProcess(config, "dev", open_engine, exits.append)
     task = asyncio.create_task(node.run())
     addresses, replica = await opened
     channel = grpc.aio.insecure_channel(addresses.grpc)

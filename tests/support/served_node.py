@@ -13,7 +13,7 @@ from typing import Any
 
 from namestore.config import CallersConfig, ClusterConfig, NodeConfig, dev_config
 from namestore.engine import Engine
-from namestore.raft.node import open_replica
+from namestore.raft.node import open_engine
 from namestore.server import EXIT_DONE
 from namestore.server.process import ServerProcess
 
@@ -64,7 +64,7 @@ class ServedNode:
         self, config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]
     ) -> Engine:
         self._served.set_result(config.node(node_id))
-        return open_replica(config, node_id, on_fatal=on_fatal)
+        return open_engine(config, node_id, on_fatal=on_fatal)
 
 
 @contextmanager

@@ -112,18 +112,18 @@ class Metrics:
         self._callers = callers
         shown = [each.certificate for each in (config.callers, config.tls) if each is not None]
         self._certificates = dict.fromkeys(shown)
-        self._replica: EngineStatus | None = None
+        self._engine: EngineStatus | None = None
         self._leader: tuple[str, int] | None = None
         self._leader_changes = 0
 
     def observe(self, status: EngineStatus) -> None:
-        """Records the replica's status.
+        """Records the engine's status.
 
         Call it often: two changes between two calls count as one.
         """
-        self._replica = status
-        if status.leader_id is not None:
-            leader = status.leader_id, status.term
+        self._engine = status
+        if status.writer_id is not None:
+            leader = status.writer_id, status.term
             self._leader_changes += leader != self._leader
             self._leader = leader
 
@@ -133,7 +133,7 @@ class Metrics:
         values = {**self._of_calls(), **self._of_node(status), **_of_raft(status)}
         values["namestore_clock_offset_seconds"] = {
             (peer.node_id,): peer.clock_ahead_ms / 1000
-            for peer in (self._replica.peers if self._replica is not None else ())
+            for peer in (self._engine.peers if self._engine is not None else ())
             if peer.clock_ahead_ms is not None
         }
         values["namestore_raft_leader_changes_total"] = self._leader_changes
@@ -142,7 +142,7 @@ class Metrics:
             deadline = time.monotonic() + _READ_S_MAX
             values["namestore_names"] = await self._node.read_in_thread(_name_counts, deadline)
         calls = {(method,): found for method, found in self._node.metrics.durations.items()}
-        syncs = {} if self._replica is None else {(): self._replica.syncs}
+        syncs = {} if self._engine is None else {(): self._engine.syncs}
         durations: dict[str, Mapping[Any, Durations]] = {
             "namestore_call_duration_seconds": calls,
             "namestore_wal_sync_duration_seconds": syncs,

@@ -26,8 +26,6 @@ from namestore.core.values import StateMeta
 from namestore.engine import Engine, Role
 from namestore.errors import ConfigError, DiskDamaged, NamestoreError
 from namestore.logs import get_logger
-from namestore.raft.apply import MEMBERSHIP_KEY
-from namestore.server.service.export import cluster_id
 from namestore.server.service.node import Node
 from namestore.server.service.status import BackupStatus
 from namestore.storage.interfaces import LogEntry
@@ -52,7 +50,7 @@ class Archiver:
     """Archives the log and the state while this node leads. Belongs to one event loop.
 
     Args:
-        replica: This node's replica.
+        engine: This node's engine.
         chunks: Yields the chunks of a backup of the present state; see `core.backup.chunks`.
         config: The configuration of the backup.
         log: The directory of the node's log.
@@ -62,7 +60,7 @@ class Archiver:
 
     def __init__(
         self,
-        replica: Engine,
+        engine: Engine,
         chunks: Callable[[], AsyncGenerator[bytes, None]],
         config: BackupConfig,
         log: Path,
@@ -70,7 +68,7 @@ class Archiver:
         *,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self._replica = replica
+        self._engine = engine
         self._chunks = chunks
         self._config = config
         self._log_directory = log
@@ -113,13 +111,13 @@ class Archiver:
             return
         try:
             await self._read_after(self._end)  # an interrupted round may have lost what it read
-            await self._archive_log(self._archive, Moment.of(self._replica.meta))
+            await self._archive_log(self._archive, Moment.of(self._engine.meta))
         except Exception as error:  # noqa: BLE001  # reported, not raised
             self._failed("backup.log_not_archived", error)
 
     async def round(self) -> None:
         """Archives new log entries, and starts to archive the state if that is due."""
-        now, status = self._clock(), self._replica.status()
+        now, status = self._clock(), self._engine.status()
         if status.role is not Role.LEADER or not status.serving:
             self._leads_since = self._stateless_since = self._archive = None
             self._status.warnings = ()
@@ -158,11 +156,9 @@ class Archiver:
 
         Continues there if this node's log reaches back that far.
         """
-        with self._replica.view([MEMBERSHIP_KEY]) as view:
-            cluster = cluster_id(view)
         # In a thread, because a folder on another machine may hang.
         store = await asyncio.to_thread(ObjectStore.open, self._config.to, create=True)
-        archive = Archive(store, cluster)
+        archive = Archive(store, self._engine.status().cluster_id)
         bases = await archive.bases()
         self._pieces = {}
         try:
@@ -275,7 +271,7 @@ async def _ends_of_log(archive: Archive, bases: Sequence[Moment]) -> list[Moment
 
 
 def archiver_of(
-    replica: Engine,
+    engine: Engine,
     node: Node,
     config: ClusterConfig,
     node_id: str,
@@ -295,4 +291,4 @@ def archiver_of(
                 yield message.data
 
     log = config.node(node_id).data_dir / "log"
-    return Archiver(replica, chunks, config.backup, log, node.backup_status, clock=clock)
+    return Archiver(engine, chunks, config.backup, log, node.backup_status, clock=clock)

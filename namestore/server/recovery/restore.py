@@ -35,7 +35,7 @@ from namestore.errors import (
     Unavailable,
 )
 from namestore.logs import get_logger
-from namestore.raft.node import open_replica
+from namestore.raft.node import open_engine
 from namestore.raft.raft import KIND_COMMANDS
 from namestore.server.service.node import Node
 from namestore.storage.data_dir import DataDirectory, forget_restore, restoring
@@ -214,13 +214,13 @@ async def begin(config: ClusterConfig, node_id: str, state: RebuiltState) -> Non
     """
     failures: list[Exception] = []
     alone = replace(config, nodes=(config.node(node_id),))
-    replica = open_replica(alone, node_id, on_fatal=failures.append)
-    await asyncio.to_thread(replica.start)
+    engine = open_engine(alone, node_id, on_fatal=failures.append)
+    await asyncio.to_thread(engine.start)
     try:
-        if len(replica.status().members) > 1:
+        if len(engine.status().members) > 1:
             forget_restore(config.node(node_id).data_dir)
             raise _not_new(config.node(node_id).data_dir)
-        node = Node(replica, alone, node_id)
+        node = Node(engine, alone, node_id)
         for chunk in state.chunks():
             while not failures:
                 try:
@@ -229,7 +229,7 @@ async def begin(config: ClusterConfig, node_id: str, state: RebuiltState) -> Non
                 except (Unavailable, OutcomeUnknown):  # a chunk may come twice
                     await asyncio.sleep(_RETRY_S)
     finally:
-        await asyncio.to_thread(replica.stop, _STOP_S)
+        await asyncio.to_thread(engine.stop, _STOP_S)
     if failures:
         raise failures[0]
     _log.info("restore.complete", state=describe(Moment.of(state.meta)))

@@ -90,7 +90,7 @@ class Housekeeping:
     from two nodes that both believe that they lead. A round does a bounded amount of work.
 
     Args:
-        replica: This node's replica.
+        engine: This node's engine.
         proposer: Reads and proposes.
         history: How far back history reaches. None: the cluster's last setting applies.
         clock: Returns monotonic seconds.
@@ -99,14 +99,14 @@ class Housekeeping:
 
     def __init__(
         self,
-        replica: Engine,
+        engine: Engine,
         proposer: policy_rollout.Proposer,
         history: HistoryConfig | None = None,
         *,
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
-        self._replica = replica
+        self._engine = engine
         self._proposer = proposer
         self._history = history
         self._clock = clock
@@ -125,8 +125,8 @@ class Housekeeping:
 
     async def round(self) -> float:
         """Does a bounded part of the work that is due. Returns the seconds until the next round."""
-        status = self._replica.status()
-        if status.role is not Role.LEADER:
+        status = self._engine.status()
+        if not status.does_housekeeping:
             self._seen.clear()
             self._adopted.clear()
             return PAUSE_S
@@ -270,12 +270,12 @@ class DiskMonitor:
 
 
 async def leave_leadership(
-    replica: Engine, disk: DiskMonitor, hand_over: Callable[[float], Awaitable[None]]
+    engine: Engine, disk: DiskMonitor, hand_over: Callable[[float], Awaitable[None]]
 ) -> None:
     """Transfers leadership away while the disk is full or slow. Another node's may be better.
 
     Args:
-        replica: This node's replica.
+        engine: This node's engine.
         disk: The monitor of this node's disk.
         hand_over: Tries to transfer leadership within a number of seconds.
     """
@@ -283,7 +283,7 @@ async def leave_leadership(
     keep_s, troubled_at = _KEEP_S_MIN, clock()
     while True:
         await asyncio.sleep(_LEADERSHIP_CHECK_S)
-        status = replica.status()
+        status = engine.status()
         if not (disk.is_full or status.disk_is_slow):
             # Without writes, a node cannot know whether its disk is slow.
             if clock() - troubled_at > _KEEP_S_MAX:

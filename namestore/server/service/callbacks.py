@@ -4,7 +4,7 @@ Waking an event loop from another thread costs a system call and a switch of the
 When a log entry is applied, many callers get their answers together, so one wake-up runs all
 waiting callbacks.
 
-Invariant: each reply comes exactly once, at its deadline at the latest, even if the replica never
+Invariant: each reply comes exactly once, at its deadline at the latest, even if the engine never
 answers or the caller has left.
 """
 
@@ -64,7 +64,7 @@ class CallbackQueue:
 
 
 class Pending(Generic[T]):
-    """A reply that the replica owes. Created on the loop; any thread can call `post`.
+    """A reply that the engine owes. Created on the loop; any thread can call `post`.
 
     Args:
         callbacks: The callback queue of the running loop.
@@ -86,7 +86,7 @@ class Pending(Generic[T]):
         self._timer = callbacks.loop.call_later(max(0.0, timeout), self._expire)
 
     def post(self, result: T | NamestoreError) -> None:
-        """Accepts the replica's answer."""
+        """Accepts the engine's answer."""
         self._callbacks.post(partial(self.settle, result))
 
     def settle(self, result: T | NamestoreError) -> None:

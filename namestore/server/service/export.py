@@ -20,9 +20,8 @@ from contextlib import AbstractContextManager, ExitStack
 from typing import Any, Generic, Protocol, TypeVar
 
 from namestore.core import backup, queries
+from namestore.engine import Engine
 from namestore.errors import NamestoreError, Overloaded, StorageError
-from namestore.raft.apply import MEMBERSHIP_KEY
-from namestore.raft.membership import decode_membership
 from namestore.rpc import requests, responses
 from namestore.server.service.admission import shutting_down
 from namestore.storage.interfaces import StateView
@@ -38,8 +37,6 @@ _PAGE_NAMES_MAX = 1000
 _PAGE_BYTES_MAX = 512 * 1024
 
 PageT = TypeVar("PageT")
-
-OpenView = Callable[[], AbstractContextManager[StateView]]
 
 
 class Host(Protocol):
@@ -59,12 +56,12 @@ class Exports:
 
     Args:
         host: The node.
-        open_view: Opens a view of the replica.
+        engine: The engine whose state they read.
     """
 
-    def __init__(self, host: Host, open_view: OpenView) -> None:
+    def __init__(self, host: Host, engine: Engine) -> None:
         self._host = host
-        self._open_view = open_view
+        self._engine = engine
         self._open: dict[_PagedView[Any], None] = {}  # the oldest first
         self._turn = asyncio.Lock()
         self._pause_until = 0.0
@@ -90,7 +87,9 @@ class Exports:
     ) -> AsyncGenerator[cluster_pb2.BackupChunk, None]:
         """Yields the chunks of a backup. Otherwise like `export`."""
         del request
-        return self._pages(backup_pages, timeout)
+        return self._pages(
+            lambda view: backup_pages(view, self._engine.status().cluster_id), timeout
+        )
 
     async def _pages(
         self, pages: Callable[[StateView], Iterator[PageT]], timeout: float
@@ -119,7 +118,7 @@ class Exports:
             self._check_count()
             await self._host.catch_up(timeout)
             self._check_count()  # others may have started meanwhile
-            view = _PagedView(self._open_view(), pages)
+            view = _PagedView(self._engine.view(), pages)
             self._open[view] = None
             view.timer = asyncio.get_running_loop().call_later(
                 DURATION_S_MAX, self._end, view, _too_long()
@@ -184,7 +183,7 @@ class _PagedView(Generic[PageT]):
         try:
             return next(self._pages, None)
         except StorageError:
-            self._resources.__exit__(*sys.exc_info())  # the replica must learn about damage
+            self._resources.__exit__(*sys.exc_info())  # the engine must learn about damage
             raise
         finally:
             self._close_if_ended()
@@ -222,17 +221,10 @@ def export_pages(view: StateView, prefix: str) -> Iterator[pb.ExportResponse]:
     yield page
 
 
-def backup_pages(view: StateView) -> Iterator[cluster_pb2.BackupChunk]:
+def backup_pages(view: StateView, cluster_id: str) -> Iterator[cluster_pb2.BackupChunk]:
     """Yields all chunks of a backup."""
-    cluster = cluster_id(view)
     for chunk in backup.chunks(view, view.meta):
-        yield cluster_pb2.BackupChunk(data=chunk, cluster_id=cluster)
-
-
-def cluster_id(view: StateView) -> str:
-    """Returns the id of the cluster, or an empty string if it has not begun yet."""
-    (members,) = view.get_many([MEMBERSHIP_KEY])
-    return "" if members is None else decode_membership(members).cluster_id
+        yield cluster_pb2.BackupChunk(data=chunk, cluster_id=cluster_id)
 
 
 def _empty_page(view: StateView) -> pb.ExportResponse:

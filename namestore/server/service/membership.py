@@ -1,7 +1,7 @@
 """Membership changes and leadership transfers, as requested by operators.
 
 This module checks what it can check without the cluster; the leader decides. Invariant: a request
-that was passed to the replica ends with the replica's answer or with `OutcomeUnknown`. Repeating a
+that was passed to the engine ends with the engine's answer or with `OutcomeUnknown`. Repeating a
 request is always safe: it joins a change that is done or in progress.
 """
 
@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager
 from typing import TypeVar
 
 from namestore.config import split_address, unusable_node_id
-from namestore.engine import Engine, MemberInfo
+from namestore.engine import Engine, MemberInfo, RaftControls
 from namestore.errors import ConfigError, InvalidRequest, OutcomeUnknown
 from namestore.rpc.requests import check_known
 from namestore.server.service.callbacks import CallbackQueue, PendingFuture
@@ -28,18 +28,18 @@ class MembershipChanges:
     """`AddMember`, `RemoveMember` and `TransferLeadership` on one node.
 
     Args:
-        replica: Forwards the requests to the leader.
+        engine: Forwards the requests to the leader.
         callbacks: The callback queue of the event loop.
         unmeasured: See `Node.unmeasured`.
     """
 
     def __init__(
         self,
-        replica: Engine,
+        engine: Engine,
         callbacks: CallbackQueue,
         unmeasured: Callable[[str], AbstractContextManager[None]],
     ) -> None:
-        self._replica = replica
+        self._engine = engine
         self._callbacks = callbacks
         self._unmeasured = unmeasured
 
@@ -50,8 +50,9 @@ class MembershipChanges:
         with self._unmeasured("AddMember"):
             check_known(request)
             member = self._checked_member(request.member)
+            controls = self._controls()
             reply: PendingFuture[Members] = self._reply(timeout, "Status shows the members")
-            self._replica.add_member(member, replica_timeout(timeout), reply.post)
+            controls.add_member(member, replica_timeout(timeout), reply.post)
             return pb.AddMemberResponse(members=map(member_message, await reply.future))
 
     async def remove_member(
@@ -61,8 +62,9 @@ class MembershipChanges:
         with self._unmeasured("RemoveMember"):
             check_known(request)
             node_id = _checked_id(request.node_id, "node_id")
+            controls = self._controls()
             reply: PendingFuture[Members] = self._reply(timeout, "Status shows the members")
-            self._replica.remove_member(node_id, replica_timeout(timeout), reply.post)
+            controls.remove_member(node_id, replica_timeout(timeout), reply.post)
             return pb.RemoveMemberResponse(members=map(member_message, await reply.future))
 
     async def transfer_leadership(
@@ -80,9 +82,15 @@ class MembershipChanges:
 
         Returns the new leader's id.
         """
+        controls = self._controls()
         reply: PendingFuture[str] = self._reply(timeout, "Status shows who leads")
-        self._replica.transfer_leadership(node_id, replica_timeout(timeout), reply.post)
+        controls.transfer_leadership(node_id, replica_timeout(timeout), reply.post)
         return await reply.future
+
+    def _controls(self) -> RaftControls:
+        if not isinstance(self._engine, RaftControls):
+            raise InvalidRequest("this registry does not run on Raft, so it has no members")
+        return self._engine
 
     def _reply(self, timeout: float, advice: str) -> PendingFuture[T]:
         def late() -> OutcomeUnknown:
@@ -99,7 +107,7 @@ class MembershipChanges:
         addresses = {"raft_address": member.raft_address, "grpc_address": member.grpc_address}
         for field, address in addresses.items():
             _check_address(address, f"member.{field}")
-            for other in self._replica.status().members:
+            for other in self._engine.status().members:
                 taken = (other.raft_address, other.grpc_address)
                 if other.node_id != node_id and address in taken:
                     raise InvalidRequest(

@@ -6,8 +6,8 @@ messages of a stream, and raises `NamestoreError`. Writes also take `by`, the na
 Calls may be concurrent and can be cancelled at any time; a cancelled write may still be applied.
 
 Invariants: the node checks each call against the limits of the contract before it does any work for
-it, and answers it within its timeout. A write that was passed to the replica ends with the
-replica's answer or with `OutcomeUnknown`, never with a guess.
+it, and answers it within its timeout. A write that was passed to the engine ends with the
+engine's answer or with `OutcomeUnknown`, never with a guess.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from namestore.core.backup import restore_command
 from namestore.core.commands import Register, encode_command, names_count, sent_by
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.values import Decision, Verdict
-from namestore.engine import Engine, EngineStatus, Role
+from namestore.engine import Engine, EngineStatus, RaftControls, Role
 from namestore.errors import ChangeUnderWay, NamestoreError, OutcomeUnknown, StaleFence
 from namestore.logs import get_logger
 from namestore.rpc import requests, responses
@@ -56,7 +56,7 @@ class Node:
     """Implements `NameRegistry`, `Namespaces` and `Cluster`. Belongs to one event loop.
 
     Args:
-        replica: The node's replica. The caller starts and stops it.
+        engine: The node's engine. The caller starts and stops it.
         config: The configuration of the whole cluster.
         node_id: The id of this node.
         clock: Returns monotonic seconds.
@@ -74,7 +74,7 @@ class Node:
 
     def __init__(
         self,
-        replica: Engine,
+        engine: Engine,
         config: ClusterConfig,
         node_id: str,
         *,
@@ -82,32 +82,33 @@ class Node:
         wall_clock: Callable[[], float] = time.time,
         caller_warnings: Callable[[], Sequence[str]] = tuple,
     ) -> None:
-        self._replica = replica
+        self._engine = engine
         self._node_id = node_id
         self._history = config.history
         self._clock = clock
         self._caller_warnings = caller_warnings
         callbacks = CallbackQueue()
-        self.reads = ReadPath(replica, Admission(config.limits, clock), callbacks, clock)
+        self.reads = ReadPath(engine, Admission(config.limits, clock), callbacks, clock)
         self.writes = WritePath(
-            replica,
+            engine,
             Admission(config.limits, clock),
             Admission(config.limits, clock),
             self.reads,
             callbacks,
             clock,
         )
-        self.disk = background.DiskMonitor(config.node(node_id).data_dir, replica.refuse_proposals)
+        refuse = engine.refuse_proposals if isinstance(engine, RaftControls) else lambda _: None
+        self.disk = background.DiskMonitor(config.node(node_id).data_dir, refuse)
         self.backup_status = BackupStatus()
         self.metrics = CallMetrics(clock)
         self._report = StatusReport(config, node_id, clock, wall_clock)
 
-        self._exports = Exports(self, replica.view)
+        self._exports = Exports(self, engine)
         self.export = self._exports.export
         self.backup = self._exports.backup
-        self._watches = Watches(self, replica, callbacks, config.limits.watchers_max, clock)
+        self._watches = Watches(self, engine, callbacks, config.limits.watchers_max, clock)
         self.watch = self._watches.watch
-        self._members = MembershipChanges(replica, callbacks, self.unmeasured)
+        self._members = MembershipChanges(engine, callbacks, self.unmeasured)
         self.add_member = self._members.add_member
         self.remove_member = self._members.remove_member
         self.transfer_leadership = self._members.transfer_leadership
@@ -280,7 +281,7 @@ class Node:
         It waits for no other node, and works during a drain.
         """
         del request, timeout
-        status = self._replica.status()
+        status = self._engine.status()
         serving, warnings = self._health(status)
         warnings = *warnings, *self._caller_warnings()
         response = self._report.response(status, self.metrics.figures(), warnings)
@@ -304,7 +305,7 @@ class Node:
 
     def health(self) -> tuple[bool, tuple[str, ...]]:
         """Returns whether the node can answer calls now, and warnings for operators."""
-        return self._health(self._replica.status())
+        return self._health(self._engine.status())
 
     def _health(self, status: EngineStatus) -> tuple[bool, tuple[str, ...]]:
         serving = not self.is_draining and status.serving
@@ -313,17 +314,15 @@ class Node:
 
     async def run_background(self) -> None:
         """Runs the node's background tasks until it is cancelled."""
-        housekeeping = background.Housekeeping(
-            self._replica, self, self._history, clock=self._clock
-        )
+        housekeeping = background.Housekeeping(self._engine, self, self._history, clock=self._clock)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(housekeeping.run())
             tasks.create_task(self.disk.run())
-            tasks.create_task(background.leave_leadership(self._replica, self.disk, self.hand_over))
+            tasks.create_task(background.leave_leadership(self._engine, self.disk, self.hand_over))
 
     async def hand_over(self, timeout: float) -> None:
         """Transfers leadership to another node, if this one leads and has peers."""
-        status = self._replica.status()
+        status = self._engine.status()
         if status.role is not Role.LEADER or not status.peers:
             return
         try:

@@ -50,10 +50,10 @@ _SCAN_CHECK_EVERY = 256
 
 
 class ReadPath:
-    """Reads a replica's state. Belongs to one event loop.
+    """Reads an engine's state. Belongs to one event loop.
 
     Args:
-        replica: The replica to read.
+        engine: The engine to read.
         admission: Limits reads. They are counted separately from writes and do not displace them.
         callbacks: The callback queue of the event loop.
         clock: Returns monotonic seconds.
@@ -61,15 +61,15 @@ class ReadPath:
 
     def __init__(
         self,
-        replica: Engine,
+        engine: Engine,
         admission: Admission,
         callbacks: CallbackQueue,
         clock: Callable[[], float],
     ) -> None:
-        self._replica = replica
+        self._engine = engine
         self._admission = admission
         self._clock = clock
-        self._barriers = ReadBarriers(replica, callbacks)
+        self._barriers = ReadBarriers(engine, callbacks)
         self._pages = 0
         # Separate from the loop's own threads, which may all be reading pages, because writes wait
         # for these checks.
@@ -159,12 +159,12 @@ class ReadPath:
 
         Without policies it covers only the names in `only`, if any.
         """
-        if only and not self._replica.meta.namespace_count:
-            with self._replica.view(name_keys(only)) as view:
+        if only and not self._engine.meta.namespace_count:
+            with self._engine.view(name_keys(only)) as view:
                 if not view.meta.namespace_count:
                     yield view
                     return
-        with self._replica.view() as view:
+        with self._engine.view() as view:
             yield view
 
     def _read_while_wanted(
@@ -242,14 +242,14 @@ class _Batch:
 class ReadBarriers:
     """Issues one barrier at a time, and shares it among the waiting reads."""
 
-    def __init__(self, replica: Engine, callbacks: CallbackQueue) -> None:
-        self._replica = replica
+    def __init__(self, engine: Engine, callbacks: CallbackQueue) -> None:
+        self._engine = engine
         self._callbacks = callbacks
         self._under_way = False
         self._next: _Batch | None = None
 
     async def wait(self, timeout: float) -> None:
-        """Waits until the replica's state reflects every write answered before this call.
+        """Waits until the engine's state reflects every write answered before this call.
 
         Args:
             timeout: Seconds.
@@ -278,8 +278,8 @@ class ReadBarriers:
         self._under_way = True
         barrier: PendingFuture[None] = PendingFuture(self._callbacks, timeout, self._late)
         barrier.future.add_done_callback(lambda future: self._passed(future, batch))
-        # The replica gets a little less time, so that its more precise error arrives first.
-        self._replica.read_barrier(max(0.0, timeout * 0.9), barrier.post)
+        # The engine gets a little less time, so that its more precise error arrives first.
+        self._engine.read_barrier(max(0.0, timeout * 0.9), barrier.post)
 
     def _passed(self, future: asyncio.Future[None], batch: _Batch) -> None:
         self._under_way = False
@@ -290,7 +290,7 @@ class ReadBarriers:
             self._issue()
 
     def _late(self) -> NamestoreError:
-        if not self._replica.status().has_quorum:
+        if not self._engine.status().has_quorum:
             return NoQuorum("this node is not connected to a majority of the cluster")
         return NoLeader("no leader confirmed its leadership in time")
 

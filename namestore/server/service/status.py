@@ -77,7 +77,7 @@ class StatusReport:
         self, status: EngineStatus, figures: CallFigures, warnings: Iterable[str]
     ) -> pb.StatusResponse:
         """Returns the present status."""
-        leader_id = status.leader_id or ""
+        leader_id = status.writer_id or ""
         response = pb.StatusResponse(
             node_id=status.node_id,
             cluster_name=self._cluster_name,
@@ -106,7 +106,7 @@ class StatusReport:
         return response
 
     def warnings(self, status: EngineStatus) -> tuple[str, ...]:
-        """Returns the replica's warnings, and where the configuration and the members differ.
+        """Returns the engine's warnings, and where the configuration and the members differ.
 
         The configurations of two nodes may contain different addresses for good reasons. So an
         address is worth a warning only if this node cannot reach the member there.

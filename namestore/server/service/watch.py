@@ -97,7 +97,7 @@ class Watches:
 
     Args:
         host: The node.
-        replica: The replica whose changes they follow.
+        engine: The engine whose changes they follow.
         callbacks: The callback queue of the event loop.
         watchers_max: Maximum number of watchers. Further ones are refused with `Overloaded`.
         clock: Returns monotonic seconds.
@@ -107,21 +107,21 @@ class Watches:
     def __init__(
         self,
         host: Host,
-        replica: Engine,
+        engine: Engine,
         callbacks: CallbackQueue,
         watchers_max: int,
         clock: Callable[[], float],
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
         self._host = host
-        self._replica = replica
+        self._engine = engine
         self._callbacks = callbacks
         self._watchers_max = watchers_max
         self._clock = clock
         self._sleep = sleep
         # In the order of arrival, in which they are woken.
         self._watchers: dict[_Watcher, None] = {}
-        self._events = EventReader(host, replica, clock)
+        self._events = EventReader(host, engine, clock)
         self._will_wake = False
         self._ticks = False
         self._in_touch = True
@@ -182,7 +182,7 @@ class Watches:
             )
         if not self._ticks:
             self._tick_later()
-            self._replica.on_change(self._changed)
+            self._engine.on_change(self._changed)
             self._in_touch_at = self._clock()
         self._watchers[watcher] = None
 
@@ -192,18 +192,18 @@ class Watches:
             # Like any call, it may wait for a leader. A caller that squashes may come from a node
             # that skipped changes which this node has not applied yet. So this node must catch up
             # with them.
-            if what.squash or not self._replica.status().serving:
+            if what.squash or not self._engine.status().serving:
                 await self._host.catch_up(timeout)
             self._in_touch, self._in_touch_at = True, self._clock()
-            check_kept(asked, self._replica.meta)
+            check_kept(asked, self._engine.meta)
             return asked
         # The feed starts with new changes. If this node led, served and had applied everything
         # committed when the call came, its revision at that time is exact. Otherwise the barrier
         # provides the registry's revision at some moment after the call came.
-        before = self._replica.status()
+        before = self._engine.status()
         await self._host.catch_up(timeout)
         self._in_touch, self._in_touch_at = True, self._clock()
-        after = self._replica.status()
+        after = self._engine.status()
         led = before.role is Role.LEADER and (after.role, after.term) == (Role.LEADER, before.term)
         exact = led and before.serving and before.applied_index >= before.commit_index
         return (before if exact else after).meta.revision + 1
@@ -230,7 +230,7 @@ class Watches:
                 yield self._progress(watcher, next_revision, caught_up=part.caught_up)
             if part.messages and part.caught_up:
                 await self._sleep(min((len(self._watchers) - 1) * PAUSE_S, PAUSE_S_MAX))
-            if part.caught_up or next_revision > self._replica.meta.revision:
+            if part.caught_up or next_revision > self._engine.meta.revision:
                 await watcher.wake.wait()
 
     def _progress(self, watcher: _Watcher, next_revision: int, *, caught_up: bool) -> pb.Event:
@@ -247,7 +247,7 @@ class Watches:
     # -- waking -----------------------------------------------------------------------------------
 
     def _changed(self) -> None:
-        """Called on the replica's thread when the state has changed."""
+        """Called on the engine's thread when the state has changed."""
         if self._watchers and not self._will_wake:
             self._will_wake = True
             self._callbacks.post(self._wake_all)
@@ -268,12 +268,12 @@ class Watches:
             self._tick_later()
             self.check_time()
         else:
-            self._replica.on_change(None)
+            self._engine.on_change(None)
 
     def check_time(self) -> None:
         """Sends progress that is due. Ends all feeds if the node is out of touch for too long."""
         now = self._clock()
-        self._in_touch = self._replica.status().serving
+        self._in_touch = self._engine.status().serving
         if self._in_touch:
             self._in_touch_at = now
         elif now - self._in_touch_at > OUT_OF_TOUCH_S_MAX:
@@ -283,12 +283,12 @@ class Watches:
                 watcher.wake.set()
 
     def _why_out_of_touch(self) -> NamestoreError:
-        status = self._replica.status()
+        status = self._engine.status()
         if not status.has_quorum:
             return NoQuorum(
                 "this node is not connected to a majority of the cluster; use another one"
             )
-        if status.leader_id is not None:
+        if status.writer_id is not None:
             return NoLeader("this node lags behind its leader; retry, or use another one")
         return NoLeader("this node knows no leader; retry, or use another one")
 
@@ -348,13 +348,13 @@ class EventReader:
 
     Args:
         host: The node.
-        replica: The replica whose events they are.
+        engine: The engine whose events they are.
         clock: Returns monotonic seconds.
     """
 
-    def __init__(self, host: Host, replica: Engine, clock: Callable[[], float]) -> None:
+    def __init__(self, host: Host, engine: Engine, clock: Callable[[], float]) -> None:
         self._host = host
-        self._replica = replica
+        self._engine = engine
         self._clock = clock
         self._recent: RecentEvents | None = None
         self._extending = asyncio.Lock()
@@ -374,10 +374,10 @@ class EventReader:
         """
         recent = self._recent
         if recent is None:
-            recent = self._recent = RecentEvents(self._replica.meta.revision + 1)
+            recent = self._recent = RecentEvents(self._engine.meta.revision + 1)
         if squash or from_revision < recent.first_revision:
             return await self._read_older(what, from_revision, squash=squash)
-        if self._replica.meta.revision >= recent.next_revision:
+        if self._engine.meta.revision >= recent.next_revision:
             recent = await self._read_recent()
             if from_revision < recent.first_revision:
                 return await self._read_older(what, from_revision, squash=False)
@@ -402,14 +402,14 @@ class EventReader:
     async def _read_recent(self) -> RecentEvents:
         """Adds all events that this node has applied. Concurrent callers wait for it."""
         async with self._extending:
-            recent = self._recent or RecentEvents(self._replica.meta.revision + 1)
-            head = self._replica.meta.revision
+            recent = self._recent or RecentEvents(self._engine.meta.revision + 1)
+            head = self._engine.meta.revision
             if head - recent.next_revision >= RECENT_EVENTS_MAX:
                 # No watcher kept up. Those that are behind read the rest themselves.
                 recent = RecentEvents(head - STEP_EVENTS_MAX)
             while recent.next_revision <= head:
                 if not await self._extend(recent, head):
-                    recent = RecentEvents(self._replica.meta.revision + 1)
+                    recent = RecentEvents(self._engine.meta.revision + 1)
                     break
             self._recent = recent
             return recent
@@ -423,7 +423,7 @@ class EventReader:
             return [(_subject(event), event_message(event)) for event in events]
 
         if count <= _EVENTS_ON_LOOP_MAX:
-            with self._replica.view() as view:
+            with self._engine.view() as view:
                 events = read(view)
         else:
             events = await self._host.read_in_thread(read, self._clock() + _READ_S_MAX)

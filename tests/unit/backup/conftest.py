@@ -17,7 +17,7 @@ from namestore.backup.log_reader import EntriesGone, LogReader
 from namestore.config import BackupConfig, ClusterConfig, RaftConfig, dev_config
 from namestore.core import backup
 from namestore.errors import Refused
-from namestore.raft.node import open_replica
+from namestore.raft.node import open_engine
 from namestore.rpc.request_ids import draw_request_id
 from namestore.server.recovery.archiver import Archiver, archiver_of
 from namestore.server.service.node import Node
@@ -42,7 +42,7 @@ class Registry:
     def __init__(self, config: ClusterConfig, seed: int = 0) -> None:
         assert config.backup is not None
         self.config, self.url = config, config.backup.to
-        self.replica = open_replica(config, "dev", on_fatal=lambda _: None)
+        self.replica = open_engine(config, "dev", on_fatal=lambda _: None)
         self.replica.start()
         self.node = Node(self.replica, config, "dev")
         self.random = random.Random(seed)

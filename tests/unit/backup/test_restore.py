@@ -18,7 +18,7 @@ from namestore.config import ClusterConfig, RaftConfig, dev_config
 from namestore.core import backup
 from namestore.core.values import StateMeta
 from namestore.errors import ConfigError, StorageError, Unavailable
-from namestore.raft.node import open_replica
+from namestore.raft.node import open_engine
 from namestore.server.main import serve
 from namestore.server.recovery.recover import recover_alone
 from namestore.server.recovery.restore import BackupCheck, restore
@@ -81,7 +81,7 @@ async def test_a_refused_restore_leaves_the_node_as_it_was(
     await registry.begun()
     two = SimpleNamespace(members=("dev", "other"))
     member = SimpleNamespace(start=lambda: None, stop=lambda _: None, status=lambda: two)
-    monkeypatch.setattr("namestore.server.recovery.restore.open_replica", lambda *_, **__: member)
+    monkeypatch.setattr("namestore.server.recovery.restore.open_engine", lambda *_, **__: member)
     with pytest.raises(StorageError, match="has data"):
         await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
     check_restored(new_config.node("dev").data_dir)
@@ -97,12 +97,12 @@ async def test_no_empty_cluster_takes_the_place_of_one_with_a_backup(
     quick = RaftConfig(heartbeat_ms=10, election_timeout_ms_min=50, election_timeout_ms_max=100)
     config = replace(new_config, raft=quick)
     waits = BackupCheck(registry.config.backup)
-    replica = open_replica(config, "dev", on_fatal=lambda _: None, waits=waits)
+    replica = open_engine(config, "dev", on_fatal=lambda _: None, waits=waits)
     await asyncio.to_thread(replica.start)
     await asyncio.sleep(0.5)
     status = replica.status()
     await asyncio.to_thread(replica.stop, 30)
-    assert (status.leader_id, "--restore" in " ".join(status.warnings)) == (None, True)
+    assert (status.writer_id, "--restore" in " ".join(status.warnings)) == (None, True)
 
 
 def test_no_cluster_begins_until_its_backup_can_be_read(

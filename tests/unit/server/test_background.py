@@ -19,7 +19,7 @@ from namestore.core.keys import EXPIRY_PREFIX, expiry_key, number
 from namestore.core.policy import Policy, Profile
 from namestore.core.queries import events, namespace_state
 from namestore.core.values import NamespaceState, encode_policy
-from namestore.engine import PeerInfo, Role
+from namestore.engine import PeerInfo
 from namestore.server.service import background, policy_rollout
 from namestore.server.service.background import EXPIRED_AT_ONCE, PAUSE_S, Housekeeping
 from namestore.server.service.node import Node
@@ -174,7 +174,7 @@ async def test_a_reservation_that_only_seems_expired_stays(house: House) -> None
 
 @pytest.mark.parametrize(
     ("status", "looks_again_soon"),
-    (({"role": Role.FOLLOWER}, False), ({"log_time_ms": None}, True)),
+    (({"does_housekeeping": False}, False), ({"log_time_ms": None}, True)),
 )
 async def test_only_a_leader_that_knows_the_time_frees_reservations(
     house: House, status: dict[str, Any], looks_again_soon: bool
@@ -241,7 +241,7 @@ async def test_what_goes_wrong_is_tried_again(
     house.reserve("a")
     house.pass_seconds(60)
     house.replica.switches.quorum = False
-    leads = replace(house.replica.status(), role=Role.LEADER, log_time_ms=9_000_000)
+    leads = replace(house.replica.status(), does_housekeeping=True, log_time_ms=9_000_000)
     monkeypatch.setattr(house.replica, "status", lambda: leads)
     assert await house.keeping.round() >= 0.5
     with monkeypatch.context() as patch:
