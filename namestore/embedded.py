@@ -23,6 +23,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from namestore import needs_server  # noqa: F401
 from namestore.client import async_client
 from namestore.client.local import LocalNetwork, SessionStream
 from namestore.client.portal import portal
@@ -37,15 +38,14 @@ from namestore.errors import (
     NoLeader,
 )
 from namestore.raft.node import open_engine
-from namestore.server.service.node import Node, method_of
+from namestore.rpc.methods import Method
+from namestore.server.service.node import Node
 from namestore.server.service.session import Session
 
 _NODE_ID = "embedded"
 _START_SECONDS = 10.0
 _STOP_SECONDS = 10.0
 _POLL_SECONDS = 0.005
-# Calls that make no sense with a single node.
-_OF_CLUSTERS = frozenset(("AddMember", "RemoveMember", "TransferLeadership"))
 
 _log = logging.getLogger("namestore.embedded")
 
@@ -155,18 +155,18 @@ class _LocalNode:
     def __init__(self, node: Node) -> None:
         self._node = node
 
-    async def call(self, method: str, request: Any, timeout: float) -> Message:
+    async def call(self, method: Method, request: Any, timeout: float) -> Message:
         """See `LocalNode`."""
-        if method in _OF_CLUSTERS:
+        if method.needs_cluster:
             raise InvalidRequest("an embedded registry is a single node without other members")
-        answer: Message = await getattr(self._node, method_of(method))(request, timeout)
+        answer: Message = await getattr(self._node, method.call)(request, timeout)
         return answer
 
     def stream(
-        self, method: str, request: Any, timeout: float
+        self, method: Method, request: Any, timeout: float
     ) -> AsyncGenerator[Message | None, None]:
         """See `LocalNode`."""
-        messages: AsyncGenerator[Message | None, None] = getattr(self._node, method_of(method))(
+        messages: AsyncGenerator[Message | None, None] = getattr(self._node, method.call)(
             request, timeout
         )
         return messages

@@ -24,11 +24,10 @@ from random import Random
 from typing import Any, Literal, NoReturn
 
 from namestore import needs_server  # noqa: F401
-from namestore.client import async_client, methods
+from namestore.client import async_client
 from namestore.client.batcher import Register
 from namestore.client.channel import Channel, Opened
 from namestore.client.connection import Failure, NoAnswer, Silence
-from namestore.client.methods import Method
 from namestore.client.retry import Attempts
 from namestore.client.sync_client import NameStore
 from namestore.config import ClusterConfig, NodeConfig
@@ -44,6 +43,8 @@ from namestore.engine import (
     Step,
 )
 from namestore.errors import InvalidRequest, InvariantViolation, NoQuorum
+from namestore.rpc import methods
+from namestore.rpc.methods import Method
 from namestore.rpc.request_ids import draw_request_id
 from namestore.storage.interfaces import StateView
 from namestore.v1.registry_pb2 import RegisterManyRequest

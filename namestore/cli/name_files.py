@@ -41,7 +41,7 @@ from namestore.cli.output import (
 )
 from namestore.client.values import NameRecord, NewName, Refusal, RegisterResult, value
 from namestore.core.limits import BATCH_REQUESTS_MAX, OWNER_BYTES_MAX
-from namestore.core.names import canonical_name
+from namestore.core.names import normalized_name
 from namestore.errors import InvalidName, NamestoreError, Unavailable
 from namestore.terminal import Progress, emit, tell, writing_output
 
@@ -380,7 +380,7 @@ def _checked(row: Row, prefix: str) -> Row:
     """Adds the prefix and checks the row. The server refuses batches with an invalid name."""
     name, problem = prefix + row.name, row.problem
     try:
-        canonical_name(name)
+        normalized_name(name)
     except InvalidName as error:
         problem = problem or error.message
     if prefix and row.name.startswith(prefix):

@@ -42,7 +42,7 @@ from namestore.client.values import (
     Refusal,
     RegisterResult,
 )
-from namestore.core.names import canonical_name
+from namestore.core.names import normalized_name
 from namestore.errors import InvalidRequest, NamestoreError, NameTaken, OutcomeUnknown, Refused
 from namestore.terminal import tell
 
@@ -167,7 +167,7 @@ def lookup_command(session: Session, names: tuple[str, ...], stale: bool) -> int
     """
 
     def look_up(name: str) -> int:
-        canonical = canonical_name(name)
+        canonical = normalized_name(name)
         found = store.resolve(name, stale=stale)
         value = {
             "name": canonical,
@@ -299,7 +299,7 @@ def release_command(
 
     Use the --owner who holds it.
     """
-    canonical = canonical_name(name)
+    canonical = normalized_name(name)
     with session.store() as store:
         revision = store.release(
             name,
@@ -382,7 +382,7 @@ def history_command(session: Session, name: str, stale: bool) -> int:
 
     The exit code is 1 if nothing is known.
     """
-    canonical = canonical_name(name)
+    canonical = normalized_name(name)
     with session.store() as store:
         history = store.history(name, stale=stale)
     for holding in history.holdings:

@@ -25,7 +25,6 @@ from typing import Any, Self, TypeVar
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 
-from namestore.client import methods
 from namestore.client.batcher import PERMANENT, Lookup, Register
 from namestore.client.channel import Channel
 from namestore.client.connection import Http2Network, Network, NoAnswer, Path, Tls, Token
@@ -82,6 +81,7 @@ from namestore.errors import (
     Unavailable,
     Unreachable,
 )
+from namestore.rpc import methods
 from namestore.rpc.request_ids import REQUEST_ID_BYTES, draw_request_id
 from namestore.v1 import cluster_pb2 as cluster
 from namestore.v1 import namespaces_pb2 as namespaces

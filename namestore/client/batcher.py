@@ -28,7 +28,6 @@ from namestore.client.connection import (
     NoAnswer,
     Silence,
 )
-from namestore.client.methods import SESSION
 from namestore.client.values import (
     Granted,
     LookupResult,
@@ -41,6 +40,7 @@ from namestore.client.values import (
 )
 from namestore.errors import AccessDenied, Overloaded
 from namestore.rpc.errors import error_from_call_error
+from namestore.rpc.methods import METHODS, SESSION
 from namestore.v1 import registry_pb2 as pb
 
 _BATCH_CALLS_MAX = 500
@@ -90,12 +90,6 @@ class Lookup:
 
 
 # Other requests and their answers are protobuf messages.
-_ITEMS: dict[type[Message], str] = {
-    pb.ReleaseRequest: "release",
-    pb.UpdateRequest: "update",
-    pb.ConfirmRequest: "confirm",
-    pb.RenameRequest: "rename",
-}
 Request = Register | Lookup | Message
 
 
@@ -353,7 +347,7 @@ class Batcher:
             entry.future.set_result(result)
         elif kind == "lookup" and isinstance(request, Lookup):
             entry.future.set_result(lookup_result_from(request.name, answer.lookup))
-        elif kind is not None and kind == _ITEMS.get(type(request)):  # type: ignore[arg-type]
+        elif isinstance(request, Message) and kind == METHODS[type(request)].call:
             entry.future.set_result(getattr(answer, kind))
         else:
             self._fail_unfit(entry)
@@ -450,7 +444,7 @@ def _writes(entries: Sequence[_Entry], first: int, timeout_ms: int) -> pb.Sessio
             numbers.append(number)
             registers.append(request)
         else:
-            field = _ITEMS[type(request)]  # type: ignore[index]
+            field = METHODS[type(request)].call  # type: ignore[index]
             message.items.add(id=number, timeout_ms=timeout_ms, **{field: request})
     if registers:
         columns = message.registers

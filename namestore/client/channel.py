@@ -28,7 +28,6 @@ from namestore.client.connection import (
     unary,
 )
 from namestore.client.endpoints import Endpoints
-from namestore.client.methods import STATUS, Method
 from namestore.client.retry import Attempts, blames_endpoint
 from namestore.errors import (
     ClientMisuse,
@@ -38,6 +37,7 @@ from namestore.errors import (
     ShuttingDown,
     Unauthenticated,
 )
+from namestore.rpc.methods import STATUS, Method
 from namestore.v1.cluster_pb2 import StatusRequest, StatusResponse
 from namestore.v1.registry_pb2 import LINEARIZABLE
 

@@ -48,8 +48,8 @@ from h2.exceptions import H2Error, NoAvailableStreamIDError
 from h2.settings import SettingCodes, Settings
 
 from namestore import errors, tracing
-from namestore.client.methods import Method
 from namestore.rpc.errors import DETAILS_KEY, Code, error_from_details
+from namestore.rpc.methods import Method
 
 # Timeout for connecting to an address. If a host has several, each gets half of it.
 CONNECT_SECONDS = 2.0

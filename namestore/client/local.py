@@ -18,9 +18,9 @@ from typing import Any, Protocol
 from google.protobuf.message import Message
 
 from namestore.client.connection import Failure, NoAnswer, Receiver, Silence
-from namestore.client.methods import SESSION, Method
 from namestore.client.portal import portal
 from namestore.errors import ClientMisuse, NamestoreError
+from namestore.rpc.methods import SESSION, Method
 from namestore.v1 import registry_pb2 as pb
 
 # Timeout for the start of a streaming call, if the caller has none.
@@ -45,12 +45,12 @@ class SessionStream(Protocol):
 class LocalNode(Protocol):
     """A node in this process. It is called on the background event loop."""
 
-    async def call(self, method: str, request: Any, timeout: float) -> Message:
-        """Answers a call. `method` is the name of the rpc. Raises `NamestoreError`."""
+    async def call(self, method: Method, request: Any, timeout: float) -> Message:
+        """Answers a call. Raises `NamestoreError`."""
         ...
 
     def stream(
-        self, method: str, request: Any, timeout: float
+        self, method: Method, request: Any, timeout: float
     ) -> AsyncGenerator[Message | None, None]:
         """Answers a streaming call. The message None only means that the call has started."""
         ...
@@ -271,13 +271,11 @@ class _LocalCall:
 
     async def _answer(self, request: Message) -> None:
         node, timeout = self._connection.network.node, self._timeout or _STREAM_BEGINS_SECONDS
-        self._deliver(await node.call(self.method.name, request, timeout))
+        self._deliver(await node.call(self.method, request, timeout))
 
     async def _stream(self, request: Message) -> None:
         node = self._connection.network.node
-        async with aclosing(
-            node.stream(self.method.name, request, _STREAM_BEGINS_SECONDS)
-        ) as messages:
+        async with aclosing(node.stream(self.method, request, _STREAM_BEGINS_SECONDS)) as messages:
             async for message in messages:
                 if message is not None:
                     self._deliver(message)

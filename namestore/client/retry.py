@@ -13,7 +13,6 @@ import logging
 from random import Random
 
 from namestore.client.connection import Failure, NoAnswer, Silence
-from namestore.client.methods import Method
 from namestore.errors import (
     ChangeUnderWay,
     NamestoreError,
@@ -27,6 +26,7 @@ from namestore.errors import (
     Unavailable,
     Unreachable,
 )
+from namestore.rpc.methods import Method
 
 BACKOFF_SECONDS_MIN = 0.02
 BACKOFF_SECONDS_MAX = 1.0

@@ -23,7 +23,6 @@ from google.protobuf.message import Message
 
 from namestore.client.channel import Channel
 from namestore.client.connection import Call, Connection, Failure, NoAnswer, Silence
-from namestore.client.methods import BACKUP, EXPORT, WATCH, Method
 from namestore.client.retry import Backoff
 from namestore.client.values import NameEvent, NameRecord, event_from, record_from, time_from
 from namestore.errors import (
@@ -35,6 +34,7 @@ from namestore.errors import (
     Unauthenticated,
     Unavailable,
 )
+from namestore.rpc.methods import BACKUP, EXPORT, WATCH, Method
 from namestore.v1 import cluster_pb2 as cluster
 from namestore.v1 import registry_pb2 as pb
 

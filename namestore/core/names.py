@@ -38,10 +38,10 @@ def are_plain_names(texts: Sequence[str]) -> bool:
     return lines.count("\n") == len(texts) and _ASCII_NAMES.fullmatch(lines) is not None
 
 
-def canonical_name(text: str) -> str:
-    """Converts a name to canonical form: NFC, with its case kept.
+def normalized_name(text: str) -> str:
+    """Returns a name in NFC, with its case kept. A policy may change it further.
 
-    A canonical name stays unchanged.
+    A normalized name stays unchanged.
 
     Raises:
         InvalidName: `text` is not a name. The message says what is wrong, and where.

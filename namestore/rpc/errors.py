@@ -136,7 +136,7 @@ def error_from_details(details: bytes, code: int, text: str) -> errors.Namestore
         for detail in status.details:
             info = error_details_pb2.ErrorInfo()
             if detail.Unpack(info) and info.domain == DOMAIN:
-                return stated_error(info.reason, code, status.message or text, info.metadata)
+                return _error_for(info.reason, code, status.message or text, info.metadata)
     except DecodeError:  # not a status
         return None
     return None
@@ -144,10 +144,10 @@ def error_from_details(details: bytes, code: int, text: str) -> errors.Namestore
 
 def error_from_call_error(error: pb.CallError) -> errors.NamestoreError:
     """Returns the exception for the error of a session's item."""
-    return stated_error(error.reason, error.code, error.message, error.metadata)
+    return _error_for(error.reason, error.code, error.message, error.metadata)
 
 
-def stated_error(
+def _error_for(
     reason: str, code: int, text: str, metadata: Mapping[str, str]
 ) -> errors.NamestoreError:
     """Returns the exception for the reason and status code sent by a server."""

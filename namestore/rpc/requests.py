@@ -44,8 +44,8 @@ from namestore.core.names import (
     LABEL_BYTES_MAX,
     NAMESPACE,
     are_plain_names,
-    canonical_name,
     is_plain_name,
+    normalized_name,
 )
 from namestore.core.policy import Policy
 from namestore.core.values import encode_policy
@@ -559,7 +559,7 @@ def checked_name(text: str, field: str) -> str:
             field=field,
         )
     try:
-        return canonical_name(text)
+        return normalized_name(text)
     except InvalidName as error:
         where = "" if field == "name" else f"{field}: "
         raise InvalidName(where + error.message, field=field) from None

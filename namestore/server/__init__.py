@@ -1,4 +1,8 @@
-"""The server: one node of a cluster. `main` explains the exit codes."""
+"""The server: one node of a cluster. `main` explains the exit codes.
+
+`service` answers calls, without a network. `access` decides who may call. `grpc`, `http` and
+`console` receive the calls, and `recovery` makes and restores backups. `process` connects them.
+"""
 
 from namestore import needs_server  # noqa: F401
 

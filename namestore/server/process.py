@@ -13,6 +13,7 @@ import asyncio
 import os
 import signal
 import threading
+import time
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -24,6 +25,9 @@ from namestore.config import ClusterConfig, NodeConfig, load, needs_restart
 from namestore.engine import Engine
 from namestore.errors import ConfigError, DiskDamaged, MemberRemoved, NamestoreError
 from namestore.server import EXIT_DONE, EXIT_FAILED, EXIT_FATAL, EXIT_REMOVED, EXIT_STORAGE
+from namestore.server.access.callers import Callers
+from namestore.server.access.limits import CallerLimits
+from namestore.server.access.tls import CertificateFiles, CertificateWarnings
 from namestore.server.console import routes as console
 from namestore.server.grpc.server import REGISTRY_SERVICE, GrpcServer, Health
 from namestore.server.http import monitoring
@@ -68,6 +72,9 @@ class ServerProcess:
         end_process: Ends the process at once, without cleaning up.
         side_task: A task that runs while the node serves. If it raises a `NamestoreError`, the node
             stops.
+
+    Raises:
+        ConfigError: The certificate for callers cannot be used.
     """
 
     def __init__(
@@ -88,6 +95,10 @@ class ServerProcess:
         self._health = Health(REGISTRY_SERVICE)
         self._systemd = Systemd()
         self._has_terminal = os.isatty(_STDERR)
+        # gRPC and HTTP share these, so that a caller has the same rights and limits with both.
+        self._callers = None if config.callers is None else Callers(config.callers)
+        self._certificate = None if config.callers is None else CertificateFiles(config.callers)
+        self._limits = CallerLimits(config.limits.memory_bytes_max)
 
     async def run(self) -> int:
         """Serves until a signal or `stop` ends it. Returns the exit code.
@@ -96,8 +107,8 @@ class ServerProcess:
             ConfigError: The node cannot serve at its address.
             StorageError: The data directory cannot be used as it is.
         """
-        server = GrpcServer(self._config.limits, self._config.callers)
-        http = HttpServer(server.certificate)
+        server = GrpcServer(self._config.limits, self._callers, self._certificate, self._limits)
+        http = HttpServer(self._certificate)
         try:
             return await self._run(server, http)
         finally:
@@ -110,30 +121,37 @@ class ServerProcess:
             own = replace(own, http=http.bind(own.http))
         config = _with_node(self._config, own)
         engine = self._open_engine(config, self._node_id, on_fatal=self._fatal)
-        node = Node(engine, config, self._node_id, caller_warnings=server.warnings)
+        node = Node(
+            engine,
+            config,
+            self._node_id,
+            caller_warnings=self._caller_warnings,
+            certificate_warnings=CertificateWarnings(config, self._node_id, time.time).warnings,
+        )
         server.add_services(node, self._health)
         self._listen_to_signals()
-        access = NodeAccess(node, server.callers, config.callers)
-        report = monitoring.Metrics(node, config, server.caller_limits, server.callers)
+        access = NodeAccess(node, self._callers, config.callers)
+        report = monitoring.Metrics(node, config, self._limits, self._callers)
         if own.http:  # probes are answered from now on
-            limits, origins = server.caller_limits, config.allowed_origins
             routes = [
                 *monitoring.probe_routes(access),
                 *monitoring.metrics_routes(access, report),
-                *console.routes(access, config, server.callers),
+                *console.routes(access, config, self._callers),
             ]
-            http.start(application(access, config.limits, limits, origins, routes))
+            http.start(
+                application(access, config.limits, self._limits, config.allowed_origins, routes)
+            )
         # In a thread, because signals must be handled while a long log is replayed.
         await asyncio.to_thread(engine.start)
         access.is_open = True
         self._health.set_serving(node.health()[0])
         await server.start()
         self._log_start(own)
-        _on_signal(signal.SIGHUP, self._hung_up, server)
+        _on_signal(signal.SIGHUP, self._hung_up)
         tasks = [
             asyncio.create_task(self._watch_health(node, engine, report)),
             asyncio.create_task(node.run_background()),
-            asyncio.create_task(server.caller_limits.memory.run()),
+            asyncio.create_task(self._limits.memory.run()),
         ]
         if self._side_task is not None:
             tasks.append(asyncio.create_task(self._run_side_task(self._side_task, node)))
@@ -175,6 +193,11 @@ class ServerProcess:
             was_serving = serving
             await asyncio.sleep(_HEALTH_CHECK_S)
 
+    def _caller_warnings(self) -> Sequence[str]:
+        """Returns warnings about refused calls, and about rights that could not be reloaded."""
+        rights = () if self._callers is None else self._callers.warnings()
+        return (*self._limits.warnings(), *rights)
+
     def _log_start(self, own: NodeConfig) -> None:
         _log.info(
             "server.started",
@@ -208,16 +231,19 @@ class ServerProcess:
         _log.info("server.signalled", signal=signal.Signals(number).name)
         self._stopping.set()
 
-    def _hung_up(self, server: GrpcServer) -> None:
+    def _hung_up(self) -> None:
         """Reloads on SIGHUP, unless the signal means that the node's terminal was closed."""
         if self._has_terminal and not os.isatty(_STDERR):
             self.stop()
         else:
-            self._reload(server)
+            self._reload()
 
-    def _reload(self, server: GrpcServer) -> None:
+    def _reload(self) -> None:
         """Reloads the files that can change while a node runs, and logs what needs a restart."""
-        server.reload()
+        if self._callers is not None:
+            self._callers.reload()
+        if self._certificate is not None:
+            self._certificate.reload()
         try:
             if self._config.file is not None:
                 changed = needs_restart(self._config, load(self._config.file))

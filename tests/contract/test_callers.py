@@ -9,6 +9,7 @@ import ssl
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import timedelta
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from namestore import NameStore, aio, embedded, errors
+from namestore.certificates import issue_certificate
 from namestore.cli.main import cli
 from namestore.client import connection
 from namestore.config import (
@@ -78,6 +80,19 @@ def test_half_a_handshake_ends(
             half.sendall(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc")  # a hello of 512 bytes begins
             with suppress(ConnectionError):
                 assert half.recv(1) == b""
+
+
+def test_the_status_warns_of_a_certificate_that_expires_soon(
+    authority: Authority, tmp_path: Path
+) -> None:
+    files = issue_certificate(
+        authority.directory, "test", "brief", ["127.0.0.1"], valid_for=timedelta(days=3)
+    )
+    callers = CallersConfig(files.certificate, files.key, tokens=TOKENS)
+    with served_node(tmp_path, callers) as it, opened(it, authority, token="admin-token") as names:
+        (status,) = names.status()
+    assert status.node is not None
+    assert any("shown to callers, expires on" in warning for warning in status.node.warnings)
 
 
 def test_a_token_gives_its_rights(node: ServedNode, authority: Authority) -> None:

@@ -20,7 +20,7 @@ from namestore import NameStore, embedded, errors
 from namestore.client.async_client import NameStore as AsyncNameStore
 from namestore.client.connection import Failure, NoAnswer, Silence
 from namestore.client.local import LocalNetwork
-from namestore.client.methods import SESSION, STATUS, Method
+from namestore.rpc.methods import SESSION, STATUS, Method
 from namestore.storage.wal import Wal
 from namestore.v1.cluster_pb2 import StatusRequest, StatusResponse
 from namestore.v1.registry_pb2 import SessionRequest
@@ -227,11 +227,11 @@ class _Node:
     def __init__(self) -> None:
         self.waiting = threading.Event()
 
-    async def call(self, method: str, request: Any, timeout: float) -> Any:
+    async def call(self, method: Method, request: Any, timeout: float) -> Any:
         del method, request, timeout
         return StatusResponse(node_id="embedded", cluster_name="embedded", leader_id="embedded")
 
-    def stream(self, method: str, request: Any, timeout: float) -> Any:
+    def stream(self, method: Method, request: Any, timeout: float) -> Any:
         raise NotImplementedError
 
     async def session(self, stream: Any) -> None:

@@ -19,8 +19,9 @@ from namestore import errors
 from namestore.config import LimitsConfig
 from namestore.engine import PeerInfo
 from namestore.errors import NamestoreError
+from namestore.rpc.methods import BY_NAME
 from namestore.server import EXIT_DONE, EXIT_FATAL, EXIT_REMOVED
-from namestore.server.access.limits import time_left
+from namestore.server.access.limits import CallerLimits, time_left
 from namestore.server.grpc.server import GrpcServer
 from namestore.v1 import (
     cluster_pb2,
@@ -235,14 +236,20 @@ async def test_a_fatal_replica_ends_the_process(running: RunningNode) -> None:
 
 
 @pytest.mark.parametrize(("deadline", "allowed"), ((None, 60.0), (900.0, 900.0)))
-async def test_a_change_of_members_has_the_callers_time(
-    running: RunningNode, deadline: float | None, allowed: float
+@pytest.mark.parametrize("rpc", ("RemoveMember", "TransferLeadership"))
+async def test_a_change_of_the_cluster_has_the_callers_time(
+    running: RunningNode, rpc: str, deadline: float | None, allowed: float
 ) -> None:
-    """A newcomer may need minutes to catch up: request_timeout_ms does not bound it."""
-    cluster = cluster_pb2_grpc.ClusterStub(running.channel)
-    await cluster.RemoveMember(cluster_pb2.RemoveMemberRequest(node_id="n4"), timeout=deadline)
+    """A node may need minutes to catch up, so request_timeout_ms does not limit these calls."""
+    call = getattr(cluster_pb2_grpc.ClusterStub(running.channel), rpc)
+    await call(BY_NAME[rpc].request_type(node_id="n4"), timeout=deadline)
     (given,) = running.replica.calls.timeouts
     assert 0.8 * allowed < given < allowed
+
+
+def open_server() -> GrpcServer:
+    """Returns a server that anyone may call."""
+    return GrpcServer(LimitsConfig(), None, None, CallerLimits())
 
 
 @pytest.mark.parametrize("shares", (False, True))
@@ -253,7 +260,7 @@ async def test_a_port_that_a_stranger_has_is_refused(shares: bool) -> None:
         stranger.bind(("127.0.0.1", 0))
         stranger.listen()
         address = f"127.0.0.1:{stranger.getsockname()[1]}"
-        server = GrpcServer(LimitsConfig())
+        server = open_server()
         with pytest.raises(errors.ConfigError, match=f"cannot serve at {address}"):
             server.bind(address)
         await server.start()
@@ -263,7 +270,7 @@ async def test_a_port_that_a_stranger_has_is_refused(shares: bool) -> None:
 @pytest.mark.parametrize("host", ("127.0.0.1", "localhost", "0.0.0.0"))
 async def test_two_nodes_never_share_a_port(host: str) -> None:
     """Nor does one that has a name for its address."""
-    first, second = GrpcServer(LimitsConfig()), GrpcServer(LimitsConfig())
+    first, second = open_server(), open_server()
     address = first.bind(f"{host}:0")
     with pytest.raises(errors.ConfigError, match=f"cannot serve at {address}"):
         second.bind(address)
@@ -277,7 +284,7 @@ async def test_a_name_is_looked_up_once(monkeypatch: pytest.MonkeyPatch) -> None
     stand twice for the same."""
     place = (socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", 0))
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [place, place])
-    server = GrpcServer(LimitsConfig())
+    server = open_server()
     address = server.bind("localhost:0")
     await server.start()
     monkeypatch.undo()

@@ -22,7 +22,7 @@ from namestore.core.commands import (
     encode_entry,
 )
 from namestore.core.idempotency import Remembered
-from namestore.core.names import canonical_name
+from namestore.core.names import normalized_name
 from namestore.errors import InvalidName, InvariantViolation
 from tests.properties.any_value import commands, values_of
 from tests.support.registry_driver import RegistryDriver
@@ -121,9 +121,9 @@ def test_decoders_end_in_a_value_or_in_their_own_exception(data: bytes) -> None:
 @given(st.text(max_size=30) | st.text(max_size=30).map("user:".__add__))
 @example("user:\ud800")
 @example("user:\u0344")
-def test_canonical_name_is_idempotent_and_total(text: str) -> None:
+def test_normalized_name_is_idempotent_and_total(text: str) -> None:
     """Any text is a name or an InvalidName; a canonical name is its own canonical form."""
     with suppress(InvalidName):
-        name = canonical_name(text)
-        assert canonical_name(name) == name
+        name = normalized_name(text)
+        assert normalized_name(name) == name
         assert len(name.encode()) <= 32 + 1 + 512

@@ -16,11 +16,9 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
 
-from namestore.client import methods
 from namestore.client.async_client import NameStore, ReservedBlock
 from namestore.client.batcher import PERMANENT, Lookup, Register
 from namestore.client.connection import NoAnswer
-from namestore.client.methods import EXPORT, LOOKUP, REGISTER, Method
 from namestore.client.streams import ChangeFeed, Incoming
 from namestore.client.values import NameEvent, NameRecord, RegisterResult, record_from
 from namestore.core.policy import HoldBack, Policy, Profile
@@ -33,6 +31,8 @@ from namestore.errors import (
     Unavailable,
     Unreachable,
 )
+from namestore.rpc import methods
+from namestore.rpc.methods import EXPORT, LOOKUP, REGISTER, Method
 from namestore.rpc.policies import fill_policy
 from namestore.rpc.request_ids import draw_request_id
 from namestore.v1 import namespaces_pb2 as ns

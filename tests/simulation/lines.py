@@ -9,7 +9,6 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from namestore.client import methods
 from namestore.client.connection import (
     CONNECT_SECONDS,
     PING_SECONDS,
@@ -19,8 +18,9 @@ from namestore.client.connection import (
     Silence,
     failure_from,
 )
-from namestore.client.methods import EXPORT, SESSION, WATCH, Method
 from namestore.errors import NamestoreError
+from namestore.rpc import methods
+from namestore.rpc.methods import EXPORT, SESSION, WATCH, Method
 from namestore.rpc.requests import single_calls
 from namestore.v1 import registry_pb2 as pb
 from tests.simulation.names_model import Asked

@@ -19,7 +19,6 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from namestore.client.methods import Method
 from namestore.core.commands import (
     PERMANENT,
     Change,
@@ -40,6 +39,7 @@ from namestore.core.policy import KeyKind, Policy, Profile
 from namestore.core.values import decode_policy
 from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
 from namestore.raft.raft import KIND_COMMANDS
+from namestore.rpc.methods import Method
 from namestore.rpc.policies import policy_of
 from namestore.storage.interfaces import LogEntry
 from namestore.v1 import namespaces_pb2 as ns

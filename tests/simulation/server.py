@@ -17,13 +17,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
-from namestore.client.methods import METHODS
 from namestore.config import ClusterConfig, HistoryConfig, LimitsConfig, NodeConfig
 from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.engine import BarrierDone
 from namestore.errors import DiskDamaged, DiskFailed, NamestoreError
 from namestore.raft.node import NodeCalls
 from namestore.rpc.errors import STATUS_OF_ERROR
+from namestore.rpc.methods import METHODS
 from namestore.server.access.rights import Caller, GuardedNode, Rights
 from namestore.server.grpc.servicers import Servicers
 from namestore.server.service.background import Housekeeping

@@ -11,8 +11,6 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 
-from namestore.client import methods
-from namestore.client.methods import Method
 from namestore.client.values import LookupResult, NameRecord, RegisterResult
 from namestore.errors import (
     NameNotFound,
@@ -21,6 +19,8 @@ from namestore.errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from namestore.rpc import methods
+from namestore.rpc.methods import Method
 from namestore.v1 import registry_pb2 as pb
 from tests.support.batches import member_requests, member_results
 from tests.support.history import Ask, Operation, Said

@@ -193,6 +193,7 @@ class FakeReplica:
         self, node_id: str | None, timeout: float, done: Callable[[str | NamestoreError], None]
     ) -> None:
         self.calls.transfers.append(node_id)
+        self.calls.timeouts.append(timeout)
         self._run(lambda: self._answer(lambda: done(node_id or "n2")))
 
     def add_member(self, member: MemberInfo, timeout: float, done: MembersDone) -> None:

@@ -11,8 +11,8 @@ from typing import Any, TypeVar
 from namestore import errors
 from namestore.client.async_client import NameStore
 from namestore.client.connection import NoAnswer, Receiver, Silence
-from namestore.client.methods import SESSION, STATUS, Method
 from namestore.rpc.errors import call_error
+from namestore.rpc.methods import SESSION, STATUS, Method
 from namestore.rpc.requests import single_calls
 from namestore.v1 import cluster_pb2 as cluster
 from namestore.v1 import registry_pb2 as pb

@@ -18,17 +18,16 @@ from opentelemetry import trace
 from namestore import NameRecord, NewName, testing
 from namestore.cli.name_files import read_rows, understand
 from namestore.cli.output import json_line
-from namestore.client import methods
 from namestore.client.values import LIMIT_TEXTS, Holding, NoRecord, NotGranted, Refusal, record_from
 from namestore.core.commands import PERMANENT, Change, Update, Wanted, register
 from namestore.core.values import Outcome, Record, Verdict
 from namestore.errors import NotImplementedYet
 from namestore.rpc import requests, responses
-from namestore.server.http import operations, problems
+from namestore.server.http import problems
 from namestore.v1 import registry_pb2 as pb
 from tests.support.registry_driver import RegistryDriver
 
-CONSOLE = Path(problems.__file__).parent / "console"
+CONSOLE = Path(problems.__file__).parents[1] / "console" / "static"
 _BASE: dict[str, Any] = {"name": "user:a", "owner": "ann", "request_id": b"r"}
 _BATCH = {"names": ["user:a", "user:b"], "owner": "ann", "request_id": b"r"}
 _COLUMNS = {"ids": [1], "names": ["user:a"], "owners": ["ann"], "request_ids": [b"r"]}
@@ -182,11 +181,6 @@ def test_every_refusal_is_known_to_all(name: str) -> None:
 
 
 # -- clients ------------------------------------------------------------------------------------
-
-
-def test_every_rpc_has_its_own_type_of_request() -> None:
-    """The client finds the rpc by that type."""
-    assert {method.name for method in methods.METHODS.values()} == set(operations.METHODS)
 
 
 def test_a_client_reads_every_field_of_a_record() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from tests.support.programs import run_python
 
 WITHOUT = """
@@ -30,6 +32,14 @@ for name in (
     else:
         raise AssertionError(name)
 """
+EMBEDDED = """
+import sys
+from namestore import embedded
+
+with embedded.open(sys.argv[1]) as names:
+    assert names.register("user:alice", owner="1")
+assert not {"grpc", "starlette", "uvicorn"} & sys.modules.keys()
+"""
 SERVER_PACKAGES = (
     "grpc grpc_health grpc_reflection idna msgspec obstore precis_i18n prometheus_client pysyncobj "
     "rocksdict starlette structlog uvicorn uvloop"
@@ -39,4 +49,10 @@ SERVER_PACKAGES = (
 def test_client_and_command_line_need_no_package_of_the_server() -> None:
     """What does says how to install them."""
     result = run_python(WITHOUT, SERVER_PACKAGES)
+    assert result.returncode == 0, result.stderr
+
+
+def test_an_embedded_registry_loads_no_network_server(tmp_path: Path) -> None:
+    """gRPC would cost the application memory, and start threads of its own."""
+    result = run_python(EMBEDDED, str(tmp_path))
     assert result.returncode == 0, result.stderr

@@ -1,8 +1,8 @@
 """Limits what each caller can take of a node, so that the others are still served.
 
-gRPC limits each connection (`grpc_server`), and admission limits the calls that wait for an answer.
-This module limits what comes before: requests that have not arrived yet, streams that one caller
-keeps open, the duration of calls, and the rate of registrations.
+gRPC limits each connection (`grpc/server.py`), and admission limits the calls that wait for an
+answer. This module limits what comes before: requests that have not arrived yet, streams that one
+caller keeps open, the duration of calls, and the rate of registrations.
 
 Invariants: a refused call has no effect. The node counts refusals and reports them.
 """
@@ -18,7 +18,9 @@ from math import inf
 from typing import Any
 
 from namestore.errors import Overloaded
-from namestore.server.access.memory import MemoryGuard, Wait, finished
+from namestore.rpc.methods import Method
+from namestore.server.access.memory import MemoryGuard, finished
+from namestore.server.service.wait import Wait
 
 # Large enough for 1000 requests of the largest kind.
 REQUEST_BYTES_MAX = 3 * 1024 * 1024
@@ -34,8 +36,7 @@ _REPORTED_S = 60.0
 # Idle callers are forgotten each time the number of callers has doubled, beginning at this number.
 _CALLERS_MIN = 1000
 
-# Calls that may take minutes: their timeout without a caller's deadline, and their maximum.
-_PATIENT = frozenset({"AddMember", "RemoveMember", "PutNamespace"})
+# Patient calls: their timeout without a caller's deadline, and their maximum.
 _PATIENT_S, _PATIENT_S_MAX = 60.0, 3600.0
 # The part of a caller's deadline that is reserved for the way back, so that the answer arrives,
 # with its details, before the caller's own clock ends the call.
@@ -55,15 +56,15 @@ def time_left(caller_s: float | None, most_s: float, default_s: float | None = N
     return min(caller_s - min(_WAY_BACK_S_MAX, caller_s * _WAY_BACK_SHARE), most_s)
 
 
-def time_for(rpc: str, caller_s: float | None, request_timeout: float) -> float:
+def time_for(method: Method, caller_s: float | None, request_timeout: float) -> float:
     """Returns the seconds that a call of an rpc may take here.
 
     Args:
-        rpc: The name of the rpc, such as Register.
+        method: The rpc.
         caller_s: Seconds until the caller's deadline. None: it has none.
         request_timeout: Maximum duration of calls about names, in seconds.
     """
-    if rpc in _PATIENT:
+    if method.patient:
         return time_left(caller_s, _PATIENT_S_MAX, _PATIENT_S)
     return time_left(caller_s, request_timeout)
 

@@ -20,10 +20,11 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager
 from errno import EMFILE
-from math import inf
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import unquote
+
+from namestore.server.service.wait import Wait
 
 # While memory is short, the node waits at most this long for all calls of a connection together,
 # and for those of the worst connection.
@@ -71,28 +72,6 @@ async def finished(operation: Awaitable[_T]) -> _T:
     task.add_done_callback(_ignore_error)  # this function may have been cancelled
     await asyncio.wait((task,))
     return task.result()
-
-
-class Wait:
-    """Records whether the node waits for a caller: for a message, or until the caller reads.
-
-    Attributes:
-        since: When the wait began, in seconds of the event loop. inf: the caller waits for the
-            node.
-    """
-
-    __slots__ = ("since",)
-
-    def __init__(self) -> None:
-        self.begin()
-
-    def begin(self) -> None:
-        """Starts the wait for the caller."""
-        self.since = asyncio.get_running_loop().time()
-
-    def end(self) -> None:
-        """Ends the wait, because the caller has done its part."""
-        self.since = inf
 
 
 class MemoryGuard:

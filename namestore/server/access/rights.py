@@ -30,6 +30,7 @@ from namestore.errors import (
 )
 from namestore.logs import get_logger
 from namestore.rpc.errors import call_error
+from namestore.rpc.methods import METHODS
 from namestore.rpc.requests import checked_name, checked_prefix
 from namestore.server.service.node import Node
 from namestore.v1 import namespaces_pb2
@@ -212,11 +213,8 @@ RULES = {
     "preview_register": Rule(("check", "read", "register"), _name, are_names=True),
     "preview_policy": Rule(("policy",), _policy_scope),
 }
-_STREAMS = frozenset({"export", "watch", "backup"})
-# These calls change names or policies. They get the caller's name, which is stored with the change.
-_WRITES = frozenset(
-    {"register", "register_many", "release", "update", "confirm", "rename", "put_namespace"}
-)
+_STREAMS = {method.call for method in METHODS.values() if method.streams}
+_WRITES = {method.call for method in METHODS.values() if method.records_caller}
 
 
 # -- the guarded node -----------------------------------------------------------------------------

@@ -15,15 +15,16 @@ import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
-from namestore.config import CallersConfig, LimitsConfig
+from namestore.config import LimitsConfig
 from namestore.errors import Overloaded
+from namestore.rpc.methods import SERVICES
 from namestore.server.access.callers import Callers
 from namestore.server.access.limits import HTTP_CONNECTIONS_MAX, REQUEST_BYTES_MAX, CallerLimits
-from namestore.server.access.memory import Wait
 from namestore.server.access.ports import claim, not_served, with_port
 from namestore.server.access.tls import CertificateFiles
-from namestore.server.grpc.servicers import SERVICES, SESSIONS_MAX, Servicers
+from namestore.server.grpc.servicers import SESSIONS_MAX, Servicers
 from namestore.server.service.node import Node
+from namestore.server.service.wait import Wait
 
 REGISTRY_SERVICE = "namestore.v1.NameRegistry"
 
@@ -56,34 +57,26 @@ class GrpcServer:
 
     Args:
         limits: The limits of the node.
-        callers: The known callers, which use TLS. None: anyone may call, in plaintext.
-        interceptors: gRPC runs them for every call, in this order.
-
-    Attributes:
-        callers: The callers that the node knows. None: anyone may call.
+        callers: Authenticates callers. None: anyone may call.
         certificate: The certificate shown to callers. None: plaintext.
-        caller_limits: The limits for each caller. They include calls over HTTP.
-
-    Raises:
-        ConfigError: The certificate for callers cannot be used.
+        caller_limits: The limits for each caller.
     """
 
     def __init__(
         self,
         limits: LimitsConfig,
-        callers: CallersConfig | None = None,
-        interceptors: Sequence[grpc.aio.ServerInterceptor] = (),
+        callers: Callers | None,
+        certificate: CertificateFiles | None,
+        caller_limits: CallerLimits,
     ) -> None:
         # gRPC has no public setting for this, and a filter of the parent logger `grpc` would not
         # apply. If the logger gets another name, the node only logs more.
         logging.getLogger("grpc._cython.cygrpc").addFilter(_is_worth_logging)
         self._limits = limits
-        self.callers = None if callers is None else Callers(callers)
-        self.certificate = None if callers is None else CertificateFiles(callers)
-        self.caller_limits = CallerLimits(limits.memory_bytes_max)
-        self._servers = [
-            grpc.aio.server(options=_options(), interceptors=interceptors) for _ in range(_SERVERS)
-        ]
+        self._callers = callers
+        self._certificate = certificate
+        self._caller_limits = caller_limits
+        self._servers = [grpc.aio.server(options=_options()) for _ in range(_SERVERS)]
 
     def bind(self, address: str) -> str:
         """Takes the port. Returns the address with the port's number; port 0 selects a free one.
@@ -103,10 +96,10 @@ class GrpcServer:
                 hosts = list(map(_numeric_host, claimed))
                 for server in self._servers:
                     for host in hosts:
-                        if self.certificate is None:
+                        if self._certificate is None:
                             server.add_insecure_port(f"{host}:{port}")
                         else:
-                            credentials = self.certificate.credentials()
+                            credentials = self._certificate.credentials()
                             server.add_secure_port(f"{host}:{port}", credentials)
         except (OSError, RuntimeError) as error:
             raise not_served(address, "grpc") from error
@@ -121,32 +114,20 @@ class GrpcServer:
             timeout,
             _calls_max(limits),
             limits.caller_watchers_max,
-            self.callers,
-            self.caller_limits,
+            self._callers,
+            self._caller_limits,
         )
         handlers = servicers.handlers()
         generated: Any = reflection_pb2_grpc  # it has no types
         names = (*SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME)
         for server in self._servers:
             server.add_generic_rpc_handlers(handlers)
-            by_name: Any = _ByName(server, self.caller_limits)
+            by_name: Any = _ByName(server, self._caller_limits)
             health_pb2_grpc.add_HealthServicer_to_server(health_service, by_name)
             # `enable_server_reflection` would occupy one of the node's threads for each stream.
             generated.add_ServerReflectionServicer_to_server(
                 reflection.aio.ReflectionServicer(names), by_name
             )
-
-    def warnings(self) -> Sequence[str]:
-        """Returns warnings about refused calls, and about rights that could not be reloaded."""
-        rights = () if self.callers is None else self.callers.warnings()
-        return (*self.caller_limits.warnings(), *rights)
-
-    def reload(self) -> None:
-        """Checks now whether the rights of callers or the certificate have changed."""
-        if self.callers is not None:
-            self.callers.reload()
-        if self.certificate is not None:
-            self.certificate.reload()
 
     async def start(self) -> None:
         """Starts to accept calls."""

@@ -17,31 +17,23 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractContextManager, aclosing
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import grpc
-from google.protobuf.descriptor import MethodDescriptor
-from google.protobuf.descriptor_pb2 import MethodOptions
 from google.protobuf.message import DecodeError, Message
-from google.protobuf.message_factory import GetMessageClass
 
 from namestore import tracing
 from namestore.errors import InvalidRequest, OutcomeUnknown, Overloaded, Unauthenticated
 from namestore.rpc import errors
+from namestore.rpc.methods import METHODS, SERVICES, SESSION, Method
 from namestore.server.access.callers import CallContext, Callers
 from namestore.server.access.limits import CallerLimits, time_for, time_left
-from namestore.server.access.memory import Wait, finished
+from namestore.server.access.memory import finished
 from namestore.server.access.rights import GuardedNode
 from namestore.server.service.export import EXPORTS_MAX
-from namestore.server.service.node import Node, method_of, stated_error
+from namestore.server.service.node import Node, stated_error
 from namestore.server.service.session import Session
-from namestore.v1 import cluster_pb2, namespaces_pb2, registry_pb2
-
-SERVICES = {
-    service.full_name: service
-    for module in (registry_pb2, cluster_pb2, namespaces_pb2)
-    for service in module.DESCRIPTOR.services_by_name.values()
-}
+from namestore.server.service.wait import Wait
 
 # A call ends if its caller does not read a message within this time, and the time that the message
 # takes at this rate.
@@ -53,10 +45,6 @@ SESSIONS_MAX = 10_000
 # If a caller does not read, the status of its call waits behind the messages. The call ends after
 # this time anyway.
 _STATUS_S_MAX = 1.0
-
-# Methods whose answers are always small. All others answer like a stream, which is slower: gRPC
-# would hold the unread answers of unary methods without reporting it.
-_SMALL = frozenset({"Register", "Lookup", "Release", "Update", "Confirm", "Rename", "Status"})
 
 _CODES = {code.value[0]: code for code in grpc.StatusCode}
 
@@ -128,14 +116,20 @@ class Servicers:
         """Returns the handlers of all services."""
         return tuple(
             grpc.method_handlers_generic_handler(
-                name, {method.name: self._handler(method) for method in service.methods}
+                service,
+                {
+                    each.name: self._handler(each)
+                    for each in METHODS.values()
+                    if each.service == service
+                },
             )
-            for name, service in SERVICES.items()
+            for service in SERVICES
         )
 
-    def _handler(self, method: MethodDescriptor) -> grpc.RpcMethodHandler[Any, Any]:
+    def _handler(self, method: Method) -> grpc.RpcMethodHandler[Any, Any]:
         behaviour = self._guarded(method, self._behaviour(method))
-        if method.name not in _SMALL:
+        if not method.small_answer:
+            # Slower, but gRPC would hold unread answers of a unary method without reporting it.
             return grpc.stream_stream_rpc_method_handler(_iterated(behaviour))
 
         async def unary(_: object, context: Context) -> bytes | None:
@@ -143,19 +137,17 @@ class Servicers:
 
         return grpc.stream_unary_rpc_method_handler(unary)
 
-    def _behaviour(self, method: MethodDescriptor) -> Handler:
-        if method.client_streaming:
+    def _behaviour(self, method: Method) -> Handler:
+        if method is SESSION:
             return self._session
-        name, path = method_of(method.name), f"{method.containing_service.full_name}/{method.name}"
-        request_type = GetMessageClass(method.input_type)
 
         def timeout(context: Context) -> float:
-            return time_for(method.name, context.time_remaining(), self._request_timeout)
+            return time_for(method, context.time_remaining(), self._request_timeout)
 
         async def unary(context: Context) -> bytes:
-            call: Any = getattr(await self._node_for(context), name)
-            with tracing.serving(path, dict(context.invocation_metadata() or ())):
-                request = await self._request(request_type, context)
+            call: Any = getattr(await self._node_for(context), method.call)
+            with tracing.serving(method.path[1:], dict(context.invocation_metadata() or ())):
+                request = await self._request(method.request_type, context)
                 answer: Message = await call(request, timeout(context))
             return answer.SerializeToString()
 
@@ -165,19 +157,19 @@ class Servicers:
             try:
                 await self._send(context, answer)
             except Overloaded as unread:
-                if can_write(method):  # the change was applied
+                if method.writes:  # the change was applied
                     raise OutcomeUnknown(unread.message) from None
                 raise
 
         async def stream(context: Context) -> None:
             node: Any = await self._node_for(context)
-            request = await self._request(request_type, context)
-            with self._place(name, node, context):
-                await self._send_all(context, getattr(node, name)(request, timeout(context)))
+            request = await self._request(method.request_type, context)
+            with self._place(method.call, node, context):
+                await self._send_all(context, getattr(node, method.call)(request, timeout(context)))
 
-        if method.server_streaming:
+        if method.streams:
             return stream
-        return unary if method.name in _SMALL else large
+        return unary if method.small_answer else large
 
     async def _request(self, request_type: type[Message], context: Context) -> Any:
         data = await self._limits.arrival(context.read, context.peer())
@@ -205,10 +197,9 @@ class Servicers:
         kind = "export" if kind == "backup" else kind  # both take the same places
         return self._limits.stream(kind, caller, self._streams_max[kind])
 
-    def _guarded(self, method: MethodDescriptor, behaviour: Handler) -> Handler:
+    def _guarded(self, method: Method, behaviour: Handler) -> Handler:
         """Counts the calls of a method, and converts exceptions to statuses."""
-        name = f"{method.containing_service.name}/{method.name}"
-        writes = can_write(method)
+        name = f"{method.service.rpartition('.')[2]}/{method.name}"
 
         async def handle(context: Context) -> bytes | None:
             self._calls += 1
@@ -220,7 +211,7 @@ class Servicers:
                     )
                 return await behaviour(context)
             except Exception as error:  # noqa: BLE001  # every error gets details
-                await self._abort(context, *stated_error(error, name, writes=writes))
+                await self._abort(context, *stated_error(error, name, writes=method.writes))
                 return None
             finally:
                 self._calls -= 1
@@ -295,11 +286,6 @@ class Servicers:
         return time_left(timeout_ms / 1000 if timeout_ms else None, self._request_timeout)
 
 
-def can_write(method: MethodDescriptor) -> bool:
-    """Returns True if a method can change something, as the proto says."""
-    return method.GetOptions().idempotency_level != MethodOptions.NO_SIDE_EFFECTS
-
-
 def _iterated(behaviour: Handler) -> Callable[[Any, Context], AsyncGenerator[bytes, None]]:
     """Converts a stream handler to the form that interceptors such as OpenTelemetry's expect.
 
@@ -341,13 +327,15 @@ class _Stream:
         self._context = context
         self._check = check
 
-    async def read(self) -> Any:
+    async def read(self) -> bytes | None:
         """See `session.Stream`."""
-        message = await finished(self._context.read())
-        if self._check is not None and message is not grpc.aio.EOF:
+        message: Any = await finished(self._context.read())
+        if message is grpc.aio.EOF:
+            return None
+        if self._check is not None:
             try:
                 self._check()
             except Unauthenticated as error:
                 self.expired = error
-                return grpc.aio.EOF
-        return message
+                return None
+        return cast("bytes", message)

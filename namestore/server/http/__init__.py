@@ -1,1 +1,1 @@
-"""The HTTP interface of a node: health, metrics, the API for names, and the console."""
+"""The HTTP interface of a node: health, metrics and the API for names."""

@@ -13,10 +13,10 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from namestore.config import LimitsConfig
 from namestore.server.access.limits import REQUEST_BYTES_MAX, CallerLimits
-from namestore.server.access.memory import Wait
 from namestore.server.http import events, names, openapi, problems
 from namestore.server.http.access import NodeFor
 from namestore.server.http.calls import KEY_HEADER, REVISION_HEADER, Calls
+from namestore.server.service.wait import Wait
 
 
 def application(

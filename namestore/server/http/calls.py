@@ -25,7 +25,6 @@ from uuid import uuid4
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.json_format import MessageToJson, ParseDict, ParseError
 from google.protobuf.message import Message
-from google.protobuf.message_factory import GetMessageClass
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
@@ -37,11 +36,12 @@ from namestore.config import LimitsConfig
 from namestore.core.limits import REQUEST_ID_BYTES_MAX
 from namestore.core.names import shown
 from namestore.errors import InvalidName, InvalidRequest
+from namestore.rpc.methods import METHODS
 from namestore.server.access.limits import CallerLimits, time_for
 from namestore.server.http import problems
 from namestore.server.http.access import NodeFor
-from namestore.server.http.operations import METHODS, Operation
-from namestore.server.service.node import method_of, stated_error
+from namestore.server.http.operations import Operation
+from namestore.server.service.node import stated_error
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 
@@ -70,7 +70,7 @@ def _fields(kinds: Collection[int], message: Any) -> Iterator[str]:
 
 
 _BYTES, _ENUMS, _NUMBERS = (
-    frozenset(name for method in METHODS.values() for name in _fields(kinds, method.input_type))
+    frozenset(name for request in METHODS for name in _fields(kinds, request.DESCRIPTOR))
     for kinds in (
         {FieldDescriptor.TYPE_BYTES},
         {FieldDescriptor.TYPE_ENUM},
@@ -156,8 +156,7 @@ class Calls:
         try:
             key = _key_of(request) or key
             node = await self._node_for(request)
-            service = operation.method.containing_service.full_name
-            with tracing.serving(f"{service}/{operation.rpc}", request.headers):
+            with tracing.serving(operation.method.path[1:], request.headers):
                 return await serve(operation, await self._read(operation, request, node, key))
         except HTTPException as error:
             return problems.response(problems.of_http(error), error.headers)
@@ -165,11 +164,11 @@ class Calls:
             return Response(status_code=HTTPStatus.BAD_REQUEST)  # the caller has left
         except Exception as error:  # noqa: BLE001  # every error becomes a problem
             members = problems.of_error(
-                *stated_error(error, operation.rpc, writes=operation.writes)
+                *stated_error(error, operation.rpc, writes=operation.method.writes)
             )
             if members["retry"] == problems.SAME_ID:
                 members["idempotencyKey"] = key
-            is_feed = operation.method.server_streaming and members["retry"] == problems.SAFE
+            is_feed = operation.method.streams and members["retry"] == problems.SAFE
             if is_feed and request.headers.get("Accept") == operation.media_type:
                 # After any other status than 200, a browser's `EventSource` does not reconnect.
                 own = {"Cache-Control": "no-store"}
@@ -179,7 +178,7 @@ class Calls:
             return problems.response(members)
 
     async def _read(self, operation: Operation, request: Request, node: Any, key: str) -> Call:
-        message: Any = GetMessageClass(operation.method.input_type)()
+        message: Any = operation.method.request_type()
         known = {"timeout", *operation.in_query, *operation.parameters}
         query = _query_of(request, known)
         seconds = _seconds(query.pop("timeout", None))
@@ -198,14 +197,14 @@ class Calls:
         for name, descriptor in operation.in_query.items():
             if name in query:
                 _fill_from_query(message, descriptor, query.pop(name))
-        timeout = time_for(operation.rpc, seconds, self.config.request_timeout_ms / 1000)
+        timeout = time_for(operation.method, seconds, self.config.request_timeout_ms / 1000)
         return Call(request, node, message, key, timeout, query)
 
     async def forward(self, operation: Operation, call: Call) -> Response:
         """Calls the node with the message of a call, and returns its answer."""
         if "request_id" in call.message.DESCRIPTOR.fields_by_name:
             call.message.request_id = call.request_id
-        answer = await getattr(call.node, method_of(operation.rpc))(call.message, call.timeout)
+        answer = await getattr(call.node, operation.method.call)(call.message, call.timeout)
         return await answered(operation, call.message, answer)
 
 

@@ -96,8 +96,8 @@ def document() -> dict[str, Any]:
 
 
 def _operation(operation: Operation, schemas: dict[str, _Schema]) -> dict[str, Any]:
-    request: Any = operation.method.input_type
-    answer: Any = operation.method.output_type
+    request: Any = operation.method.request_type.DESCRIPTOR
+    answer: Any = operation.method.response_type.DESCRIPTOR
     if operation.response_body:
         answer = answer.fields_by_name[operation.response_body].message_type
     described: dict[str, Any] = {
@@ -152,7 +152,7 @@ def _parameters(operation: Operation, schemas: dict[str, _Schema]) -> list[dict[
     found += [_parameter("query", name, dict(s)) for name, s in operation.parameters.items()]
     seconds = {"type": "number", "exclusiveMinimum": 0}
     found.append(_parameter("query", "timeout", seconds, "Seconds that the call may take."))
-    if operation.writes:
+    if operation.method.writes:
         key = {"type": "string", "minLength": 1, "maxLength": KEY_CHARS_MAX}
         found.append(_parameter("header", KEY_HEADER, key, "The same for all retries of a call."))
     if operation is WATCH:

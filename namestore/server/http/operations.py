@@ -11,14 +11,13 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from http import HTTPStatus
+from typing import Any
 
-from google.protobuf.descriptor import FieldDescriptor, MethodDescriptor
+from google.protobuf.descriptor import FieldDescriptor
 
-from namestore.server.grpc.servicers import SERVICES, can_write
+from namestore.rpc.methods import BY_NAME, Method
 
 BODY_BYTES_MAX = 64 * 1024
-
-METHODS = {method.name: method for service in SERVICES.values() for method in service.methods}
 
 
 @dataclass(frozen=True, eq=False)
@@ -55,15 +54,9 @@ class Operation:
     name: str = ""
 
     @cached_property
-    def method(self) -> MethodDescriptor:
-        """The descriptor of the rpc."""
-        found: MethodDescriptor = METHODS[self.rpc]
-        return found
-
-    @cached_property
-    def writes(self) -> bool:
-        """True if the rpc can change something."""
-        return can_write(self.method)
+    def method(self) -> Method:
+        """The properties of the rpc."""
+        return BY_NAME[self.rpc]
 
     @cached_property
     def in_path(self) -> Sequence[str]:
@@ -76,7 +69,7 @@ class Operation:
         if self.body == "*":
             return {}
         elsewhere = {"request_id", self.body, *self.in_path, *self.left_out}
-        fields = self.method.input_type.fields
+        fields: Any = self.method.request_type.DESCRIPTOR.fields
         return {each.name: each for each in fields if each.name not in elsewhere}
 
 

@@ -2,7 +2,7 @@
 
 - `Housekeeping`, on the leader: frees expired reservations, continues policy rollouts that have
   stopped, and proposes how far back history is kept.
-- `DiskMonitor`: warns when the disk fills up, and refuses changes before it is full.
+- `DiskSpaceMonitor`: warns when the disk fills up, and refuses changes before it is full.
 - `leave_leadership`: transfers leadership away while this node's disk is full or slow.
 
 The registry is correct without these tasks: an expired reservation counts as free at once, and any
@@ -218,7 +218,7 @@ class Housekeeping:
 # -- the disk -------------------------------------------------------------------------------------
 
 
-class DiskMonitor:
+class DiskSpaceMonitor:
     """Warns when the disk of the data directory fills up, and refuses changes before it is full.
 
     A node must stop when a write fails. All nodes of a cluster store the same data, mostly on equal
@@ -270,7 +270,7 @@ class DiskMonitor:
 
 
 async def leave_leadership(
-    engine: Engine, disk: DiskMonitor, hand_over: Callable[[float], Awaitable[None]]
+    engine: Engine, disk: DiskSpaceMonitor, hand_over: Callable[[float], Awaitable[None]]
 ) -> None:
     """Transfers leadership away while the disk is full or slow. Another node's may be better.
 

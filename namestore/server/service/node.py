@@ -13,7 +13,6 @@ engine's answer or with `OutcomeUnknown`, never with a guess.
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
@@ -62,6 +61,7 @@ class Node:
         clock: Returns monotonic seconds.
         wall_clock: Returns seconds since the epoch.
         caller_warnings: Returns warnings about the limits and rights of callers, for the status.
+        certificate_warnings: Returns warnings about certificates, for the status and the log.
 
     Attributes:
         reads: The read path.
@@ -81,12 +81,14 @@ class Node:
         clock: Callable[[], float] = time.monotonic,
         wall_clock: Callable[[], float] = time.time,
         caller_warnings: Callable[[], Sequence[str]] = tuple,
+        certificate_warnings: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._engine = engine
         self._node_id = node_id
         self._history = config.history
         self._clock = clock
         self._caller_warnings = caller_warnings
+        self._certificate_warnings = certificate_warnings
         callbacks = CallbackQueue()
         self.reads = ReadPath(engine, Admission(config.limits, clock), callbacks, clock)
         self.writes = WritePath(
@@ -98,7 +100,7 @@ class Node:
             clock,
         )
         refuse = engine.refuse_proposals if isinstance(engine, RaftControls) else lambda _: None
-        self.disk = background.DiskMonitor(config.node(node_id).data_dir, refuse)
+        self.disk = background.DiskSpaceMonitor(config.node(node_id).data_dir, refuse)
         self.backup_status = BackupStatus()
         self.metrics = CallMetrics(clock)
         self._report = StatusReport(config, node_id, clock, wall_clock)
@@ -309,7 +311,7 @@ class Node:
 
     def _health(self, status: EngineStatus) -> tuple[bool, tuple[str, ...]]:
         serving = not self.is_draining and status.serving
-        warnings = *self.disk.warnings, *self.backup_status.warnings
+        warnings = *self._certificate_warnings(), *self.disk.warnings, *self.backup_status.warnings
         return serving, (*self._report.warnings(status), *warnings)
 
     async def run_background(self) -> None:
@@ -423,11 +425,6 @@ class _Calls:
     ) -> None:
         self._metrics.record(self._method, self._clock() - self._started, error, self._count)
         self._ended(self._count)
-
-
-def method_of(rpc: str) -> str:
-    """Returns the name of the `Node` method for an rpc: `register_many` for `RegisterMany`."""
-    return re.sub(r"(?<=.)(?=[A-Z])", "_", rpc).lower()
 
 
 def stated_error(

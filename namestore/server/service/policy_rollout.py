@@ -90,7 +90,7 @@ class Proposer(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class RolloutStep:
     """The next step for a pending policy.
 
     Attributes:
@@ -107,7 +107,7 @@ def without_reserved_words(policy: Policy) -> Policy:
     return replace(policy, reserved=(), reserved_shipped=False)
 
 
-def next_step(view: StateView, namespace: str, version: int) -> Step | None:
+def next_step(view: StateView, namespace: str, version: int) -> RolloutStep | None:
     """Returns the next step for a pending policy, or None if it is no longer pending."""
     space = namespace_state(view, namespace)
     if space.pending_version != version:
@@ -117,9 +117,9 @@ def next_step(view: StateView, namespace: str, version: int) -> Step | None:
     for record in names_to_index(view, namespace, STEP_NAMES_MAX) or ():
         keys = _keys(judge, record)
         if isinstance(keys, Finding):
-            return Step(AbandonPolicy(draw_request_id(), namespace, version), keys)
+            return RolloutStep(AbandonPolicy(draw_request_id(), namespace, version), keys)
         names.append((record.name, keys))
-    return Step(IndexNames(tuple(names), namespace, version))
+    return RolloutStep(IndexNames(tuple(names), namespace, version))
 
 
 async def roll_out(
@@ -163,7 +163,7 @@ async def roll_out(
         await asyncio.sleep(0)  # let other calls run
 
 
-async def take(proposer: Proposer, step: Step, timeout: float) -> Outcome:
+async def take(proposer: Proposer, step: RolloutStep, timeout: float) -> Outcome:
     """Proposes a step and returns its outcome."""
     command = step.command
     names = max(1, len(command.names)) if isinstance(command, IndexNames) else 1

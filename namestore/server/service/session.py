@@ -16,7 +16,6 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextvars import Context
 from typing import Any, Protocol
 
-import grpc
 from google.protobuf.message import DecodeError, Message
 
 from namestore import tracing
@@ -25,8 +24,8 @@ from namestore.errors import InvalidRequest, NamestoreError, Overloaded
 from namestore.rpc import requests
 from namestore.rpc.errors import Code, call_error
 from namestore.rpc.requests import SingleCall
-from namestore.server.access.memory import Wait
 from namestore.server.service.node import stated_error
+from namestore.server.service.wait import Wait
 from namestore.v1 import registry_pb2 as pb
 
 # Maximum number of calls in a message, and of unanswered calls of a stream. A call counts until its
@@ -41,8 +40,8 @@ _SERVICE = pb.DESCRIPTOR.services_by_name["NameRegistry"].full_name
 class Stream(Protocol):
     """Both directions of a stream. Messages are bytes."""
 
-    async def read(self) -> Any:
-        """Returns the next message, or `grpc.aio.EOF`."""
+    async def read(self) -> bytes | None:
+        """Returns the next message, or None once the caller has sent its last one."""
         ...
 
     async def write(self, message: bytes) -> None:
@@ -118,7 +117,7 @@ class Session:
     # -- requests ---------------------------------------------------------------------------------
 
     async def _read(self) -> None:
-        while (data := await self._stream.read()) is not grpc.aio.EOF:
+        while (data := await self._stream.read()) is not None:
             try:
                 request = pb.SessionRequest.FromString(data)
             except (DecodeError, ValueError) as error:

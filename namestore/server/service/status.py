@@ -11,7 +11,6 @@ from namestore import __version__
 from namestore.config import ClusterConfig
 from namestore.engine import EngineStatus, MemberInfo, PeerInfo, Role
 from namestore.rpc.responses import timestamp
-from namestore.server.access.tls import CertificateWarnings
 from namestore.server.service.call_metrics import CallFigures
 from namestore.v1 import cluster_pb2 as pb
 
@@ -71,7 +70,6 @@ class StatusReport:
         self._clock = clock
         self._wall_clock = wall_clock
         self._started = clock()
-        self._certificates = CertificateWarnings(config, node_id, wall_clock)
 
     def response(
         self, status: EngineStatus, figures: CallFigures, warnings: Iterable[str]
@@ -144,9 +142,8 @@ class StatusReport:
             if abs(ahead := peer.clock_ahead_ms or 0) > _CLOCK_OFFSET_MS_MAX
         ]
         slow = [_SLOW_DISK] if status.disk_is_slow else []
-        tls = self._certificates.warnings()
         lost = [] if status.has_quorum else [alone]
-        return (*lost, *status.warnings, *slow, *clocks, *unnamed, *outside, *unreached, *tls)
+        return (*lost, *status.warnings, *slow, *clocks, *unnamed, *outside, *unreached)
 
     def _grpc_address(self, node_id: str, status: EngineStatus) -> str:
         """Returns the address from the configuration, or else the one with which it was added."""

@@ -14,8 +14,7 @@ import pytest
 import namestore
 from namestore import NameStore, aio, embedded, errors
 from namestore.client import portal
-from namestore.client.methods import METHODS
-from namestore.server.grpc.servicers import SERVICES
+from namestore.rpc.methods import BY_NAME, METHODS
 from tests.support.scripted_nodes import Scene
 
 
@@ -29,7 +28,7 @@ def public(flavour: type) -> dict[str, Callable[..., Any]]:
 
 def test_each_rpc_has_its_own_type_of_request() -> None:
     """The client chooses the rpc by that type."""
-    assert len(METHODS) == sum(len(service.methods) for service in SERVICES.values())
+    assert len(METHODS) == len(BY_NAME)
 
 
 def test_both_flavours_have_the_same_methods_and_parameters() -> None:

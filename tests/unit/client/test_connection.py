@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 
 from namestore import errors
 from namestore.client.connection import Http2Connection, Http2Network, NoAnswer, Silence
-from namestore.client.methods import METHODS, SESSION, STATUS
 from namestore.rpc.errors import rich_status, trailing_metadata
+from namestore.rpc.methods import METHODS, SESSION, STATUS
 from namestore.v1 import registry_pb2 as pb
 from tests.simulation.world import SimulatedLoop, World
 

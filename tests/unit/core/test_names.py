@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from namestore.core.names import LABEL_BYTES_MAX, canonical_name
+from namestore.core.names import LABEL_BYTES_MAX, normalized_name
 from namestore.errors import InvalidName
 
 
@@ -23,20 +23,20 @@ from namestore.errors import InvalidName
         "user:日本",
     ),
 )
-def test_canonical_name_keeps_what_is_canonical(text: str) -> None:
+def test_normalized_name_keeps_what_is_canonical(text: str) -> None:
     """Case, further colons and spaces stay; NFC text stays."""
-    assert canonical_name(text) == text
+    assert normalized_name(text) == text
 
 
-def test_canonical_name_composes() -> None:
+def test_normalized_name_composes() -> None:
     """Two spellings of one text are one name: NFC."""
-    assert canonical_name("user:e\u0301") == canonical_name("user:\u00e9") == "user:\u00e9"
+    assert normalized_name("user:e\u0301") == normalized_name("user:\u00e9") == "user:\u00e9"
 
 
-def test_canonical_name_measures_the_canonical_form() -> None:
+def test_normalized_name_measures_the_canonical_form() -> None:
     """The limit holds for what is stored, not for how it was spelt."""
     spelt = "user:" + "e\u0301" * (LABEL_BYTES_MAX // 2)
-    assert len(canonical_name(spelt).encode()) == len("user:") + LABEL_BYTES_MAX
+    assert len(normalized_name(spelt).encode()) == len("user:") + LABEL_BYTES_MAX
 
 
 @pytest.mark.parametrize(
@@ -62,10 +62,10 @@ def test_canonical_name_measures_the_canonical_form() -> None:
         ("user:\u0378", "an unassigned code point, U+0378"),
     ),
 )
-def test_canonical_name_refuses(text: str, words: str) -> None:
+def test_normalized_name_refuses(text: str, words: str) -> None:
     """What is refused is told apart, in words that say what to change; the field is `name`."""
     with pytest.raises(InvalidName) as caught:
-        canonical_name(text)
+        normalized_name(text)
     assert words in caught.value.message
     assert caught.value.metadata == {"field": "name"}
 
@@ -73,6 +73,6 @@ def test_canonical_name_refuses(text: str, words: str) -> None:
 def test_refusal_fits_a_line_and_holds_no_raw_text() -> None:
     """A hostile name cannot flood or colour a log through the message about it."""
     with pytest.raises(InvalidName) as caught:
-        canonical_name("\x1b[31m" * 10_000)
+        normalized_name("\x1b[31m" * 10_000)
     assert len(caught.value.message) < 200
     assert caught.value.message.isprintable()

@@ -14,7 +14,7 @@ from typing import Any
 import precis_i18n
 import pytest
 
-from namestore.core.names import canonical_name
+from namestore.core.names import normalized_name
 from namestore.core.policy import EMAIL_FIELDS, Policy, Profile
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.policy.confusables import find_odd_mark, mixes_numbers, mixes_scripts
@@ -109,7 +109,7 @@ def test_a_label_that_cannot_be_is_refused_with_a_reason(
 @pytest.mark.parametrize("label", ("Alice", "a b", "zoe\u0301", "\u212b", "a:b", "~", "\U0001f600"))
 def test_exact_is_the_form_of_a_name_without_policy(label: str) -> None:
     """A namespace with the profile `exact` has the names it had without a policy."""
-    assert f"x:{canonical_exact(label)}" == canonical_name(f"x:{label}")
+    assert f"x:{canonical_exact(label)}" == normalized_name(f"x:{label}")
 
 
 # -- slug ----------------------------------------------------------------------------------------

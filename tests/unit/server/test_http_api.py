@@ -17,13 +17,14 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from namestore import errors
 from namestore.config import LimitsConfig, dev_config
 from namestore.rpc.errors import STATUS_OF_ERROR
+from namestore.rpc.methods import BY_NAME
 from namestore.server.access.limits import REQUEST_BYTES_MAX, CallerLimits, RateLimit
 from namestore.server.access.rights import Caller, GuardedNode, Rights
 from namestore.server.console import routes as console
 from namestore.server.http import events, problems
 from namestore.server.http.app import application
 from namestore.server.http.openapi import document
-from namestore.server.http.operations import METHODS, OPERATIONS, WATCH
+from namestore.server.http.operations import OPERATIONS, WATCH
 from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
 from tests.support.replica import FakeReplica
@@ -162,7 +163,7 @@ def test_every_other_rpc_has_a_path() -> None:
     """The listed rpcs are available only over gRPC."""
     without = {"LookupMany", "Session", "Export", "Backup", "Restore"}
     without |= {"AddMember", "RemoveMember", "TransferLeadership"}
-    assert METHODS.keys() - {each.rpc for each in OPERATIONS} == without
+    assert BY_NAME.keys() - {each.rpc for each in OPERATIONS} == without
 
 
 def test_every_error_has_a_status() -> None:

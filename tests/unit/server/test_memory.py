@@ -12,7 +12,8 @@ from math import inf
 import pytest
 
 from namestore.server.access import memory
-from namestore.server.access.memory import MemoryGuard, Wait, finished
+from namestore.server.access.memory import MemoryGuard, finished
+from namestore.server.service.wait import Wait
 
 
 async def _keep_waiting(guard: MemoryGuard, peer: str) -> None:

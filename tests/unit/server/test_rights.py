@@ -16,9 +16,7 @@ from unittest.mock import AsyncMock
 
 import httpx
 import pytest
-from google.protobuf.descriptor_pb2 import MethodOptions
 from google.protobuf.message import Message
-from google.protobuf.message_factory import GetMessageClass
 
 from namestore.config import (
     VERBS,
@@ -34,16 +32,17 @@ from namestore.core.policy import Policy, Profile
 from namestore.core.values import encode_policy
 from namestore.errors import InvalidRequest, NameNotFound, PermissionDenied, Unauthenticated
 from namestore.rpc.errors import Code
+from namestore.rpc.methods import BY_NAME
 from namestore.server.access.callers import Callers
 from namestore.server.access.limits import CallerLimits
 from namestore.server.access.rights import Caller, GuardedNode, Rights
 from namestore.server.console import routes as console
-from namestore.server.grpc.servicers import SERVICES, Servicers
+from namestore.server.grpc.servicers import Servicers
 from namestore.server.http import monitoring
 from namestore.server.http.access import NodeAccess
 from namestore.server.http.app import application
 from namestore.server.http.operations import OPERATIONS, Operation
-from namestore.server.service.node import Node, method_of
+from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.replica import FakeReplica
@@ -75,7 +74,6 @@ NEEDS = {
 }
 # They concern more than the names of one prefix.
 GLOBAL = {"ListNamespaces", "AddMember", "RemoveMember", "TransferLeadership", "Backup", "Restore"}
-METHODS = {method.name: method for service in SERVICES.values() for method in service.methods}
 FILES: Any = {"certificate": Path("unused"), "key": Path("unused")}
 # Each kind of caller: its headers, and what its connection proved.
 KINDS: dict[str, tuple[Any, Any]] = {
@@ -128,7 +126,7 @@ def servicers(kind: str, right: str) -> Servicers:
 
 async def outcome(served: Servicers, kind: str, method: str, request: Message) -> Code:
     """The status with which a call ends."""
-    path: Any = SimpleNamespace(method=f"/{METHODS[method].containing_service.full_name}/{method}")
+    path: Any = SimpleNamespace(method=BY_NAME[method].path)
     handler: Any = next(filter(None, (generic.service(path) for generic in served.handlers())))
     ending = (handler.stream_unary or handler.stream_stream)(None, Context(kind, request))
     with pytest.raises(Aborted) as ended:
@@ -138,7 +136,7 @@ async def outcome(served: Servicers, kind: str, method: str, request: Message) -
 
 def requests(method: str, namespace: str) -> Iterator[Message]:
     """Requests that concern a name of this namespace, or all of its names."""
-    make: Any = GetMessageClass(METHODS[method].input_type)
+    make: Any = BY_NAME[method].request_type
     name = f"{namespace}:a"
     match method:
         case "RegisterMany":
@@ -162,7 +160,7 @@ def requests(method: str, namespace: str) -> Iterator[Message]:
             yield make(name=name)
 
 
-@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize("method", BY_NAME)
 async def test_every_call_needs_its_right(method: str) -> None:
     """For exactly the names that it concerns, whoever calls. A new rpc needs a line in `NEEDS`."""
     if method == "Session":
@@ -184,10 +182,9 @@ async def test_every_call_needs_its_right(method: str) -> None:
 async def test_every_rpc_is_a_method_of_the_node(node: Node) -> None:
     """If it only reads, the proto says so, and clients retry it whatever became of it."""
     for name, verbs in NEEDS.items():
-        assert hasattr(node, method_of(name)), name
+        assert hasattr(node, BY_NAME[name].call), name
         if {"read", "list", "watch"}.intersection(verbs.split()):
-            level = METHODS[name].GetOptions().idempotency_level
-            assert level == MethodOptions.NO_SIDE_EFFECTS, name
+            assert not BY_NAME[name].writes, name
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -224,11 +221,11 @@ async def test_every_call_of_a_session_needs_its_right(kind: str, verb: str) -> 
     }
 
 
-@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize("method", BY_NAME)
 async def test_strangers_are_refused(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Before their request is read: without a token, and with a certificate of another name."""
     monkeypatch.delattr(Call, "read")
-    request = GetMessageClass(METHODS[method].input_type)()
+    request = BY_NAME[method].request_type()
     for known, caller in (("token", "anonymous"), ("certificate", "token")):
         assert await outcome(servicers(known, "*"), caller, method, request) == 16
     other = CertificateConfig("root", ("*",))  # the common name, which does not count beside a URI

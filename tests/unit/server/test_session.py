@@ -7,7 +7,6 @@ from collections import deque
 from typing import Any
 from unittest.mock import AsyncMock
 
-import grpc
 import pytest
 
 from namestore import errors
@@ -83,7 +82,7 @@ class Caller:
 
     async def end(self) -> None:
         """Half-closes the stream, and waits for its end."""
-        self.unread.append(grpc.aio.EOF)
+        self.unread.append(None)
         self._said.set()
         async with asyncio.timeout(30):
             await self.session

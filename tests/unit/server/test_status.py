@@ -13,6 +13,7 @@ from namestore.certificates import issue_certificate, make_authority
 from namestore.config import CallersConfig, ClusterConfig, NodeConfig
 from namestore.engine import MemberInfo, PeerInfo
 from namestore.errors import NoLeader
+from namestore.server.access.tls import CertificateWarnings
 from namestore.server.process import WarningLog
 from namestore.server.service.call_metrics import WINDOW_SECONDS, CallFigures, CallMetrics
 from namestore.server.service.status import StatusReport
@@ -89,23 +90,22 @@ def test_certificates_are_warned_of_before_they_expire(
     tls = issue(valid_for=start - today + 90 * days)
     callers = CallersConfig(tls.certificate, tls.key)
     config = ClusterConfig("c", (node("n1"),), tls=tls, callers=callers)
-    replica, now = FakeReplica("n1"), start + 59 * days
-    replica.members = (member("n1"),)
-    told = StatusReport(config, "n1", lambda: 0.0, lambda: now.timestamp())
-    assert told.warnings(replica.status()) == ()
+    now = start + 59 * days
+    source = CertificateWarnings(config, "n1", lambda: now.timestamp())
+    assert source.warnings() == ()
     now += 2 * days
-    both = told.warnings(replica.status())
+    both = source.warnings()
     assert [warning.partition(": ")[0].rpartition(" ")[2] for warning in both] == ["2050-03-01"] * 2
     old_key = tls.key.read_bytes()
     issue(valid_for=start - today + 900 * days)
     now += days
-    assert told.warnings(replica.status()) == ()
+    assert source.warnings() == ()
     tls.key.write_bytes(old_key)  # the node cannot use the new certificate
     now += days
-    (unusable,) = told.warnings(replica.status())
+    (unusable,) = source.warnings()
     assert "keeps its earlier certificate" in unusable
     now += 670 * days  # the authority ends before the certificates
-    (last,) = told.warnings(replica.status())
+    (last,) = source.warnings()
     assert "authority of the nodes, expires" in last
 
 
