@@ -89,6 +89,32 @@ class TlsConfig:
 VERBS = ("check", "read", "register", "change", "list", "watch", "policy", "operate", "*")
 # The name of callers without credentials.
 ANONYMOUS = "anonymous"
+# What the claims of a token can grant by default: calls about names, but no administration.
+_MAY_AT_MOST = ("check", "read", "register", "change", "list", "watch")
+
+
+def unusable_right(right: str) -> str | None:
+    """Returns why a text is not a right, or None if it is one."""
+    verb, _, prefix = right.partition(":")
+    if verb not in VERBS:
+        return f"{right!a} is not a right; the verbs are {', '.join(VERBS)}"
+    if verb == "operate" and prefix:
+        return f"{right!a}: operate concerns the whole cluster; write operate"
+    if prefix and ":" not in prefix:
+        return (
+            f"{right!a} would also apply to namespaces such as {prefix}-private; end the namespace "
+            f"with a colon: {right}:"
+        )
+    return None
+
+
+@dataclass(frozen=True, slots=True)
+class RuleConfig:
+    """Grants the rights `may` to tokens whose `claim` is the text `equals`, or lists it."""
+
+    claim: str
+    equals: str
+    may: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,10 +122,15 @@ class IssuerConfig:
     """An identity provider whose tokens are accepted (OAuth 2.0, OpenID Connect).
 
     Attributes:
-        issuer: URL of the provider, exactly as in the `iss` claim of its tokens.
-        audience: Required audience of the tokens.
+        issuer: The provider, exactly as in the `iss` claim of its tokens.
+        audiences: A token must be for one of them. The console requests the first.
         keys: URL or file of its public keys. None: found by OpenID Connect Discovery.
-        permissions_claim: The claim with the caller's rights, in addition to `scope`.
+        audience_claim: The claim with the token's audiences. Like all claims here, it is an exact
+            name or else a path, such as `realm_access.roles`.
+        permissions_claims: The only claims that contain rights.
+        permissions_prefix: Precedes each right in these claims. Other values are ignored.
+        may_at_most: The rights that these claims can grant.
+        rules: Further rights, which `may_at_most` does not limit.
         owner_claim: The claim with the only owner that the caller may act for. Empty: any owner.
         console_client_id: Client id of the console. Empty: not offered by the console.
         console_scope: Scope that the console requests.
@@ -107,9 +138,13 @@ class IssuerConfig:
     """
 
     issuer: str
-    audience: str
+    audiences: tuple[str, ...]
     keys: str | Path | None = None
-    permissions_claim: str = "permissions"
+    audience_claim: str = "aud"
+    permissions_claims: tuple[str, ...] = ("permissions",)
+    permissions_prefix: str = ""
+    may_at_most: tuple[str, ...] = _MAY_AT_MOST
+    rules: tuple[RuleConfig, ...] = ()
     owner_claim: str = ""
     console_client_id: str = ""
     console_scope: str = "openid"
@@ -647,8 +682,6 @@ def _check_callers(table: Table, callers: CallersConfig) -> None:
 
 def _issuer(table: Table) -> IssuerConfig:
     issuer = table.text("issuer", remedy="write the address of the identity provider")
-    if not is_secure_url(issuer):
-        table.refuse("issuer", "must begin with https://")
     keys: str | Path | None = None
     if table.has("keys"):
         keys = table.text("keys")
@@ -656,18 +689,39 @@ def _issuer(table: Table) -> IssuerConfig:
             keys = table.file("keys", "")
         elif not is_secure_url(keys):
             table.refuse("keys", "must begin with https://, or be a file")
+    audience = 'write what its tokens are made for, such as "namestore", or a list'
+    claims = 'write the claim with the rights, such as "roles", or a list; [] reads none'
     config = IssuerConfig(
         issuer,
-        table.text("audience", remedy='write what its tokens are made for, such as "namestore"'),
+        table.one_or_more("audience", audience),
         keys,
-        table.text("permissions_claim", "permissions"),
+        table.text("audience_claim", "aud"),
+        table.one_or_more("permissions_claim", claims, ("permissions",)),
+        table.text("permissions_prefix", ""),
+        _rights(table, "may_at_most") if table.has("may_at_most") else _MAY_AT_MOST,
+        tuple(map(_rule, table.optional_tables("rules"))),
         table.text("owner_claim", ""),
         table.text("console_client_id", ""),
         table.text("console_scope", "openid"),
         _registers_per_second_max(table),
     )
     table.finish()
+    # Otherwise the node never connects to it, and it is only a name.
+    if (keys is None or config.console_client_id) and not is_secure_url(issuer):
+        table.refuse("issuer", "must begin with https://")
+    if not (config.permissions_claims or config.rules):
+        table.refuse("permissions_claim", "no token has rights; add [[callers.issuers.rules]]")
     return config
+
+
+def _rule(table: Table) -> RuleConfig:
+    rule = RuleConfig(
+        table.text("claim", remedy='write the claim that identifies the caller, such as "sub"'),
+        table.text("equals", remedy="write the value that this claim must have or list"),
+        _rights(table),
+    )
+    table.finish()
+    return rule
 
 
 def is_secure_url(address: str) -> bool:
@@ -705,15 +759,12 @@ def _registers_per_second_max(table: Table) -> int:
     return table.integer("registers_per_second_max", 0, 0, 1_000_000)
 
 
-def _rights(table: Table) -> tuple[str, ...]:
+def _rights(table: Table, key: str = "may") -> tuple[str, ...]:
     remedy = 'list rights such as "read" (all names) or "register:user:" (names that begin so)'
-    rights = table.texts("may", remedy)
+    rights = table.texts(key, remedy)
     for right in rights:
-        verb, _, prefix = right.partition(":")
-        if verb not in VERBS:
-            table.refuse("may", f"{right!a} is not a right; the verbs are {', '.join(VERBS)}")
-        if verb == "operate" and prefix:
-            table.refuse("may", f"{right!a}: operate concerns the whole cluster; write operate")
+        if unusable := unusable_right(right):
+            table.refuse(key, unusable)
     return rights
 
 
@@ -892,6 +943,16 @@ class Table:
         if not items or not all(isinstance(item, str) and item.isprintable() for item in items):
             self.refuse(key, remedy)
         return tuple(items)
+
+    def one_or_more(
+        self, key: str, remedy: str, default: tuple[str, ...] | None = None
+    ) -> tuple[str, ...]:
+        """A string or a list of strings. With a default, the list may be empty."""
+        if default is not None and (not self.has(key) or self._values[key] == []):
+            return () if key in self._values else default
+        if isinstance(self._values.get(key), list):
+            return self.texts(key, remedy)
+        return (self.text(key, remedy=remedy),)
 
     def has(self, key: str) -> bool:
         """Whether the key is there."""

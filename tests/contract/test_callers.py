@@ -435,12 +435,17 @@ def test_calls_go_on_when_a_token_expires(
     key = RSAKey.generate_key(2048, {"kid": "one"})
     keys = tmp_path / "jwks.json"
     keys.write_text(json.dumps(KeySet([key]).as_dict()))
-    issuer = IssuerConfig("https://login.example.com", "namestore", keys)
+    issuer = IssuerConfig("https://login.example.com", ("namestore",), keys)
 
     def token() -> str:
         """It is valid for three seconds."""
         expires = int(time.time()) - LEEWAY_S + 3
-        claims = {"iss": issuer.issuer, "aud": "namestore", "exp": expires, "scope": "*:user:"}
+        claims = {
+            "iss": issuer.issuer,
+            "aud": "namestore",
+            "exp": expires,
+            "permissions": "*:user:",
+        }
         return jwt.encode({"alg": "RS256", "kid": "one"}, claims, key)
 
     monkeypatch.setattr(connection, "PING_SECONDS", 1.0)  # between two tokens
@@ -474,8 +479,8 @@ def test_a_withdrawn_key_ends_open_sessions(
     old, new = (RSAKey.generate_key(2048, {"kid": kid}) for kid in ("old", "new"))
     keys = tmp_path / "jwks.json"
     keys.write_text(json.dumps(KeySet([old, new]).as_dict()))
-    issuer = IssuerConfig("https://login.example.com", "namestore", keys)
-    claims = {"iss": issuer.issuer, "aud": "namestore", "exp": 2**32, "scope": "*"}
+    issuer = IssuerConfig("https://login.example.com", ("namestore",), keys)
+    claims = {"iss": issuer.issuer, "aud": "namestore", "exp": 2**32, "permissions": "*"}
     callers = CallersConfig(files.certificate, files.key, issuers=(issuer,))
 
     def signed(key: RSAKey) -> NameStore:
@@ -493,3 +498,23 @@ def test_a_withdrawn_key_ends_open_sessions(
         eventually(is_refused, "the session ends")
         with signed(new) as honest:
             assert honest.register("user:b")
+
+
+def test_a_token_without_rights_is_refused_and_its_claims_are_logged(
+    authority: Authority, files: TlsConfig, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """It cannot even read the status: some providers give anyone a token for any audience."""
+    key = RSAKey.generate_key(2048, {"kid": "one"})
+    keys = tmp_path / "jwks.json"
+    keys.write_text(json.dumps(KeySet([key]).as_dict()))
+    issuer = IssuerConfig("urn:shop", ("names",), keys, permissions_claims=("roles", "groups"))
+    claims = {"iss": "urn:shop", "aud": "names", "exp": 2**32, "scope": "*", "groups": ["staff"]}
+    token = jwt.encode({"alg": "RS256", "kid": "one"}, claims, key)
+    callers = CallersConfig(files.certificate, files.key, issuers=(issuer,))
+    with served_node(tmp_path / "node", callers) as node:
+        with opened(node, authority, token=token) as names:
+            assert isinstance(names.status()[0].error, errors.PermissionDenied)
+            with pytest.raises(errors.PermissionDenied, match="has no rights"):
+                names.register("user:alice")
+    logged = "roles is missing; groups = ['staff']; the token has iss, aud, exp, scope, groups"
+    assert any(logged in str(vars(record)) for record in caplog.records)

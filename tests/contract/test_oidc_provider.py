@@ -87,7 +87,7 @@ def test_only_valid_tokens_of_a_provider_give_rights(authority: Authority, tmp_p
     first, second = (RSAKey.generate_key(2048, {"kid": kid, "use": "sig"}) for kid in "ab")
     provider = Provider(tmp_path / "provider")
     files = authority.issue("server")
-    issuer = IssuerConfig(provider.issuer, AUDIENCE)
+    issuer = IssuerConfig(provider.issuer, (AUDIENCE,), permissions_claims=("scope",))
     callers = CallersConfig(files.certificate, files.key, issuers=(issuer,))
     with served_node(tmp_path / "node", callers) as node:
 

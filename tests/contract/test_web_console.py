@@ -50,7 +50,11 @@ def guarded(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> I
     ]
     with identity_provider() as issuer:
         provider = IssuerConfig(
-            issuer, AUDIENCE, console_client_id=CLIENT_ID, console_scope="openid watch"
+            issuer,
+            (AUDIENCE,),
+            permissions_claims=("scope",),
+            console_client_id=CLIENT_ID,
+            console_scope="openid watch",
         )
         callers = CallersConfig(
             files.certificate, files.key, issuers=(provider,), tokens=tuple(tokens)

@@ -35,7 +35,9 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         path, query = urlsplit(self.path).path, _fields(urlsplit(self.path).query)
         provider = self.server
-        if path == "/authorize":
+        if self.headers["User-Agent"].startswith("Python-urllib"):
+            self._answer(403, {"error": "Cloudflare blocks this client"})
+        elif path == "/authorize":
             code = f"code-{len(provider.codes)}"
             provider.codes[code] = query
             back = {"code": code, "state": query["state"], "iss": provider.issuer}

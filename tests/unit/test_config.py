@@ -37,6 +37,7 @@ GOOD = '[cluster]\nname = "test"\n' + NODE.format(1) + NODE.format(2)
 TLS = '[tls]\ncertificate = "c.pem"\nkey = "k.pem"\nauthority = "a.pem"\n'
 TOKEN = f'[[callers.tokens]]\nname = "page"\nsha256 = "{"a" * 64}"\nmay = ["read", "list:user:"]\n'
 ISSUER = '[[callers.issuers]]\nissuer = "http://a.org"\naudience = "namestore"\n'
+SECURE_ISSUER = ISSUER.replace("http:", "https:")
 CALLERS = GOOD + '[callers]\ncertificate = "c.pem"\nkey = "k.pem"\n' + TOKEN
 
 
@@ -182,6 +183,11 @@ def test_load_lets_nodes_on_two_hosts_share_ports_and_paths(tmp_path: Path) -> N
             ["[[tokens]] number 1 may", "'lst:user:' is not a right"],
         ),
         (CALLERS.replace("list:", "operate:"), ["may", "write operate"]),
+        (CALLERS.replace("list:user:", "list:user"), ["user-private", "colon: list:user:"]),
+        (CALLERS + SECURE_ISSUER + 'may_at_most = ["all"]\n', ["may_at_most", "not a right"]),
+        (CALLERS + SECURE_ISSUER + "permissions_claim = []\n", ["no token has rights"]),
+        (CALLERS + SECURE_ISSUER.replace('"namestore"', "[]"), ["audience", "or a list"]),
+        (CALLERS + SECURE_ISSUER + "[[callers.issuers.rules]]\n", ["[[rules]] number 1 claim"]),
         (CALLERS.replace("a" * 64, "secret"), ["sha256", "64 hexadecimal digits"]),
         (CALLERS + TOKEN, ["[callers] tokens", "two of them are called page"]),
         (CALLERS + TOKEN.replace("page", "copy"), ["[callers] tokens", "page and copy"]),

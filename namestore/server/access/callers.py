@@ -17,7 +17,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from namestore.config import CallersConfig, IssuerConfig, check_issuers, load
-from namestore.errors import ConfigError, NotInstalled, Overloaded, Unauthenticated
+from namestore.errors import (
+    ConfigError,
+    NotInstalled,
+    Overloaded,
+    PermissionDenied,
+    Unauthenticated,
+)
 from namestore.logs import get_logger
 from namestore.server.access.limits import RateLimit
 from namestore.server.access.rights import Caller, GuardedNode, Rights
@@ -66,14 +72,20 @@ class RefusalLog:
         self._next_at = -inf
         self._left_out = 0
 
-    def note(self, caller: str, reason: str) -> None:
-        """Counts a refused call, and logs it unless another one was just logged."""
+    def note(self, caller: str, reason: str, claims: str = "") -> None:
+        """Counts a refused call, and logs it unless another one was just logged.
+
+        `claims` describes the claims of the caller's token, if it has any.
+        """
         self.refused += 1
         now = self._clock()
         if now < self._next_at:
             self._left_out += 1
             return
-        _log.warning("caller.refused", caller=caller, reason=reason, left_out=self._left_out)
+        more = {"claims": claims} if claims else {}
+        _log.warning(
+            "caller.refused", caller=caller, reason=reason, **more, left_out=self._left_out
+        )
         self._next_at, self._left_out = now + 1.0, 0
 
 
@@ -180,16 +192,25 @@ class Callers:
         return self._config.issuers
 
     async def guarded(self, node: Node, context: CallContext) -> GuardedNode:
-        """Returns the node with the rights of a call's caller. Raises the errors of `identify`."""
+        """Returns the node with the rights of a call's caller.
+
+        Raises the errors of `identify`, and `PermissionDenied` if the caller has no right at all.
+        """
         try:
             caller = await self.identify(context)
         except Unauthenticated as error:
             self._log.note(context.peer(), error.message)
             raise
+        # Not even the status: providers such as GitHub give anyone a token for any audience.
+        if caller.rights.is_empty:
+            self._log.note(caller.name, "has no rights", caller.claims)
+            raise PermissionDenied(
+                f"{caller.name} has no rights; see caller.refused in the log of the node"
+            )
         return GuardedNode(
             node,
             caller,
-            self._log.note,
+            partial(self._log.note, claims=caller.claims),
             partial(self._check, caller),
             partial(self._count_registers, caller),
         )

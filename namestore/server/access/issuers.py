@@ -16,22 +16,22 @@ import time
 from base64 import urlsafe_b64decode
 from collections.abc import Awaitable, Callable, Iterable
 from hashlib import sha256
-from http.client import HTTPException
 from math import inf
 from pathlib import Path
 from typing import Any
-from urllib.request import Request, urlopen
 
 from joserfc import jwt
 from joserfc.errors import JoseError
-from joserfc.jwk import KeySet
+from joserfc.jwk import Key, import_key
 from joserfc.jws import JWSRegistry
 
-from namestore.config import IssuerConfig, is_secure_url
+from namestore.config import IssuerConfig
 from namestore.core.names import shown
 from namestore.errors import Overloaded, Unauthenticated
 from namestore.logs import get_logger
-from namestore.server.access.rights import Caller, Rights
+from namestore.server.access.claims import caller_of, valid_text
+from namestore.server.access.providers import Read, discover, fetch, in_own_thread
+from namestore.server.access.rights import Caller
 
 # Only asymmetric ones. With others, a provider's public key would serve as the secret to sign with.
 _ALGORITHMS = (
@@ -48,53 +48,16 @@ _FETCH_INTERVAL_S_MIN = 3.0
 _WAITING_MAX = 100
 # The keys are fetched again after this time, so that withdrawn keys disappear.
 _KEYS_AGE_S_MAX = 600.0
-_FETCH_S_MAX = 5.0
-_BYTES_MAX = 1024 * 1024
 _CALLERS_KEPT = 10_000
 # Some providers put certificates there.
 _HEADER_BYTES_MAX = 8 * 1024
-# The maximum in OpenID Connect. The subject is stored with every name that the caller registers.
-_SUBJECT_CHARS_MAX = 255
+# The members of a public key (RFC 7518, 6). Providers add others, and not always valid ones.
+_KEY_MEMBERS = ("kty", "kid", "alg", "crv", "n", "e", "x", "y")
 
-Read = Callable[[str | Path], bytes]
+# What joserfc raises for malformed tokens and keys.
+_INVALID = (JoseError, ValueError, TypeError, KeyError, RecursionError)
 
 _log = get_logger(__name__)
-
-
-def fetch(where: str | Path) -> bytes:
-    """Reads a file or a URL. Raises `OSError` or `ValueError`."""
-    if isinstance(where, Path):
-        return where.read_bytes()
-    if not is_secure_url(where):
-        raise ValueError(f"{where} is not an https address")
-    return read_answer(where, _FETCH_S_MAX)
-
-
-def read_answer(request: str | Request, timeout_s: float) -> bytes:
-    """Returns the body of a provider's answer. Raises `OSError`.
-
-    Args:
-        request: The URL, which must be safe, or a request to it.
-        timeout_s: Seconds.
-    """
-    try:
-        with urlopen(request, timeout=timeout_s) as answer:  # noqa: S310
-            found: bytes = answer.read(_BYTES_MAX)
-    except HTTPException as error:  # such as a body that ends too early
-        raise OSError(f"invalid answer: {error!r}") from error
-    return found
-
-
-def discover(issuer: str, read: Read = fetch) -> dict[str, Any]:
-    """Returns a provider's metadata (OpenID Connect Discovery).
-
-    Raises the errors of `read`, and `ValueError`, `KeyError` or `TypeError` if it is unusable.
-    """
-    where = f"{issuer.rstrip('/')}/.well-known/openid-configuration"
-    about: dict[str, Any] = json.loads(read(where))
-    if about["issuer"] != issuer:
-        raise ValueError(f"{where} is about {about['issuer']}")
-    return about
 
 
 class Issuer:
@@ -118,7 +81,7 @@ class Issuer:
         self._read = read
         self._clock = clock
         self._sleep = sleep
-        self._keys: KeySet | None = None
+        self._keys: tuple[Key, ...] | None = None
         self._asked_at = self._loaded_at = -inf
         self._fetching: asyncio.Task[None] | None = None
         self._waiting = 0
@@ -131,7 +94,6 @@ class Issuer:
             now=lambda: int(clock()),
             leeway=LEEWAY_S,
             iss={"essential": True, "value": config.issuer},
-            aud={"essential": True, "value": config.audience},
             exp={"essential": True},
         )
         # Providers can add header fields of their own, which must be ignored (RFC 7515, 4).
@@ -167,7 +129,7 @@ class Issuer:
     def check_key(self, caller: Caller) -> None:
         """Raises `Unauthenticated` if the key of a caller's token has been withdrawn."""
         self._refresh()
-        if any(key not in (self._keys or ()) for key in caller.keys):
+        if caller.key not in (self._keys or ()):
             raise Unauthenticated("the key of the token was withdrawn; retry with a new token")
 
     async def _checked(self, token: str) -> Caller:
@@ -175,30 +137,21 @@ class Issuer:
         await self._update_keys(key_id)
         if self._keys is None or (not self._knows(key_id) and self._loaded_at < self._asked_at):
             raise Overloaded(f"the keys of {self._config.issuer} cannot be fetched; try again")
-        try:
-            claims = jwt.decode(token, self._keys, _ALGORITHMS, self._signatures).claims
-            self._claims.validate(claims)
-        except JoseError as error:
-            reason = error.description or error.error.replace("_", " ")
-        except (ValueError, TypeError, RecursionError) as error:
-            reason = str(error)
-        else:
-            keys = tuple(key for key in self._keys if key_id in (None, key.kid))
-            return self._caller_of(claims, keys)
-        raise Unauthenticated(f"the token is not valid: {_valid(reason)}")
-
-    def _caller_of(self, claims: dict[str, Any], keys: tuple[object, ...]) -> Caller:
-        config, owner = self._config, None
-        if config.owner_claim:
-            owner = claims.get(config.owner_claim)
-            if not isinstance(owner, str) or not owner:
-                raise Unauthenticated(f"the token has no claim {config.owner_claim}")
-        rights = (*_texts(claims.get(config.permissions_claim)), *_texts(claims.get("scope")))
-        name = claims.get("sub") or claims.get("client_id") or "a token without subject"
-        name = _valid(str(name))
-        if len(name) > _SUBJECT_CHARS_MAX:
-            raise Unauthenticated(f"its subject has more than {_SUBJECT_CHARS_MAX} characters")
-        return Caller(name, Rights(rights), owner, claims["exp"] + LEEWAY_S, config, keys)
+        reason = f"{self._config.issuer} has no usable key with the id {shown(str(key_id))}"
+        # Several keys fit if the token names none, or if keys of different types share an id.
+        for key in (each for each in self._keys if key_id in (None, each.kid)):
+            try:
+                claims = jwt.decode(token, key, _ALGORITHMS, self._signatures).claims
+            except _INVALID as error:
+                reason = _reason(error)
+                continue
+            try:
+                self._claims.validate(claims)
+            except _INVALID as error:
+                reason = _reason(error)
+                break
+            return caller_of(self._config, claims, claims["exp"] + LEEWAY_S, key)
+        raise Unauthenticated(f"the token is not valid: {reason}")
 
     # -- keys -------------------------------------------------------------------------------------
 
@@ -255,8 +208,8 @@ class Issuer:
             if wait > 0:
                 await self._sleep(wait)
             self._asked_at = self._clock()
-            keys = await asyncio.to_thread(self._load)
-        except (OSError, ValueError, KeyError, TypeError, JoseError) as error:
+            keys = await in_own_thread(self._load)
+        except (OSError, *_INVALID) as error:
             _log.warning("issuer.keys_not_fetched", issuer=self._config.issuer, reason=repr(error))
         else:
             self._loaded_at = self._clock()
@@ -266,11 +219,22 @@ class Issuer:
         finally:
             self._fetching = None
 
-    def _load(self) -> KeySet:
+    def _load(self) -> tuple[Key, ...]:
         where = self._config.keys
         if where is None:
             where = str(discover(self._config.issuer, self._read)["jwks_uri"])
-        return KeySet.import_key_set(json.loads(self._read(where)))
+        published = json.loads(self._read(where))["keys"]
+        if not isinstance(published, list):
+            raise TypeError(f"{where} contains no list of keys")
+        keys = []
+        for place, members in enumerate(published, 1):
+            try:
+                if _is_for_signatures(members):
+                    keys.append(_public_key(members))
+            except _INVALID as error:  # such as a new type of key (RFC 7517, 5)
+                issuer, reason = self._config.issuer, _reason(error)
+                _log.debug("issuer.key_skipped", issuer=issuer, number=place, reason=reason)
+        return tuple(keys)
 
 
 class Issuers:
@@ -308,9 +272,22 @@ class Issuers:
             self._issuers[caller.source.issuer].check_key(caller)
 
 
-def _valid(text: str) -> str:
-    """Returns a text of a token without lone surrogates, which JSON allows and UTF-8 does not."""
-    return text.encode(errors="replace").decode()
+def _is_for_signatures(members: Any) -> bool:
+    """Whether a JWK is meant to verify signatures. SPIFFE's keys have a `use` of their own."""
+    known = {"use": "sig", "key_ops": ["verify"], **members}
+    return known["use"] in ("sig", "jwt-svid") and "verify" in known["key_ops"]
+
+
+def _public_key(members: Any) -> Key:
+    key = import_key({name: members[name] for name in _KEY_MEMBERS if name in members})
+    key.ensure_kid()  # its thumbprint, unless it has an id
+    return key
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, JoseError):
+        return valid_text(error.description or error.error.replace("_", " "))[:200]
+    return valid_text(str(error))[:200]
 
 
 def _part(token: str, place: int) -> dict[str, Any]:
@@ -321,10 +298,3 @@ def _part(token: str, place: int) -> dict[str, Any]:
     except (IndexError, ValueError, RecursionError):
         return {}
     return found if isinstance(found, dict) else {}
-
-
-def _texts(claim: object) -> list[str]:
-    """Returns a claim as a list. A string is split at its spaces, like OAuth's `scope`."""
-    if isinstance(claim, str):
-        return claim.split()
-    return [each for each in claim if isinstance(each, str)] if isinstance(claim, list) else []

@@ -10,15 +10,15 @@ leaves the node. Names outside the caller's rights do not leave it.
 from __future__ import annotations
 
 import unicodedata
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain
+from itertools import chain, product
 from math import inf
 from typing import Any
 
-from namestore.config import VERBS, CertificateConfig, IssuerConfig, TokenConfig
+from namestore.config import VERBS, CertificateConfig, IssuerConfig, TokenConfig, unusable_right
 from namestore.core.commands import Register, register, rows, sent_by
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.names import shown
@@ -47,21 +47,23 @@ class Rights:
             token can also contain rights for other services.
 
     Attributes:
+        is_empty: True if the caller has no right at all.
         reads_all: True if the caller may read every name.
         is_deep: True if a right applies to a part of a namespace. Which names belong to the part
             depends on how the namespace's policy spells them.
     """
 
-    __slots__ = ("_prefixes", "is_deep", "reads_all")
+    __slots__ = ("_prefixes", "is_deep", "is_empty", "reads_all")
 
     def __init__(self, rights: Iterable[str]) -> None:
         prefixes: dict[str, set[str]] = {verb: set() for verb in VERBS}
         for right in rights:
-            verb, _, prefix = right.partition(":")
-            if verb in prefixes:
+            if not unusable_right(right):
+                verb, _, prefix = right.partition(":")
                 for each in VERBS if verb == "*" else (verb,):
                     prefixes[each].add(unicodedata.normalize("NFC", prefix))
         self._prefixes = {verb: tuple(found) for verb, found in prefixes.items()}
+        self.is_empty = not any(prefixes.values())
         self.reads_all = self.allow(("read",), "")
         self.is_deep = any(
             prefix.partition(":")[2] for found in prefixes.values() for prefix in found
@@ -83,6 +85,15 @@ class Rights:
         return [place for place, name in enumerate(names) if not name.startswith(prefixes)]
 
 
+def capped(rights: Iterable[str], most: Iterable[str]) -> Iterator[str]:
+    """Yields the part of `rights` that `most` also allows."""
+    asked, allowed = Rights(rights).granted, Rights(most).granted
+    for verb in asked.keys() & allowed.keys():
+        for one, other in product(asked[verb], allowed[verb]):
+            if one.startswith(other) or other.startswith(one):
+                yield f"{verb}:{max(one, other, key=len)}"
+
+
 @dataclass(frozen=True, slots=True)
 class Caller:
     """The identity and the rights of a caller.
@@ -92,7 +103,8 @@ class Caller:
         owner: The only owner that the caller may act for. None: any owner.
         expires_at: When the caller must identify itself again, in seconds since the epoch.
         source: The part of the configuration that admits the caller.
-        keys: The provider's keys that can have signed the caller's token.
+        key: The provider's key that signed the caller's token.
+        claims: The claims of that token that decided its rights, for the log.
     """
 
     name: str
@@ -100,7 +112,8 @@ class Caller:
     owner: str | None = None
     expires_at: float = inf
     source: IssuerConfig | TokenConfig | CertificateConfig | None = None
-    keys: tuple[object, ...] = ()
+    key: object = None
+    claims: str = ""
 
     @property
     def account(self) -> str:

@@ -14,19 +14,17 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 from urllib.error import HTTPError
-from urllib.parse import urlencode
-from urllib.request import Request as UrlRequest
 
 from starlette.requests import Request
 
 from namestore.config import IssuerConfig, is_secure_url
 from namestore.errors import InvalidRequest, Overloaded, Unauthenticated
 from namestore.logs import get_logger
+from namestore.server.access.providers import discover, fetch, in_own_thread
 from namestore.server.http.calls import read_body
 from namestore.server.http.operations import BODY_BYTES_MAX
 
 _ASK_EVERY_S, _FRESH_S = 30.0, 600.0
-_PATIENCE_S = 5.0
 # Maximum number of concurrent exchanges, because anyone can request them.
 _EXCHANGES_MAX = 8
 
@@ -56,7 +54,7 @@ class SignIn:
                 "issuer": config.issuer,
                 "clientId": config.console_client_id,
                 "scope": config.console_scope,
-                "audience": config.audience,
+                "audience": config.audiences[0],
                 "address": about["authorization_endpoint"],
             }
             for config, about in zip(configs, abouts, strict=True)
@@ -85,7 +83,7 @@ class SignIn:
             if not about:
                 raise Overloaded(f"{issuer} does not answer; try again")
             form["client_id"] = config.console_client_id
-            return await asyncio.to_thread(_exchange, issuer, about["token_endpoint"], form)
+            return await in_own_thread(_exchange, issuer, about["token_endpoint"], form)
         finally:
             self._exchanges -= 1
 
@@ -95,7 +93,7 @@ class SignIn:
         asked_at, answer = self._asked.get(config.issuer, (0.0, None))
         is_good = answer is not None and (not answer.done() or answer.result())
         if answer is None or now - asked_at > (_FRESH_S if is_good else _ASK_EVERY_S):
-            answer = asyncio.create_task(asyncio.to_thread(_discover, config.issuer))
+            answer = asyncio.create_task(in_own_thread(_discover, config.issuer))
             self._asked[config.issuer] = now, answer
         return await asyncio.shield(answer)
 
@@ -111,8 +109,6 @@ def _asked(values: Mapping[str, Any]) -> tuple[str, dict[str, str]]:
 
 
 def _discover(issuer: str) -> Mapping[str, Any]:
-    from namestore.server.access.issuers import discover  # needs namestore[oidc], like all issuers
-
     try:
         about = discover(issuer)
         for endpoint in ("authorization_endpoint", "token_endpoint"):
@@ -125,12 +121,8 @@ def _discover(issuer: str) -> Mapping[str, Any]:
 
 
 def _exchange(issuer: str, endpoint: str, form: Mapping[str, str]) -> dict[str, str]:
-    from namestore.server.access.issuers import read_answer
-
     try:
-        # `_discover` has checked the endpoint.
-        request = UrlRequest(endpoint, urlencode(form).encode(), {"Accept": "application/json"})  # noqa: S310
-        return {"token": str(json.loads(read_answer(request, _PATIENCE_S))["access_token"])}
+        return {"token": str(json.loads(fetch(endpoint, form))["access_token"])}
     except HTTPError as error:
         with error:
             _log.warning(

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from namestore.config import IssuerConfig
+from namestore.config import IssuerConfig, RuleConfig
 from namestore.errors import Overloaded, Unauthenticated
 from namestore.server.access.rights import Caller
 from tests.support.running_node import until
@@ -23,9 +23,10 @@ from tests.support.servers import plain_tcp_server
 pytest.importorskip("joserfc")
 
 from joserfc import jws, jwt
-from joserfc.jwk import ECKey, KeySet, RSAKey
+from joserfc.jwk import ECKey, RSAKey
 
-from namestore.server.access.issuers import FETCH_EVERY_S, LEEWAY_S, Issuers, fetch
+from namestore.server.access.issuers import FETCH_EVERY_S, LEEWAY_S, Issuers
+from namestore.server.access.providers import fetch
 
 ISSUER = "https://login.example.com"
 # All tests share them, because RSA keys take long to generate.
@@ -37,6 +38,7 @@ class Provider:
 
     Attributes:
         keys: Those that it publishes.
+        other_keys: What it publishes before them.
         is_down: It does not answer.
         asked: What was read from it.
     """
@@ -44,9 +46,10 @@ class Provider:
     def __init__(self, **settings: Any) -> None:
         self.now = 1_000_000.0
         self.keys = [KEY]
+        self.other_keys: list[object] = []
         self.is_down = False
         self.asked: list[str | Path] = []
-        config = IssuerConfig(ISSUER, "namestore", **settings)
+        config = IssuerConfig(ISSUER, ("namestore",), **settings)
         self.issuers = Issuers([config], self._read, lambda: self.now, self._sleep)
 
     def token(self, key: Any = None, algorithm: str = "RS256", **claims: Any) -> str:
@@ -68,7 +71,8 @@ class Provider:
             raise OSError("down")
         if str(where).endswith("openid-configuration"):
             return json.dumps({"issuer": ISSUER, "jwks_uri": f"{ISSUER}/jwks"}).encode()
-        return json.dumps(KeySet(list(self.keys)).as_dict()).encode()
+        keys = [*self.other_keys, *(key.as_dict(private=False) for key in self.keys)]
+        return json.dumps({"keys": keys}).encode()
 
 
 @pytest.fixture
@@ -79,17 +83,77 @@ async def provider() -> Provider:
     return made
 
 
-async def test_claims_become_rights() -> None:
-    """Those of the permissions and of the scope; the owner only if it is configured."""
-    claims = {"permissions": ["register:user:", 7], "scope": "openid read"}
-    caller = await Provider().caller(**claims)
-    assert (caller.name, caller.owner) == ("page", None)
-    assert caller.rights.allow(("register",), "user:a")
-    assert caller.rights.allow(("read",), "post:a")
-    assert not caller.rights.allow(("register", "change"), "post:a")
-    assert (await Provider(owner_claim="sub").caller(**claims)).owner == "page"
+_ROLES = {"permissions_claims": ("roles",)}
+_OPERATORS = RuleConfig("groups", "On call", ("operate",))
+
+
+@pytest.mark.parametrize(
+    ("settings", "claims", "granted"),
+    (
+        ({}, {"permissions": ["register:user:", 7], "scope": "read"}, {"register": ("user:",)}),
+        (_ROLES, {"scope": "openid *", "permissions": ["read"]}, {}),
+        (_ROLES, {"roles": "openid read"}, {"read": ("",)}),
+        (_ROLES, {"roles": {"read": {"org": "shop"}}}, {"read": ("",)}),
+        (_ROLES, {"roles": ["read:user", "read:*", "policy", "operate"]}, {}),
+        (
+            {"permissions_claims": ("a.b", "kubernetes.io.may")},
+            {"a.b": ["read"], "a": {"b": ["list"]}, "kubernetes.io": {"may": ["watch"]}},
+            {"read": ("",), "watch": ("",)},
+        ),
+        ({"permissions_prefix": "n/"}, {"permissions": ["n/read", "list"]}, {"read": ("",)}),
+        (
+            {"may_at_most": ("read:user:", "list", "policy:post:")},
+            {"permissions": ["*:user:a", "read"]},
+            {"read": ("user:", "user:a"), "list": ("user:a",)},
+        ),
+        ({"may_at_most": ("*",)}, {"permissions": ["operate"]}, {"operate": ("",)}),
+        ({"rules": (_OPERATORS,)}, {"groups": ["Staff", "On call"]}, {"operate": ("",)}),
+        ({"rules": (_OPERATORS,)}, {"groups": "Not On call"}, {}),
+    ),
+)
+async def test_only_configured_claims_and_rules_grant_rights(
+    settings: dict[str, Any], claims: dict[str, Any], granted: dict[str, tuple[str, ...]]
+) -> None:
+    """`may_at_most` limits the claims, but not the rules."""
+    assert (await Provider(**settings).caller(**claims)).rights.granted == granted
+
+
+async def test_a_token_names_an_owner_only_if_configured() -> None:
+    """Then a token without that claim is refused."""
+    assert (await Provider().caller()).owner is None
+    assert (await Provider(owner_claim="sub").caller()).owner == "page"
     with pytest.raises(Unauthenticated, match="no claim account"):
-        await Provider(owner_claim="account").caller(**claims)
+        await Provider(owner_claim="account").caller()
+
+
+@pytest.mark.parametrize(
+    "other",
+    (
+        None,
+        {"kty": "AKP", "alg": "ML-DSA-44", "kid": "new", "pub": "AAAA"},
+        {"kty": "EC", "crv": "BP-256", "kid": "curve", "x": "AAAA", "y": "AAAA"},
+        {"kty": "RSA", "kid": "damaged", "n": "?"},
+        {"kty": "oct", "kid": "one", "k": "c2VjcmV0"},
+        {**FORGED_KEY.as_dict(private=False), "use": "enc"},
+        {**FORGED_KEY.as_dict(private=False), "key_ops": ["encrypt"]},
+        ECKey.generate_key("P-256", {"kid": "one"}).as_dict(private=False),
+    ),
+)
+async def test_a_key_that_cannot_be_used_is_skipped(other: object) -> None:
+    """The rest of its set stays valid. Keys for encryption verify nothing."""
+    provider = Provider()
+    provider.other_keys.append(other)
+    assert await provider.caller()
+    with pytest.raises(Unauthenticated):
+        await provider.caller(key=FORGED_KEY)
+
+
+async def test_a_token_without_a_key_id_is_checked_with_each_key() -> None:
+    """The id is optional (RFC 7515, 4.1.4)."""
+    provider = Provider()
+    provider.keys.insert(0, NEXT_KEY)
+    claims = {"iss": ISSUER, "aud": "namestore", "exp": int(provider.now) + 300}
+    assert await provider.issuers.identify(jwt.encode({"alg": "RS256"}, claims, KEY))
 
 
 def _unsigned(provider: Provider) -> str:
@@ -119,7 +183,8 @@ def _with_header(provider: Provider, header: bytes) -> str:
         _signed_with_the_public_key,
         lambda p: p.token(FORGED_KEY),
         lambda p: p.token(ECKey.generate_key("P-256", {"kid": "two"}), "ES256"),
-        lambda p: p.token(aud="another"),
+        lambda p: p.token(aud="another namestore"),
+        lambda p: p.token(aud=None),
         lambda p: p.token(iss="https://elsewhere.example.com"),
         lambda p: p.token(exp=int(p.now) - LEEWAY_S),
         lambda p: p.token(exp=None),
@@ -166,7 +231,7 @@ async def test_known_keys_stay_valid_while_the_provider_is_down(provider: Provid
 async def test_other_settings_keep_the_keys_of_a_provider_that_is_down(provider: Provider) -> None:
     """Otherwise a changed limit would lock out all its users."""
     provider.is_down = True
-    config = IssuerConfig(ISSUER, "namestore", registers_per_second_max=9)
+    config = IssuerConfig(ISSUER, ("namestore",), registers_per_second_max=9)
     later = Issuers([config], provider._read, lambda: provider.now, earlier=provider.issuers)
     assert (await later.identify(provider.token())).source == config
 
@@ -271,6 +336,9 @@ def test_keys_are_read_from_files_and_safe_addresses(tmp_path: Path) -> None:
     assert fetch(tmp_path / "jwks") == b"{}"
     with pytest.raises(ValueError, match="not an https address"):
         fetch("http://login.example.com/jwks")
+    moved = b"HTTP/1.1 302 Found\r\nLocation: http://a.invalid/\r\nContent-Length: 0\r\n\r\n"
+    with plain_tcp_server(moved) as endpoint, pytest.raises(ValueError, match="not an https"):
+        fetch(f"http://{endpoint}/jwks")
 
 
 def test_an_answer_that_ends_too_early_is_an_error_of_the_network() -> None:

@@ -26,6 +26,7 @@ from namestore.config import (
     TokenConfig,
     dev_config,
     load,
+    unusable_right,
 )
 from namestore.core.commands import PutNamespace, Wanted, register
 from namestore.core.policy import Policy, Profile
@@ -168,7 +169,7 @@ async def test_every_call_needs_its_right(method: str) -> None:
     for kind in KINDS:
         for verb in VERBS:
             has_verb = verb == "*" or verb in NEEDS[method].split() or not NEEDS[method]
-            for scope in ("", ":user:"):
+            for scope in ("",) if verb == "operate" else ("", ":user:"):
                 served = servicers(kind, verb + scope)
                 for namespace in ("user", "post"):
                     inside = not scope or (namespace == "user" and method not in GLOBAL)
@@ -212,7 +213,7 @@ async def test_every_call_of_a_session_needs_its_right(kind: str, verb: str) -> 
             columns.ids.append(its_id)
             columns.names.append(name)
     context = Context(kind, message)
-    await servicers(kind, f"{verb}:user:")._session(context)
+    await servicers(kind, verb if verb == "operate" else f"{verb}:user:")._session(context)
     assert context.answers == {
         its_id: Code.NOT_FOUND
         if namespace == "user" and (verb == "*" or verb in verbs.split())
@@ -260,6 +261,8 @@ async def test_every_call_over_http_needs_the_right_of_its_rpc(operation: Operat
     """For exactly the names that it concerns."""
     needed, token = NEEDS[operation.rpc], {"Authorization": "Bearer secret"}
     for verb, scope in product(VERBS, ("", ":user:")):
+        if unusable_right(verb + scope):
+            continue
         client = over_http(verb + scope)
         for namespace in ("user", "post"):
             name = namespace if "namespaces" in operation.path else f"{namespace}:a"

@@ -1,0 +1,70 @@
+"""Requests to identity providers: for their metadata, their keys, and the console's tokens.
+
+Invariants: the node only connects to https addresses or to loopback, also after a redirect. A slow
+provider takes no thread that other calls need.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPException
+from pathlib import Path
+from typing import Any, TypeVar
+from urllib.parse import urlencode
+from urllib.request import BaseHandler, Request, build_opener
+
+from namestore import __version__
+from namestore.config import is_secure_url
+
+T = TypeVar("T")
+Read = Callable[[str | Path], bytes]
+
+_SILENCE_S_MAX = 5.0
+_BYTES_MAX = 1024 * 1024
+# Cloudflare, which is in front of many providers, blocks urllib's own User-Agent.
+_HEADERS = {"User-Agent": f"namestore/{__version__}", "Accept": "application/json"}
+
+
+async def in_own_thread(ask: Callable[..., T], *arguments: Any) -> T:
+    """Runs a request in a new thread. The caller limits how many run at once."""
+    thread = ThreadPoolExecutor(1, "identity-provider")
+    try:
+        return await asyncio.get_running_loop().run_in_executor(thread, ask, *arguments)
+    finally:
+        thread.shutdown(wait=False)
+
+
+def fetch(where: str | Path, form: Mapping[str, str] | None = None) -> bytes:
+    """Reads a file or a URL. With `form`, posts it to the URL. Raises `OSError` or `ValueError`."""
+    if isinstance(where, Path):
+        return where.read_bytes()
+    request = Request(where, None if form is None else urlencode(form).encode(), _HEADERS)  # noqa: S310
+    try:
+        with build_opener(_OnlySecure).open(request, timeout=_SILENCE_S_MAX) as answer:
+            found: bytes = answer.read(_BYTES_MAX)
+    except HTTPException as error:  # such as a body that ends too early
+        raise OSError(f"invalid answer: {error!r}") from error
+    return found
+
+
+def discover(issuer: str, read: Read = fetch) -> dict[str, Any]:
+    """Returns a provider's metadata (OpenID Connect Discovery).
+
+    Raises the errors of `read`, and `ValueError`, `KeyError` or `TypeError` if it is unusable.
+    """
+    where = f"{issuer.rstrip('/')}/.well-known/openid-configuration"
+    about: dict[str, Any] = json.loads(read(where))
+    if about["issuer"] != issuer:
+        raise ValueError(f"{where} is about {about['issuer']}")
+    return about
+
+
+class _OnlySecure(BaseHandler):
+    """Refuses requests that an attacker on the network could answer. It also sees redirects."""
+
+    def default_open(self, request: Request) -> None:
+        if not is_secure_url(request.full_url):
+            raise ValueError(f"{request.full_url} is not an https address")
