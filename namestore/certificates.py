@@ -48,8 +48,8 @@ def make_authority(directory: Path) -> Path:
         return certificate_path
     if certificate_path.exists() or key_path.exists():
         raise ConfigError(
-            f"{directory}: holds only one of {AUTHORITY_FILE} and {AUTHORITY_KEY_FILE}; restore "
-            "the other one, or remove it and issue every certificate anew"
+            f"{directory}: contains only one of {AUTHORITY_FILE} and {AUTHORITY_KEY_FILE}; "
+            "restore the missing file, or remove the other one and issue all certificates again"
         )
     directory.mkdir(parents=True, exist_ok=True)
     key = ec.generate_private_key(ec.SECP256R1())
@@ -97,7 +97,10 @@ def issue_certificate(
 
     certificate_path, key_path = directory / f"{node_id}.pem", directory / f"{node_id}.key"
     if certificate_path.name == AUTHORITY_FILE:
-        raise ConfigError(f"a node called {node_id} would get the authority's files: rename it")
+        raise ConfigError(
+            f"the files of a node called {node_id} would replace the authority's files; rename "
+            "the node"
+        )
     authority_key, authority = _load_authority(directory)
     key = ec.generate_private_key(ec.SECP256R1())
     builder = (
@@ -148,14 +151,18 @@ def _load_authority(directory: Path) -> tuple[ec.EllipticCurvePrivateKey, x509.C
             (directory / AUTHORITY_KEY_FILE).read_bytes(), password=None
         )
     except (OSError, ValueError) as error:
-        raise ConfigError(f"{directory}: no usable authority in it ({error})") from error
+        raise ConfigError(
+            f"{directory}: contains no usable certificate authority ({error})"
+        ) from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise ConfigError(f"{directory / AUTHORITY_KEY_FILE}: not a key that namestore made")
+        raise ConfigError(
+            f"{directory / AUTHORITY_KEY_FILE}: this key was not created by namestore"
+        )
     for certificate in trusted:  # several while an authority is being replaced
         if certificate.public_key() == key.public_key():
             return key, certificate
     raise ConfigError(
-        f"{directory}: {AUTHORITY_KEY_FILE} belongs to none of the certificates in {AUTHORITY_FILE}"
+        f"{directory}: {AUTHORITY_KEY_FILE} does not match any certificate in {AUTHORITY_FILE}"
     )
 
 

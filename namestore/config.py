@@ -99,7 +99,7 @@ def unusable_right(right: str) -> str | None:
     if verb not in VERBS:
         return f"{right!a} is not a right; the verbs are {', '.join(VERBS)}"
     if verb == "operate" and prefix:
-        return f"{right!a}: operate concerns the whole cluster; write operate"
+        return f"{right!a}: operate applies to the whole cluster and takes no prefix; write operate"
     if prefix and ":" not in prefix:
         return (
             f"{right!a} would also apply to namespaces such as {prefix}-private; end the namespace "
@@ -293,7 +293,7 @@ class ClusterConfig:
             if node.id == node_id:
                 return node
         known = ", ".join(node.id for node in self.nodes)
-        raise ConfigError(f"no node has the id {node_id!a}; the configuration knows {known}")
+        raise ConfigError(f"no node has the id {node_id!a}; the configuration lists {known}")
 
 
 # -- reading ------------------------------------------------------------------------------------
@@ -334,7 +334,7 @@ _KINDS = {
     bool: "true or false",
     int: "a whole number",
     float: "a number",
-    str: "a text",
+    str: "a string",
     list: "a list",
     dict: "a table",
 }
@@ -352,7 +352,7 @@ def load(path: Path | str) -> ClusterConfig:
     path = Path(path)
     values = _parse(path)
     if not values:
-        raise ConfigError(f"{path} is empty; cluster.example.toml shows what belongs there")
+        raise ConfigError(f"{path} is empty; see cluster.example.toml for an example")
     top = Table(values, f"{path}:", path.parent)
     cluster = top.table("cluster")
     if cluster is None:
@@ -481,9 +481,9 @@ def _check_reachable(config: ClusterConfig, node: NodeConfig) -> None:
         others.discard(host)
         if not all(is_loopback(_first_address(other)) for other in others):
             raise ConfigError(
-                f'{key} = "{address}" of node {node.id}: this machine takes {host} for {found}, '
-                "which other machines cannot reach; remove that line from /etc/hosts, or give the "
-                "machine's address in the network",
+                f'{key} = "{address}" of node {node.id}: this machine resolves {host} to {found}, '
+                "which other machines cannot reach; remove that line from /etc/hosts, or use the "
+                "machine's network address",
                 field=key,
             )
 
@@ -511,7 +511,7 @@ def _parse(path: Path) -> dict[str, Any]:
             f"{path} does not exist; copy cluster.example.toml, or give another file to --config"
         ) from None
     except IsADirectoryError:
-        raise ConfigError(f"{path} is a directory; give the configuration file in it") from None
+        raise ConfigError(f"{path} is a directory; give the path of a configuration file") from None
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror or error}") from None
     except UnicodeDecodeError as error:
@@ -520,7 +520,7 @@ def _parse(path: Path) -> dict[str, Any]:
         ) from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(
-            f"{path} is not TOML: {error}; cluster.example.toml shows the form"
+            f"{path} is not valid TOML: {error}; see cluster.example.toml for an example"
         ) from None
 
 
@@ -528,7 +528,7 @@ def _nodes(top: Table) -> tuple[NodeConfig, ...]:
     remedy = "write one section [[nodes]] for each node"
     tables = top.tables("nodes", remedy)
     if len(tables) > NODES_MAX:
-        top.refuse("nodes", f"holds {len(tables)} nodes; at most {NODES_MAX} can form a cluster")
+        top.refuse("nodes", f"lists {len(tables)} nodes; a cluster can have at most {NODES_MAX}")
     nodes: list[NodeConfig] = []
     for table in tables:
         node = _node(table)
@@ -544,17 +544,19 @@ def _node(table: Table) -> NodeConfig:
         table.refuse("id", unusable)
     node = NodeConfig(
         id=node_id,
-        grpc=table.address("grpc", 'write where callers reach it, such as "127.0.0.1:7101"'),
-        raft=table.address("raft", 'write where the nodes reach it, such as "127.0.0.1:7201"'),
-        data_dir=table.path("data_dir", 'name its directory, such as "./.namestore/n1"'),
+        grpc=table.address("grpc", 'write the address for clients, such as "127.0.0.1:7101"'),
+        raft=table.address("raft", 'write the address for other nodes, such as "127.0.0.1:7201"'),
+        data_dir=table.path(
+            "data_dir", 'write the path of its data directory, such as "./.namestore/n1"'
+        ),
         region=table.text("region", ""),
-        http=table.address("http", 'write where HTTP is served, such as "127.0.0.1:7301"')
+        http=table.address("http", 'write the address for HTTP, such as "127.0.0.1:7301"')
         if table.has("http")
         else "",
     )
     for first, second in combinations(node.addresses, 2):
         if _same_address(node.addresses[first], node.addresses[second]):
-            table.refuse(second, f"is the address of {first} as well; give it a port of its own")
+            table.refuse(second, f"is also the address of {first}; use another port")
     table.finish()
     return node
 
@@ -562,13 +564,13 @@ def _node(table: Table) -> NodeConfig:
 def _check_apart(table: Table, node: NodeConfig, other: NodeConfig) -> None:
     """Refuses equal ids, and equal ports or data directories on the same host."""
     if node.id == other.id:
-        table.refuse("id", "is the id of another node as well; ids must differ")
+        table.refuse("id", "is also the id of another node; ids must be unique")
     for key, mine in node.addresses.items():
         for theirs_key, theirs in other.addresses.items():
             if _same_address(mine, theirs):
-                table.refuse(key, f"is {theirs_key} of node {other.id} as well; use another port")
+                table.refuse(key, f"is also {theirs_key} of node {other.id}; use another port")
     if _host(node.raft) == _host(other.raft) and node.data_dir == other.data_dir:
-        table.refuse("data_dir", f"is that of node {other.id} as well; each needs its own")
+        table.refuse("data_dir", f"is also used by node {other.id}; each node needs its own")
 
 
 def _host(address: str) -> str:
@@ -613,9 +615,13 @@ def _tls(table: Table | None) -> TlsConfig | None:
     if table is None:
         return None
     tls = TlsConfig(
-        certificate=table.file("certificate", "name this node's certificate, a PEM file"),
-        key=table.file("key", "name this node's private key, a PEM file"),
-        authority=table.file("authority", "name the authority that signed the nodes' certificates"),
+        certificate=table.file(
+            "certificate", "write the path of this node's certificate, a PEM file"
+        ),
+        key=table.file("key", "write the path of this node's private key, a PEM file"),
+        authority=table.file(
+            "authority", "write the path of the CA certificate that signed the nodes' certificates"
+        ),
     )
     table.finish()
     return tls
@@ -636,8 +642,10 @@ def _callers(table: Table | None, file: Path) -> CallersConfig | None:
     if table is None:
         return None
     callers = CallersConfig(
-        certificate=table.file("certificate", "name the certificate shown to callers, a PEM file"),
-        key=table.file("key", "name the private key of that certificate, a PEM file"),
+        certificate=table.file(
+            "certificate", "write the path of the certificate shown to callers, a PEM file"
+        ),
+        key=table.file("key", "write the path of the private key of that certificate, a PEM file"),
         authority=table.file("authority", "") if table.has("authority") else None,
         allow_anonymous=table.boolean("allow_anonymous", False),
         issuers=tuple(map(_issuer, table.optional_tables("issuers"))),
@@ -659,20 +667,24 @@ def _check_callers(table: Table, callers: CallersConfig) -> None:
         names = [getattr(caller, named) for caller in getattr(callers, key)]
         for name in names:
             if names.count(name) > 1:
-                table.refuse(key, f"two of them are called {name}; each needs its own name")
+                table.refuse(key, f"two entries are called {name}; names must be unique")
     tokens = {token.sha256: token.name for token in callers.tokens}
     for token in callers.tokens:
         if tokens[token.sha256] != token.name:
             same = f"{token.name} and {tokens[token.sha256]} have the same sha256"
             table.refuse("tokens", f"{same}; give each its own token")
     if callers.certificates and callers.authority is None:
-        table.refuse("authority", "is missing; name who signed the certificates of callers")
+        table.refuse(
+            "authority",
+            "is missing; write the path of the CA certificate that signed the callers' "
+            "certificates",
+        )
     has_anonymous = any(token.sha256 is None for token in callers.tokens)
     if callers.allow_anonymous and not has_anonymous:
         table.refuse(
             "allow_anonymous",
-            f'true needs the rights of these callers: add [[callers.tokens]] with name = "'
-            f'{ANONYMOUS}" and may = [...]',
+            "is true, but anonymous callers have no rights; add [[callers.tokens]] with name = "
+            f'"{ANONYMOUS}" and may = [...]',
         )
     if not (callers.issuers or callers.tokens or callers.certificates):
         table.refuse(
@@ -689,7 +701,7 @@ def _issuer(table: Table) -> IssuerConfig:
             keys = table.file("keys", "")
         elif not is_secure_url(keys):
             table.refuse("keys", "must begin with https://, or be a file")
-    audience = 'write what its tokens are made for, such as "namestore", or a list'
+    audience = 'write the audience of its tokens, such as "namestore", or a list'
     claims = 'write the claim with the rights, such as "roles", or a list; [] reads none'
     config = IssuerConfig(
         issuer,
@@ -734,7 +746,9 @@ def is_secure_url(address: str) -> bool:
 
 
 def _token(table: Table) -> TokenConfig:
-    name = table.text("name", remedy='say whose token it is, such as name = "signup-page"')
+    name = table.text(
+        "name", remedy='write the name of the token\'s user, such as name = "signup-page"'
+    )
     sha256 = None
     if name != ANONYMOUS:
         remedy = "write the SHA-256 of the token: printf %s TOKEN | sha256sum"
@@ -760,7 +774,7 @@ def _registers_per_second_max(table: Table) -> int:
 
 
 def _rights(table: Table, key: str = "may") -> tuple[str, ...]:
-    remedy = 'list rights such as "read" (all names) or "register:user:" (names that begin so)'
+    remedy = 'list rights such as "read" (all names) or "register:user:" (names with this prefix)'
     rights = table.texts(key, remedy)
     for right in rights:
         if unusable := unusable_right(right):
@@ -771,7 +785,9 @@ def _rights(table: Table, key: str = "may") -> tuple[str, ...]:
 def _backup(table: Table | None) -> BackupConfig | None:
     if table is None:
         return None
-    where = "write where backups go: s3://bucket/prefix, gs://…, az://… or file:///folder"
+    where = (
+        "write the destination for backups: s3://bucket/prefix, gs://…, az://… or file:///folder"
+    )
     backup = BackupConfig(
         to=table.text("to", remedy=where),
         interval_s=table.duration("interval", "1h", "1m", "7d"),
@@ -868,11 +884,11 @@ class Table:
 
     def text(self, key: str, default: str | None = None, *, remedy: str = "") -> str:
         """A string without control characters. Only a default can be empty."""
-        text: str = self._get(key, str, default, remedy or "write a text in double quotes")
+        text: str = self._get(key, str, default, remedy or "write a string in double quotes")
         if not text and default is None:
-            self.refuse(key, "must not be empty; " + (remedy or "write a text"))
+            self.refuse(key, "must not be empty; " + (remedy or "write a string"))
         if any(not char.isprintable() for char in text):
-            self.refuse(key, "must not hold control characters")
+            self.refuse(key, "must not contain control characters")
         return text
 
     def integer(self, key: str, default: int, low: int, high: int) -> int:
@@ -913,7 +929,7 @@ class Table:
         except ConfigError:
             self.refuse(key, f"is not host:port; {remedy}")
         if port == 0:
-            self.refuse(key, f"has port 0, which clients could not find; {remedy}")
+            self.refuse(key, f"has port 0, but clients need a fixed port; {remedy}")
         return text
 
     def table(self, key: str) -> Table | None:
@@ -966,7 +982,7 @@ class Table:
                 near = difflib.get_close_matches(key, self._asked, n=1)
                 hint = f"did you mean {near[0]}? " if near else ""
                 known = ", ".join(self._asked)
-                self.refuse(key, f"is not known to this release; {hint}Known here: {known}")
+                self.refuse(key, f"is not a setting of this release; {hint}Valid settings: {known}")
 
     def _get(self, key: str, kind: type, default: Any, remedy: str) -> Any:
         if not self.has(key):

@@ -98,7 +98,7 @@ def _stop_soon(network: LocalNetwork) -> None:
 def _checked(path: str | PathLike[str]) -> Path:
     """Refuses an empty path, which would be the working directory."""
     if not fspath(path):
-        raise InvalidRequest("path is empty; name a directory", field="path")
+        raise InvalidRequest("path is empty; give a directory", field="path")
     return Path(path)
 
 
@@ -106,8 +106,8 @@ def _check_process() -> None:
     global _opened_in  # threads belong to the process, too
     if _opened_in not in (None, os.getpid()):
         raise ClientMisuse(
-            "this process was forked from one that had opened a registry, and lacks threads that a "
-            "registry needs; start it with multiprocessing.get_context('spawn')"
+            "a registry cannot be opened here, because the parent process opened one before it "
+            "forked; start the process with multiprocessing.get_context('spawn')"
         )
     _opened_in = os.getpid()
 

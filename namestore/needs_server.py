@@ -28,7 +28,7 @@ _PACKAGES = (
 _missing = [package for package in _PACKAGES if find_spec(package) is None]
 if _missing:
     raise NotInstalled(
-        "this needs the server's packages, which are not installed; run: "
-        "pip install 'namestore[server]'",
+        "the server's packages are required, but not installed; run: pip install "
+        "'namestore[server]'",
         missing=", ".join(_missing),
     )

@@ -41,7 +41,7 @@ def writing_output() -> Iterator[None]:
     except OSError as error:
         hush(sys.stdout)
         if isinstance(error, BrokenPipeError):
-            raise PipeClosed("the reader of standard output is gone") from error
+            raise PipeClosed("standard output was closed by its reader") from error
         raise OutputLost(f"standard output cannot be written: {error.strerror}") from error
 
 

@@ -84,7 +84,7 @@ class MemoryStore(NameStore):
             applied: With "unknown": whether the write is applied.
         """
         if ending not in ("taken", "unavailable", "unknown"):
-            raise InvalidRequest(f"ending is {ending!r}; give taken, unavailable or unknown")
+            raise InvalidRequest(f"ending is {ending!r}; it must be taken, unavailable or unknown")
         self._names.planned.append((ending, applied))
 
 
@@ -133,12 +133,12 @@ class _Channel(Channel):
         ending, applied = self._planned[0] if self._planned else (None, False)
         if ending == "unavailable":
             self._planned.popleft()
-            self._fail(method, request, timeout, NoQuorum("no majority, as the test wants it"))
+            self._fail(method, request, timeout, NoQuorum("no majority (simulated by the test)"))
         elif ending == "unknown" and method.writes:
             self._planned.popleft()
             if applied:
                 await super().call(method, request, timeout, opened)
-            silence = NoAnswer(_NODE_ID, Silence.TIMED_OUT, "no answer, as the test wants it")
+            silence = NoAnswer(_NODE_ID, Silence.TIMED_OUT, "no answer (simulated by the test)")
             self._fail(method, request, timeout, silence)
         elif ending == "taken" and method in (methods.REGISTER, methods.REGISTER_MANY):
             self._planned.popleft()

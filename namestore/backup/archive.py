@@ -221,7 +221,7 @@ class Archive:
         with _reading(f"{self._store.url}: {path}"):
             base = _decode_base(await self._store.get(path))
             if Moment.of(base.meta) != moment:
-                raise ValueError("it is of another moment")
+                raise ValueError("it belongs to another point in time")
             return base
 
     def rows(self, base: Base) -> AsyncGenerator[Sequence[Row], None]:

@@ -116,7 +116,7 @@ class RebuiltState:
             self._write(apply_nothing(meta, entry.index, entry.term))
             return True
         if kind != KIND_COMMANDS:
-            raise InvariantViolation(f"entry {entry.index} is of kind {kind}, which is not known")
+            raise InvariantViolation(f"entry {entry.index} has the unknown kind {kind}")
         content = decode_entry(entry.command[1:])
         if content.time_ms > until.time_ms:
             return False
@@ -279,8 +279,8 @@ async def _replay(state: RebuiltState, archive: Archive, log: Log, until: Until)
 
 def _gap(archive: Archive, end: Moment) -> DiskDamaged:
     return DiskDamaged(
-        f"{archive.url}: the log lacks changes after {describe(end)}, and has later ones. To "
-        f"restore that moment, add --until {end.revision}"
+        f"{archive.url}: the log has a gap after {describe(end)}. To restore that moment, add "
+        f"--until {end.revision}"
     )
 
 
@@ -368,6 +368,6 @@ async def verify(archive: Archive, directory: Path) -> StateMeta:
 
 def _differs(archive: Archive, found: StateMeta, expected: Moment) -> DiskDamaged:
     return DiskDamaged(
-        f"{archive.url}: the restored registry, at {describe(Moment.of(found))}, differs from that "
-        f"of the cluster, at {describe(expected)}"
+        f"{archive.url}: the restored registry, at {describe(Moment.of(found))}, differs from the "
+        f"cluster's registry, at {describe(expected)}"
     )

@@ -99,7 +99,7 @@ def _readiness(answers: Sequence[EndpointStatus]) -> str:
     leader = leader_view(answers)
     if leader is not None and len(leader.members) < _MEMBERS_MIN:
         return "restarting a node interrupts the cluster: it has fewer than 3 members"
-    return "ready to restart a node"
+    return "a node can be restarted safely"
 
 
 def why_not_ready(answers: Sequence[EndpointStatus]) -> str:
@@ -111,7 +111,7 @@ def why_not_ready(answers: Sequence[EndpointStatus]) -> str:
         known = next((node.leader_id for node in _nodes(answers) if node.has_quorum), "")
         if known:
             return f"the leader {shown(known)} does not answer, or is not among the endpoints"
-        return "no leader with a majority answers"
+        return "no leader is connected to a majority"
     nodes = {node.node_id: node for node in _nodes(answers)}
     lacking = {peer.node_id: peer.lag_entries or 0 for peer in leader.peers}
     for member in leader.members:
@@ -119,9 +119,9 @@ def why_not_ready(answers: Sequence[EndpointStatus]) -> str:
         if node is None:
             return f"{name} does not answer, or is not among the endpoints"
         if not (member.voter and node.serving):
-            return f"{name} does not serve yet"
+            return f"{name} is not ready yet"
         if lacking.get(member.node_id, 0) > LACKING_ENTRIES_MAX:
-            return f"{name} still lacks {lacking[member.node_id]:,} log entries"
+            return f"{name} is still {lacking[member.node_id]:,} log entries behind"
     return ""
 
 
@@ -199,7 +199,7 @@ def list_members(session: Session) -> int:
         answers = store.status()
     node = leader_view(answers) or max(_nodes(answers), key=_how_far, default=None)
     if node is None:
-        raise Unreachable("no node lists the members")
+        raise Unreachable("no node returned the list of members")
     _print_members(session, node.members, node)
     print_warnings(answers)
     return DONE
@@ -294,7 +294,7 @@ def _print_members(
             elif not connected:
                 words.append("not connected")
             elif lag is not None:
-                words.append(f"lacks {lag:,} entries")
+                words.append(f"{lag:,} entries behind")
         session.result("  ".join(words), value)
 
 
@@ -325,7 +325,7 @@ def cluster_command() -> None:
     default=600.0,
     show_default=True,
     metavar="SECONDS",
-    help="Maximum time until a node serves again.",
+    help="Maximum time to wait until a node is ready again.",
 )
 def rolling_restart(session: Session, restart: str | None, wait_seconds: float) -> int:
     """Restart all nodes one by one, the leader last.
@@ -343,7 +343,7 @@ def rolling_restart(session: Session, restart: str | None, wait_seconds: float) 
             node_id = next((each for each in left if each != leader.node_id), leader.node_id)
             if node_id == leader.node_id and len(leader.members) > 1:
                 successor = store.transfer_leadership()
-                tell(f"{shown(successor)} leads now")
+                tell(f"{shown(successor)} is now the leader")
             restarted[node_id] = monotonic()
             _restart(node_id, restart)
     text = f"restarted: {', '.join(map(shown, restarted))}"

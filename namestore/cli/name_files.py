@@ -181,8 +181,8 @@ def understand(
             return Layout("names")
     if not name:
         raise DamagedFile(
-            f"which column has the names? Line 1 is {shown(first, chars_max=80)!r}. Give its "
-            "heading with --name-column, or --format names if every line is a name."
+            f"cannot tell which column has the names. Line 1 is {shown(first, chars_max=80)!r}. "
+            "Give its heading with --name-column, or --format names if every line is a name."
         )
     owner = _find(headings, owner_column, _OWNER_HEADINGS)
     if owner_column and not owner:
@@ -275,7 +275,7 @@ def _exported(values: dict[str, Any], number: int) -> Row:
     if ends is not None:
         ttl = (datetime.fromisoformat(ends) - datetime.now(UTC)).total_seconds()
         if ttl <= 0:
-            return Row(name, line=number, problem=f"it was a reservation and ended at {ends}")
+            return Row(name, line=number, problem=f"it was a reservation that expired at {ends}")
     payload = base64.b64decode(values["payload"], validate=True)
     row = Row(name, values["owner"], payload, ttl, line=number)
     return replace(row, **{field: values[field] for field in _COPIED if field in values})
@@ -304,7 +304,7 @@ def _lines(stream: BinaryIO) -> Iterator[str]:
         if not text.endswith("\n"):
             raise DamagedFile(
                 f"the last line, {number:,}, does not end with a newline, so the file may be cut "
-                "off. If it is whole, add one: echo >> FILE"
+                "off. If it is complete, add one: echo >> FILE"
             )
         yield text
 
@@ -360,8 +360,8 @@ def import_command(
             return restore(session, stream, dry_run=dry_run)
         if layout.unused and not layout.owner and session.owner is None:
             raise DamagedFile(
-                f"which column has the owners: {shown(', '.join(layout.unused))}? Give its heading "
-                "with --owner-column, or one --owner for all names."
+                f"cannot tell which column has the owners: {shown(', '.join(layout.unused))}. "
+                "Give its heading with --owner-column, or one --owner for all names."
             )
         tell(f"reading {layout}")
 
@@ -418,8 +418,8 @@ class _Import:
                 self._invalid(row, row.problem)
                 if not examples and self._counts["invalid"] == _INVALID_MAX:
                     raise DamagedFile(
-                        f"the first {_INVALID_MAX} names are invalid. Is --prefix missing, or not "
-                        "needed?"
+                        f"the first {_INVALID_MAX} names are invalid. Check whether --prefix is "
+                        "missing or unnecessary."
                     )
                 continue
             self._names += 1

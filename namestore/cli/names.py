@@ -92,7 +92,7 @@ def _each_name(session: Session, names: Sequence[str], act: Callable[[str], int]
     type=duration,
     metavar="TIME",
     help="Reserve the name for this time, such as 90s, 15m, 2h or 7d; 0 means the time in the "
-    "namespace's policy. Make it permanent with the command confirm.  [default: permanent]",
+    "namespace's policy. The confirm command makes it permanent.  [default: permanent]",
 )
 @request_id_option
 @owner_option
@@ -219,7 +219,7 @@ def confirm_command(
 @command("update", group=group)
 @click.argument("name")
 @click.option("--payload", metavar="TEXT", help="Replace the payload; at most 1 KiB.")
-@click.option("--new-owner", metavar="OWNER", help="Hand the name over to OWNER.")
+@click.option("--new-owner", metavar="OWNER", help="Transfer the name to OWNER.")
 @request_id_option
 @fence_option
 @owner_option
@@ -389,9 +389,9 @@ def history_command(session: Session, name: str, stale: bool) -> int:
         value = {"name": canonical, **fields_of(holding)}
         session.result(_holding_line(holding), value)
     if not history.holdings:
-        tell(f"{shown(canonical)}: no holder is known")
+        tell(f"{shown(canonical)}: no history")
     if history.oldest_revision > 1:  # before the first change, nothing could end
-        tell(f"holdings that ended before revision {history.oldest_revision} are not known")
+        tell(f"the history before revision {history.oldest_revision} is no longer available")
     return DONE if history.holdings else REFUSED
 
 

@@ -109,7 +109,8 @@ def policy_command(session: Session) -> int:
     "--expected-version",
     type=click.IntRange(min=0),
     metavar="VERSION",
-    help="Fail if another version is in force; 0 means none.  [default: replace any]",
+    help="Fail unless the current policy has this version; 0 means no policy.  [default: replace "
+    "any]",
 )
 @click.option("--dry-run", is_flag=True, help="Check the existing names, and change nothing.")
 @request_id_option
@@ -127,8 +128,7 @@ def set_command(
     """
     if request_id is not None and expected_version is None:
         raise click.UsageError(
-            "--request-id needs --expected-version: otherwise a retry would replace another "
-            "version, and be another request."
+            "--request-id requires --expected-version, so that a retry sends the same request."
         )
     policy = load_policy(policy_file)
     with session.store() as store:
@@ -193,7 +193,7 @@ def _print_put(session: Session, result: PutResult, *, dry_run: bool) -> int:
         tell(f"{shown(conflict.name)}: {word}: {shown(conflict.message)}")
     if len(result.conflicts) < result.conflict_count:
         left = result.conflict_count - len(result.conflicts)
-        tell(f"and {left:,} more; all of them: namestore-cli namespace check")
+        tell(f"and {left:,} more; to list them all: namestore-cli namespace check")
     return DONE if result.accepted else REFUSED
 
 

@@ -71,7 +71,7 @@ class Session:
         options = {"endpoints": self.endpoints, "config": self.config, "data-dir": self.data_dir}
         given = [f"--{name}" for name, value in options.items() if value is not None]
         if len(given) > 1:
-            raise click.UsageError(f"{' and '.join(given)} exclude each other: give one of them.")
+            raise click.UsageError(f"{' and '.join(given)} cannot be used together.")
         if given:
             return
         if endpoints := os.environ.get(ENDPOINTS_VARIABLE):
@@ -203,7 +203,7 @@ def duration(text: str) -> float:
 def _directory(text: str) -> Path:
     """Refuses an empty path, which usually comes from an unset variable."""
     if not text:
-        raise click.BadParameter("an empty path; name a directory.")
+        raise click.BadParameter("the path is empty; give a directory.")
     return Path(text)
 
 
@@ -267,7 +267,9 @@ def shared_options(command: CallableT, *, hidden: bool = True) -> CallableT:
             metavar="FILE",
             help="A file with a token that identifies you.  [env: NAMESTORE_TOKEN_FILE]",
         ),
-        shared("--key", type=file, metavar="FILE", help="Its PEM key.  [env: NAMESTORE_KEY]"),
+        shared(
+            "--key", type=file, metavar="FILE", help="The PEM key for --cert.  [env: NAMESTORE_KEY]"
+        ),
         shared(
             "--cert",
             type=file,

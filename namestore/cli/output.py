@@ -53,14 +53,14 @@ EXIT_CODES: Final[dict[type[NamestoreError], int]] = {
 _ADVICE: Final[dict[type[NamestoreError], str]] = {
     errors.Unreachable: "check the address and, with TLS, --ca and the certificates; to start "
     "nodes here: namestore-local-cluster up",
-    errors.NoQuorum: "most nodes must be running and connected; check with: namestore-cli status",
+    errors.NoQuorum: "a majority of nodes must be up and connected; see: namestore-cli status",
     errors.NoLeader: "the nodes may be electing a leader; try again, or see: namestore-cli status",
     errors.Overloaded: "wait a moment, then try again",
     errors.ShuttingDown: "try again, or use other --endpoints",
     errors.Unavailable: "try again",
     errors.OutcomeUnknown: "it may have been done; run the same command again to find out",
     errors.NameNotFound: "check the spelling, or list the names: namestore-cli list PREFIX",
-    errors.NotOwner: "use the --owner who holds the name; see: namestore-cli lookup NAME",
+    errors.NotOwner: "use the name's current owner as --owner; see: namestore-cli lookup NAME",
     errors.ChangeUnderWay: "see the progress with: namestore-cli members list, or namespace get",
     errors.SlugsExhausted: "try again, with more --attempts or without --short",
     errors.Unauthenticated: "identify yourself, for example with --token-file",

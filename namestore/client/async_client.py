@@ -681,7 +681,7 @@ class ReservedBlock:
         trace: TracebackType | None,
     ) -> None:
         if self._reservation is None:
-            raise ClientMisuse("this reservation was never entered")
+            raise ClientMisuse("this reservation has not started; use it in a with block")
         if error is None:
             await self._confirm(self._reservation)
         else:
@@ -832,7 +832,7 @@ def _batch_results(
         ]
     if len(response.results) != len(names):
         raise OutcomeUnknown(
-            "the server's answer does not fit the batch; ask again with the same request_id"
+            "the server's answer does not match the batch; retry with the same request_id"
         )
     return [
         register_result_from(name, result, request_id)
@@ -878,7 +878,8 @@ def _checked_text(
         size = len(text.encode())
     except UnicodeEncodeError as cause:
         raise error(
-            f"{field} holds a surrogate at position {cause.start + 1}, which UTF-8 cannot encode",
+            f"{field} contains a surrogate at position {cause.start + 1}, which UTF-8 cannot "
+            "encode",
             field=field,
         ) from cause
     if size > _TEXT_BYTES_MAX:
@@ -938,7 +939,7 @@ def _checked_revision(revision: object, field: str = "create_revision") -> int:
 def several(names: Iterable[ItemT]) -> list[ItemT]:
     """Returns the names as a list. The caller's iterator runs here, and may use the client."""
     if isinstance(names, (str, bytes)):
-        raise InvalidRequest("names is a single text; give a list of names", field="names")
+        raise InvalidRequest("names is a single string; give a list of names", field="names")
     try:
         return list(names)
     except TypeError:

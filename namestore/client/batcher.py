@@ -227,7 +227,7 @@ class Batcher:
             for holders in response.holders:
                 self._take_holders(holders)
         except ValueError as error:  # columns of different lengths
-            self.ended(NoAnswer(self._endpoint, Silence.LOST, f"answers nonsense ({error})"))
+            self.ended(NoAnswer(self._endpoint, Silence.LOST, f"sent an invalid answer ({error})"))
             self._connection.close()
         if owed - len(self._sent) > 1 or any(queue.waiting for queue in self._queues):
             # Callers often call again at once. Send these calls together.
@@ -390,7 +390,7 @@ class Batcher:
                 self._fail_unfit(entry)
 
     def _fail_unfit(self, entry: _Entry) -> None:
-        _fail(entry, NoAnswer(self._endpoint, Silence.LOST, "the answer cannot be understood"))
+        _fail(entry, NoAnswer(self._endpoint, Silence.LOST, "the answer cannot be decoded"))
 
     # -- deadlines ----------------------------------------------------------------------------
 
@@ -422,7 +422,7 @@ class Batcher:
                     entry, Overloaded(f"{self._endpoint} is too slow for the calls of this client")
                 )
             else:
-                _fail(entry, NoAnswer(self._endpoint, Silence.UNSENT, "does not answer at all"))
+                _fail(entry, NoAnswer(self._endpoint, Silence.UNSENT, "does not answer"))
         if earliest < inf:
             self._expire_at(max(earliest, now + calls * _LOOK_SECONDS_PER_CALL))
         self._flush_soon()

@@ -269,7 +269,7 @@ class Channel:
         if not task.done():
             raise NoAnswer(endpoint, Silence.TIMED_OUT, "does not answer in time")
         if task.cancelled():  # by `close`
-            raise ClientMisuse("this client was closed while a call began")
+            raise ClientMisuse("this client was closed at the start of the call")
         return task.result()
 
     def _connected(self, endpoint: str, task: asyncio.Task[_Link]) -> None:
@@ -290,7 +290,7 @@ class Channel:
         except NoAnswer as failure:
             connection.close()
             if failure.silence is Silence.LOST:
-                detail = f"answers, but not as a namestore server ({failure.detail})"
+                detail = f"is not a namestore server ({failure.detail})"
                 raise NoAnswer(endpoint, Silence.LOST, detail) from failure
             raise
         except BaseException:

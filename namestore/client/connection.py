@@ -271,10 +271,10 @@ class Http2Network:
                 found = token() if iscoroutinefunction(token) else await _in_thread(token)
                 found = await found if isawaitable(found) else found
         except (Exception, SystemExit) as error:  # whatever the application raises
-            raise errors.Unavailable(f"the function for the token failed: {error!r}") from error
+            raise errors.Unavailable(f"the token function failed: {error!r}") from error
         checked = _checked_token(found)
         if not checked:  # a file that is being replaced
-            raise errors.Unavailable("the function for the token returned an empty one")
+            raise errors.Unavailable("the token function returned an empty token")
         return checked
 
     async def close(self) -> None:
@@ -283,7 +283,7 @@ class Http2Network:
     def _context(self) -> ssl.SSLContext | None:
         if self._tls is None or self._tls is False:
             if self._certificate is not None or self._token:
-                raise errors.ConfigError("certificate and token need tls")
+                raise errors.ConfigError("certificate and token require tls")
             return None
         if isinstance(self._tls, ssl.SSLContext):
             context = self._tls
@@ -373,7 +373,7 @@ class Http2Connection(asyncio.Protocol):
             # A connection has no stream ids left after a billion calls.
             self.is_closed = isinstance(error, NoAvailableStreamIDError)
             raise NoAnswer(
-                self.endpoint, Silence.UNSENT, f"takes no more calls ({error})"
+                self.endpoint, Silence.UNSENT, f"accepts no more calls ({error})"
             ) from error
         call = self._calls[number] = _Http2Call(self, number, method, receiver, self._stream_room)
         return call
@@ -477,7 +477,7 @@ class Http2Connection(asyncio.Protocol):
                 self._control_frames = 0
                 await asyncio.sleep(_LOOK_SECONDS)
                 if self.is_closed and not self._calls:
-                    self._end("takes no more calls")
+                    self._end("accepts no more calls")
                 since_ping += _LOOK_SECONDS
                 since_token += _LOOK_SECONDS
                 if since_token >= PING_SECONDS:
@@ -497,7 +497,7 @@ class Http2Connection(asyncio.Protocol):
                     self._h2.ping(b"namestor")
                     self.flush()
         finally:
-            self._end("the event loop has ended")
+            self._end("the event loop is closed")
 
     def _end(self, why: str, silence: Silence = Silence.LOST) -> None:
         if self._has_ended or os.getpid() != self._process:
@@ -547,7 +547,7 @@ class Http2Connection(asyncio.Protocol):
     def _note_control_frame(self) -> None:
         self._control_frames += 1
         if self._control_frames > _CONTROL_FRAMES_MAX:
-            raise _Broken("sends pings without end")
+            raise _Broken("sends too many pings")
 
     def _take_data(self, stream: int, data: bytes, flags: int) -> None:
         size = len(data)
@@ -586,7 +586,7 @@ class Http2Connection(asyncio.Protocol):
         if code:
             raise _Broken(f"the server closed the connection (HTTP/2 error {code})")
         for number in [number for number in self._calls if number > last & _31_BITS]:
-            why = "the connection was about to end"
+            why = "the connection was closing"
             self._calls.pop(number).end(NoAnswer(self.endpoint, Silence.LOST, why))
 
     def _take_control(self, frame: bytes) -> None:
@@ -819,9 +819,7 @@ def failure_from(endpoint: str, headers: Mapping[str, str | bytes]) -> Failure |
         if stated is not None:
             return stated
     if code == Code.UNIMPLEMENTED:
-        return NoAnswer(
-            endpoint, Silence.FOREIGN, f"answers, but not as a namestore server ({text})"
-        )
+        return NoAnswer(endpoint, Silence.FOREIGN, f"is not a namestore server ({text})")
     if code == Code.DEADLINE_EXCEEDED:
         return NoAnswer(endpoint, Silence.TIMED_OUT, "does not answer in time")
     if code == Code.UNAUTHENTICATED:
@@ -899,7 +897,7 @@ def _reason(error: BaseException) -> str:
         case ssl.SSLError():
             return f"the TLS handshake failed: {error.reason or error}"
         case TimeoutError(strerror=None):
-            return "does not answer at all"
+            return "does not answer"
         case socket.gaierror():
             return error.strerror or str(error)
         case OSError(errno=int(number)):  # asyncio's text has the address instead

@@ -40,7 +40,7 @@ class Credentials:
         """
         ca, cert, key = self._path("ca"), self._path("cert"), self._path("key")
         if (cert is None) is not (key is None):
-            raise ConfigError("a certificate and its key go together: give both or neither")
+            raise ConfigError("a certificate and its key must be given together")
         token_file, token = self._path("token_file"), os.environ.get(f"{_VARIABLE}TOKEN") or None
         if token_file is not None and not _read(token_file):
             raise ConfigError(f"the token file {token_file} is empty")

@@ -229,8 +229,9 @@ class Endpoints:
             if name != other_name or (id_ and other_id and id_ != other_id):
                 return (
                     f"endpoint {one} belongs to the cluster {name!a} (id {id_ or 'unknown'}), and "
-                    f"{other} to {other_name!a} (id {other_id or 'unknown'}); both would grant the "
-                    "same name: give the endpoints of one cluster, or stop the nodes of the old one"
+                    f"{other} to {other_name!a} (id {other_id or 'unknown'}); two clusters could "
+                    "grant the same name twice, so give the endpoints of one cluster, or stop "
+                    "the nodes of the old one"
                 )
         return ""
 

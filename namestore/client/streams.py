@@ -83,7 +83,7 @@ class Incoming:
             call.finish()
             first = await incoming.take(timeout)
             if first is None:
-                raise NoAnswer(endpoint, Silence.LOST, "ended the stream before it began")
+                raise NoAnswer(endpoint, Silence.LOST, "ended the stream before its first message")
         except BaseException:
             incoming.close()
             raise
@@ -162,7 +162,9 @@ class Source(ABC, Generic[ItemT]):
                 "process; open another one"
             )
         if self._is_waited_for:
-            raise ClientMisuse("another caller waits for the next item; open another feed")
+            raise ClientMisuse(
+                "another caller is already waiting for the next item; open another feed"
+            )
         self._is_waited_for = True
         try:
             return await self._fetch()
@@ -232,7 +234,9 @@ class Download(Source[ItemT]):
                     return False
                 self._accept(page)
         except NoAnswer as failure:
-            self._error = Unavailable(f"the download broke off ({failure}); start another one")
+            self._error = Unavailable(
+                f"the download was interrupted ({failure}); start another one"
+            )
             raise self._error from failure
         except NamestoreError as error:
             self._error = error
@@ -270,13 +274,14 @@ class RecordExport(Download[NameRecord]):
     def _accept(self, page: pb.ExportResponse) -> None:
         if page.revision != self.revision:
             raise InvariantViolation(
-                f"a page of an export of revision {self.revision} is of revision {page.revision}"
+                f"an export at revision {self.revision} contains a page from revision "
+                f"{page.revision}"
             )
         self._count += len(page.records)
         self._is_complete = page.HasField("name_count")
         if self._is_complete and page.name_count != self._count:
             raise InvariantViolation(
-                f"an export of {page.name_count} names sent {self._count} of them"
+                f"an export announced {page.name_count} names, but sent {self._count}"
             )
         self.ready.extend(map(record_from, page.records))
 
@@ -415,7 +420,8 @@ class ChangeFeed(Source[NameEvent]):
         for event in (message, *message.more):
             if event.revision < wanted:
                 raise InvariantViolation(
-                    f"a node sent revision {event.revision} to a feed that wants {wanted} next"
+                    f"a node sent revision {event.revision} to a feed that expected revision "
+                    f"{wanted}"
                 )
             wanted = event.revision + 1
             self.ready.append(event_from(event))

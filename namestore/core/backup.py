@@ -123,7 +123,8 @@ def read_chunk(chunk: bytes) -> tuple[Sequence[Row], StateMeta, bool]:
         return rows, decode_meta(meta), is_last
     except (MsgspecError, InvariantViolation, InvalidRequest, ValueError, KeyError) as error:
         raise InvalidRequest(
-            f"the backup is damaged, or of another version of namestore: {error}", field="data"
+            f"the backup is damaged, or was written by another version of namestore: {error}",
+            field="data",
         ) from error
 
 

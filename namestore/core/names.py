@@ -58,8 +58,8 @@ def normalized_name(text: str) -> str:
         )
     if not NAMESPACE.fullmatch(namespace):
         raise InvalidName(
-            f"{shown(namespace)} is not a namespace: 1 to 32 of a-z, 0-9 and -, "
-            "beginning with a letter",
+            f"{shown(namespace)} is not a valid namespace: use 1 to 32 characters from a-z, 0-9 "
+            "and -, beginning with a letter",
             field="name",
         )
     return f"{namespace}:{canonical_label(label)}"
@@ -88,7 +88,7 @@ def _check_code_points(label: str) -> None:
         finding = _REFUSED_CATEGORIES.get(unicodedata.category(char))
         if finding:
             raise InvalidName(
-                f"the label holds {finding}, U+{ord(char):04X}, at position {position + 1}",
+                f"the label contains {finding}, U+{ord(char):04X}, at position {position + 1}",
                 field="name",
             )
 

@@ -171,7 +171,7 @@ class Policy:
             _refuse("policy.hold_back", f"{self.hold_back!r} is not a HoldBack")
         for name in ("squeeze", "look_alikes", "reserved_shipped", "redirect_after_rename"):
             if type(getattr(self, name)) is not bool:
-                _refuse(f"policy.{name}", f"{getattr(self, name)!r} is neither true nor false")
+                _refuse(f"policy.{name}", f"{getattr(self, name)!r} is not true or false")
         _check_number("policy.length_max", self.length_max, 1, LABEL_BYTES_MAX)
         _check_number("policy.length_min", self.length_min, 1, self.length_max)
         _check_number("policy.names_max", self.names_max, 0, NAMES_MAX)
@@ -193,10 +193,13 @@ class Policy:
     def _check_email(self) -> None:
         for name in ("squeeze", "reserved_shipped"):
             if getattr(self, name) and self.profile is Profile.EMAIL:
-                _refuse(f"policy.{name}", "is for names and not for addresses; set it to false")
+                _refuse(f"policy.{name}", "does not apply to e-mail addresses; set it to false")
         group = self.exclusion_group
         if type(group) is not str or (group and not _GROUP.fullmatch(group)):
-            _refuse("policy.exclusion_group", f"{group!r} is not 1 to 32 of a-z, 0-9 and hyphens")
+            _refuse(
+                "policy.exclusion_group",
+                f"{group!r} must be 1 to 32 characters from a-z, 0-9 and -",
+            )
         for name in EMAIL_FIELDS:
             domains = getattr(self, name)
             _check_words(f"policy.{name}", domains, EMAIL_DOMAINS_MAX, 2 * EMAIL_DOMAIN_CHARS_MAX)
@@ -214,20 +217,20 @@ def _check_number(where: str, value: Any, smallest: int, largest: int) -> None:
 
 def _check_words(where: str, words: Any, count_max: int, chars_max: int) -> None:
     if type(words) is not tuple:
-        _refuse(where, f"{type(words).__name__} is not a tuple of texts")
+        _refuse(where, f"{type(words).__name__} is not a tuple of strings")
     if len(words) > count_max:
-        _refuse(where, f"holds {len(words)} entries; at most {count_max} are allowed")
+        _refuse(where, f"has {len(words)} entries; at most {count_max} are allowed")
     for word in words:
         _check_word(where, word, chars_max)
     if len(set(words)) != len(words):
-        _refuse(where, f"holds {_first_repeated(words)!a} twice; remove one")
+        _refuse(where, f"contains {_first_repeated(words)!a} twice; remove one")
 
 
 def _check_word(where: str, word: Any, chars_max: int) -> None:
     if type(word) is not str or not 1 <= len(word) <= chars_max:
-        _refuse(where, f"{word!a} is not a text of 1 to {chars_max} characters")
+        _refuse(where, f"{word!a} is not a string of 1 to {chars_max} characters")
     if any("\ud800" <= char <= "\udfff" for char in word):
-        _refuse(where, f"{word!a} holds a surrogate, which no text in UTF-8 does")
+        _refuse(where, f"{word!a} contains a surrogate, which UTF-8 cannot encode")
 
 
 def _first_repeated(words: Sequence[str]) -> str:
@@ -331,7 +334,7 @@ def _hold_back(value: Any) -> HoldBack:
     if type(value) is int:
         return HoldBack.fixed(value)
     if not isinstance(value, Mapping):
-        _refuse(where, f'{value!a} is neither "never", nor seconds, nor a table')
+        _refuse(where, f'{value!a} must be "never", a number of seconds or a table')
     _check_keys(where, value, _HOLD_BACK_KEYS)
     missing = [name for name in _HOLD_BACK_KEYS if name not in value]
     if missing:
@@ -341,7 +344,7 @@ def _hold_back(value: Any) -> HoldBack:
 
 def _words(where: str, value: Any) -> tuple[str, ...]:
     if not isinstance(value, list | tuple) or not all(type(word) is str for word in value):
-        _refuse(where, "is not a list of texts")
+        _refuse(where, "is not a list of strings")
     return tuple(sorted(set(value)))
 
 
@@ -349,5 +352,5 @@ def _check_keys(where: str, values: Mapping[str, Any], known: list[str]) -> None
     for key in values:
         if key not in known:
             close = get_close_matches(str(key), known, 1)
-            hint = f"did you mean {close[0]}?" if close else f"known are {', '.join(known)}"
-            _refuse(f"{where}.{key}", f"is not known; {hint}")
+            hint = f"did you mean {close[0]}?" if close else f"valid settings: {', '.join(known)}"
+            _refuse(f"{where}.{key}", f"is not a setting; {hint}")

@@ -46,7 +46,8 @@ def decoder(kind: type[T] | Any, what: str) -> Callable[[bytes], T]:
             value: T = decode(data)
         except (MsgspecError, ValueError) as error:
             raise InvariantViolation(
-                f"{what} cannot be read: damage, or another version of namestore ({error})"
+                f"{what} cannot be read: it is damaged, or was written by another version of "
+                f"namestore ({error})"
             ) from error
         return value
 
@@ -395,7 +396,9 @@ def decode_policy(data: bytes) -> Policy:
     except (MsgspecError, InvalidRequest) as error:
         raise InvariantViolation(f"a policy cannot be read: {error}") from error
     if encode_policy(policy) != data:
-        raise InvariantViolation("a policy cannot be read: it has fields that are not known here")
+        raise InvariantViolation(
+            "a policy cannot be read: it has fields that this version of namestore does not know"
+        )
     return policy
 
 

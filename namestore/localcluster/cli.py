@@ -32,15 +32,15 @@ _NUMBERS = frozenset(("pid", "term", "applied", "lag", "names"))
 
 _EXIT_CODES = """\b
 Exit codes:
-  0    done; for `status`: every node serves
+  0    done; for `status`: every node is ready
   1    a node failed or timed out, or another process uses its data; for `status`: a node
-       does not serve
+       is not ready
   2    bad usage: an unknown node, a directory with other files, an invalid cluster.toml
   3    a port is in use by another program
   4    another namestore-local-cluster is working on the directory
   5    done, but standard output is closed or full
   130  interrupted; `up` stops the nodes that it started
-  141  done, but the reader of standard output is gone
+  141  done, but standard output was closed by its reader
 """
 
 
@@ -115,7 +115,7 @@ def cli() -> None:
     type=click.FloatRange(min=0, min_open=True),
     default=60.0,
     show_default=True,
-    help="Maximum time until all nodes serve, in seconds.",
+    help="Maximum time to wait until all nodes are ready, in seconds.",
 )
 def up(
     directory: Path, nodes: int | None, base_port: int | None, tls: bool, timeout: float
@@ -214,7 +214,7 @@ def _health(cluster: LocalCluster, node_id: str, status: NodeStatus | None) -> s
         return _SERVING if status.serving else "not serving"
     if cluster.process(node_id).pid is not None:
         return "no answer"
-    return "ended; see its log" if cluster.process(node_id).crashed else "down"
+    return "exited; see its log" if cluster.process(node_id).crashed else "down"
 
 
 @cli.command(epilog=_EXIT_CODES)

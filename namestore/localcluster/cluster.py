@@ -176,7 +176,9 @@ class LocalCluster:
             holder = read_if_locked(self.path / node_id / "LOCK")
             if holder is not None:
                 pid = holder.partition("\n")[0].strip()
-                raise LocalClusterError(f"the data of {node_id} is in use by pid {pid}: end it")
+                raise LocalClusterError(
+                    f"the data of {node_id} is in use by pid {pid}; stop that process"
+                )
         for name in (*self.node_ids, TLS):
             shutil.rmtree(self.path / name, ignore_errors=True)
         own = [f"{node}.{suffix}" for node in self.node_ids for suffix in ("log", "pid", "toml")]
@@ -304,7 +306,7 @@ class LocalCluster:
 
         with self.starting(*stopped):
             self.start()  # issues missing certificates of the running nodes
-            self._wait_for_nodes(self.node_ids, members_serve, "all members serve", timeout)
+            self._wait_for_nodes(self.node_ids, members_serve, "all members are ready", timeout)
         return stopped
 
     def stop(self, node_id: str, timeout: float | None = None) -> bool:
@@ -321,7 +323,7 @@ class LocalCluster:
             timeout = self.config.limits.drain_timeout_ms / 1000 + 5
         stopped = self._terminate(node_id)
         if not self.process(node_id).wait_gone(timeout):
-            raise LocalClusterError(f"{node_id} still runs {timeout:g} s after SIGTERM")
+            raise LocalClusterError(f"{node_id} is still running {timeout:g} s after SIGTERM")
         return stopped
 
     def kill(self, node_id: str) -> bool:
@@ -333,7 +335,7 @@ class LocalCluster:
         process = self.process(node_id)
         killed = process.signal(signal.SIGKILL)
         if not process.wait_gone(_KILL_SECONDS):
-            raise LocalClusterError(f"{node_id} (pid {process.pid}) still runs after SIGKILL")
+            raise LocalClusterError(f"{node_id} (pid {process.pid}) is still running after SIGKILL")
         return killed
 
     def pause(self, node_id: str) -> None:
@@ -384,7 +386,7 @@ class LocalCluster:
             if time.monotonic() >= deadline:
                 tails = {n: self.process(n).log_tail(5) for n in self.node_ids}
                 raise LocalClusterError(
-                    f"not within {timeout:g} s: {what}",
+                    f"timed out after {timeout:g} s waiting until {what}",
                     "\n".join(f"[{node_id}]\n{tail}" for node_id, tail in tails.items() if tail),
                 )
             time.sleep(_POLL_SECONDS)
@@ -399,7 +401,7 @@ class LocalCluster:
         self._wait_for_nodes(
             wanted,
             lambda statuses: all(n in statuses and statuses[n].serving for n in wanted),
-            f"{', '.join(wanted)} serve",
+            f"these nodes are ready: {', '.join(wanted)}",
             timeout,
         )
 
@@ -425,7 +427,7 @@ class LocalCluster:
             ]
             return len(found) == 1
 
-        self.wait_until(elected, "one node leads", timeout)
+        self.wait_until(elected, "one node is the leader", timeout)
         return found[0]
 
     def wait_until_equal(self, timeout: float = 30.0) -> None:
@@ -477,7 +479,7 @@ def _create_files(
     others = sorted(names - {_DEV})
     if others and _MARKER not in names:
         raise ConfigError(
-            f"{path} contains other files ({', '.join(others[:3])}): name an empty or new "
+            f"{path} contains other files ({', '.join(others[:3])}): give an empty or new "
             "directory with --dir"
         )
     addresses = choose_addresses(

@@ -51,7 +51,7 @@ def render_config(
     A node without an HTTP address serves no HTTP.
     """
     lines = [
-        "# Created by `namestore-local-cluster up`, which does not change it any more.",
+        "# Created by `namestore-local-cluster up`, which never overwrites it.",
         "[cluster]",
         f'name = "{name}"',
     ]

@@ -200,15 +200,15 @@ def find_odd_mark(text: str) -> OddMark | None:
 def _odd(base: str, marks: str, mark: str) -> str:
     """Describes the problem with `mark`, which follows `marks` on `base`, or returns ""."""
     if not base or not base.isalpha():
-        return "stands on no letter"
+        return "is not attached to a letter"
     if not script_mask(base) & script_mask(mark):
-        return "belongs to another script than its letter"
+        return "belongs to a different script than its letter"
     if mark in marks:
-        return "stands twice on one letter and is seen once"
+        return "is repeated on one letter, but visible only once"
     if _hides_dot(base, marks, mark):
-        return "cannot be seen on a letter that has a dot"
+        return "is invisible on a letter that has a dot"
     if len(marks) >= MARKS_MAX:
-        return f"is the mark number {MARKS_MAX + 1} on one letter"
+        return f"is mark number {MARKS_MAX + 1} on one letter, which is too many"
     if unicodedata.combining(mark) == 1 and script_mask(mark) == ANY_SCRIPT:
         return "is drawn over its letter and can look like a part of it"
     return ""

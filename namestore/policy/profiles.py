@@ -36,18 +36,18 @@ ADDRESS_BYTES_MAX = 254  # RFC 5321, 4.5.3.1.3: a path has at most 256, includin
 _PRINTABLE_ASCII = re.compile(r"[\x20-\x7e]+")
 _SLUG = re.compile(r"[A-Za-z0-9]+(?:-[A-Za-z0-9]+)*")
 _SLUG_STRANGER = re.compile(r"[^A-Za-z0-9-]")
-_SLUG_RULE = "a slug is made of a-z, 0-9 and single hyphens"
+_SLUG_RULE = "a slug can contain only a-z, 0-9 and single hyphens"
 
 # RFC 8264, 9.11: the IdentifierClass contains all printable ASCII characters except the space.
 _USERNAME_ASCII = re.compile(r"[\x21-\x7e]+")
-_USERNAME_RULE = "a username is made of letters, digits, and the punctuation of ASCII"
+_USERNAME_RULE = "a username can contain only letters, digits and ASCII punctuation"
 _PRECIS_RULES = {
-    "spaces": "a username has no spaces; use - or _ between words",
-    "controls": "a username has no control characters",
-    "precis_ignorable_properties": "a username has no invisible characters",
-    "unassigned": "it is not assigned in the Unicode version known here",
-    "symbols": f"{_USERNAME_RULE}, no symbols",
-    "has_compat": "it is a variant of other characters; write those",
+    "spaces": "a username cannot contain spaces; use - or _ between words",
+    "controls": "a username cannot contain control characters",
+    "precis_ignorable_properties": "a username cannot contain invisible characters",
+    "unassigned": "it is unassigned in the Unicode version that this server uses",
+    "symbols": f"{_USERNAME_RULE}, not symbols",
+    "has_compat": "it is a compatibility character; use the ordinary form",
 }
 
 # RFC 5322, 3.2.3: atext.
@@ -118,7 +118,7 @@ def canonical_slug(label: str) -> str:
         finding = f"two hyphens in a row at position {label.index('--') + 1}"
     else:
         finding = f"a hyphen {'first' if label.startswith('-') else 'last'}"
-    raise invalid(Reason.BAD_FORM, f"{shown(label)} has {finding}; {_SLUG_RULE}, none at the ends")
+    raise invalid(Reason.BAD_FORM, f"{shown(label)} has {finding}; {_SLUG_RULE} between them")
 
 
 # -- username ------------------------------------------------------------------------------------
@@ -143,7 +143,7 @@ def canonical_username(label: str) -> str:
     if mixes_numbers(canonical):
         raise invalid(
             Reason.MIXED_SCRIPTS,
-            f"{shown(canonical)} mixes digits of two writing systems; write all in one",
+            f"{shown(canonical)} mixes digits of two scripts; use only one",
         )
     _check_marks(canonical)
     return canonical
@@ -184,7 +184,7 @@ def _check_marks(text: str) -> None:
     if odd is not None:
         raise invalid(
             Reason.FORBIDDEN_CHARACTER,
-            f"{shown(text)} holds {_described(odd.mark)}, which {odd.finding}; leave it out",
+            f"{shown(text)} contains {_described(odd.mark)}, which {odd.finding}; leave it out",
         )
 
 
@@ -194,13 +194,13 @@ def _translated(error: UnicodeEncodeError) -> InvalidName:
     if kind == "bidi_rule":
         return invalid(
             Reason.BAD_FORM,
-            f"{shown(text)} mixes directions of writing; a username with right-to-left letters "
-            "begins with one and holds no left-to-right letters (RFC 5893)",
+            f"{shown(text)} mixes writing directions; a username with right-to-left letters must "
+            "begin with one and cannot contain left-to-right letters (RFC 5893)",
         )
     if kind == "empty":
         return invalid(Reason.EMPTY, f"{shown(text)} has no characters left in canonical form")
     if kind == "not_idempotent":
-        finding = "has no one canonical form by RFC 8265; write it in lower-case letters"
+        finding = "has no stable canonical form under RFC 8265; write it in lower-case letters"
         return invalid(Reason.NOT_STABLE, f"{shown(text)} {finding}")
     rule = _PRECIS_RULES.get(kind, f"RFC 8264 does not allow it here ({kind.replace('_', ' ')})")
     return _invalid_character(text, error.start, rule)
@@ -218,7 +218,7 @@ def _mixture(canonical: str) -> InvalidName:
             )
     return invalid(
         Reason.MIXED_SCRIPTS,
-        f"{shown(canonical)} mixes scripts that do not belong together; write it in one",
+        f"{shown(canonical)} mixes scripts that are not used together; write it in one script",
     )
 
 
@@ -259,7 +259,9 @@ def email_form(policy: Policy) -> EmailForm:
         aliases[_domain(field, alias.strip())] = _domain(field, domain.strip())
     if again := sorted(aliases.keys() & aliases.values()):
         where = "policy.email_domain_aliases"
-        raise InvalidRequest(f"{where}: {again[0]!a} is both an alias and has one", field=where)
+        raise InvalidRequest(
+            f"{where}: {again[0]!a} cannot be both an alias and the target of an alias", field=where
+        )
 
     def canonical_email(label: str) -> str:
         local, at, domain = label.rpartition("@")
@@ -277,13 +279,14 @@ def email_form(policy: Policy) -> EmailForm:
             local = local.replace(".", "")
         canonical = f"{local}@{domain}"
         if not local:
-            raise invalid(Reason.BAD_FORM, f"{shown(label)} has nothing but a tag before the @")
+            raise invalid(Reason.BAD_FORM, f"{shown(label)} has only a tag before the @")
         if not free:
             _check_dots(local)  # without its tag, the local part may end with a dot
         if len(canonical.encode()) > ADDRESS_BYTES_MAX:
             raise invalid(
                 Reason.TOO_LONG,
-                f"{shown(label)} has more than {ADDRESS_BYTES_MAX} bytes, the most an address may",
+                f"{shown(label)} has more than {ADDRESS_BYTES_MAX} bytes, which is the maximum "
+                "for an address",
             )
         return canonical
 
@@ -304,13 +307,13 @@ def canonical_domain(domain: str) -> str:
         encoded = idna.encode(domain, uts46=True).decode()
         readable = idna.decode(encoded)
         if "." not in encoded:
-            raise idna.IDNAError("it has no dot in it, as example.org has")
+            raise idna.IDNAError("it must contain a dot, as in example.org")
         if encoded.endswith(".") or encoded.rpartition(".")[2].isdigit() or len(encoded) > 253:
-            raise idna.IDNAError("it does not name a host of the public mail system")
+            raise idna.IDNAError("it is not a public mail domain")
         if idna.encode(readable).decode() != encoded:
-            raise idna.IDNAError("it has no one canonical form")
+            raise idna.IDNAError("it has no stable canonical form")
     except (idna.IDNAError, UnicodeError) as error:
-        finding = f"{shown(domain)} is not a domain: {ascii(str(error))[1:-1]}"
+        finding = f"{shown(domain)} is not a valid domain: {ascii(str(error))[1:-1]}"
         raise invalid(Reason.BAD_FORM, finding) from error
     _check_marks(readable)
     return readable
@@ -328,15 +331,15 @@ def _canonical_local(local: str) -> str:
     if len(canonical.encode()) > LOCAL_BYTES_MAX:
         raise invalid(
             Reason.TOO_LONG,
-            f"{shown(local)} has more than {LOCAL_BYTES_MAX} bytes, the most that may stand "
-            "before the @",
+            f"{shown(local)} has more than {LOCAL_BYTES_MAX} bytes, which is the maximum before "
+            "the @",
         )
     return canonical
 
 
 def _check_dots(local: str) -> None:
     if not all(local.split(".")):
-        finding = "has a dot first, last, or beside another, before the @"
+        finding = "has a leading, trailing or repeated dot before the @"
         raise invalid(Reason.BAD_FORM, f"{shown(local)} {finding}")
 
 
@@ -359,7 +362,7 @@ def _invalid_character(text: str, position: int, rule: str) -> InvalidName:
     """Reports the character at `position` (from 0). `rule` is a clause about what is allowed."""
     return invalid(
         Reason.FORBIDDEN_CHARACTER,
-        f"{shown(text)} holds {_described(text[position])} at position {position + 1}; {rule}",
+        f"{shown(text)} contains {_described(text[position])} at position {position + 1}; {rule}",
     )
 
 

@@ -191,13 +191,13 @@ class _Index:
 def _check(word: str) -> None:
     if "\0" in word:
         raise InvalidRequest(
-            f"policy.reserved: {word!a} holds a NUL, which no label does", field="policy.reserved"
+            f"policy.reserved: {word!a} contains a NUL character, which labels cannot contain",
+            field="policy.reserved",
         )
     visible = skeleton(fold(_WILDCARD.sub("", word)))
     if not visible and ("*" in word or "?" not in word):
         raise InvalidRequest(
-            f"policy.reserved: {word!a} has no character besides wildcards; it would refuse every "
-            "label, or none",
+            f"policy.reserved: {word!a} must contain at least one character that is not a wildcard",
             field="policy.reserved",
         )
 

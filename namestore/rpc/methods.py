@@ -82,7 +82,7 @@ def _method(rpc: MethodDescriptor) -> Method:
         patient=rpc.name in _PATIENT,
         small_answer=rpc.name in _SMALL_ANSWER,
         needs_cluster=rpc.name in _NEEDS_CLUSTER,
-        retry_advice="ask again to learn" if is_of_cluster else "retry with the same request_id",
+        retry_advice="repeat the call" if is_of_cluster else "retry with the same request_id",
     )
 
 

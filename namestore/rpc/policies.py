@@ -50,7 +50,8 @@ def policy_of(message: pb.Policy) -> Policy:
     profile = _PROFILES.get(message.profile)
     if profile is None:
         raise InvalidRequest(
-            f"policy.profile {message.profile} is not known here", field="policy.profile"
+            f"policy.profile {message.profile} is not known to this version of namestore",
+            field="policy.profile",
         )
     values: dict[str, Any] = {
         name: getattr(message, name) or getattr(_DEFAULT, name) for name in _PLAIN
@@ -87,9 +88,9 @@ def _reserved(words: Sequence[str]) -> tuple[str, ...]:
     chars = sum(map(len, patterns))
     if len(patterns) > RESERVED_PATTERNS_MAX or chars > RESERVED_PATTERN_CHARS_MAX:
         raise InvalidRequest(
-            f"policy.reserved: {len(patterns)} words with {chars} characters have wildcards, which "
-            f"are tried on each name; at most {RESERVED_PATTERNS_MAX} may, with "
-            f"{RESERVED_PATTERN_CHARS_MAX} characters together",
+            f"policy.reserved: {len(patterns)} words with wildcards have {chars} characters in "
+            f"total; the limits are {RESERVED_PATTERNS_MAX} words and "
+            f"{RESERVED_PATTERN_CHARS_MAX} characters",
             field="policy.reserved",
         )
     return found
@@ -98,7 +99,7 @@ def _reserved(words: Sequence[str]) -> tuple[str, ...]:
 def _words(field: str, words: Sequence[str], count_max: int) -> tuple[str, ...]:
     if len(words) > count_max:  # before the more expensive sort
         raise InvalidRequest(
-            f"policy.{field}: holds {len(words)} entries; at most {count_max} are allowed",
+            f"policy.{field}: has {len(words)} entries; at most {count_max} are allowed",
             field=f"policy.{field}",
         )
     return tuple(sorted(set(words)))

@@ -172,10 +172,10 @@ def main(
         else:
             config, node_id = _configured(config_file, node_id, data_dir or grpc_address)
         if until is not None and restore is None:
-            raise click.UsageError("--until needs --restore")
+            raise click.UsageError("--until requires --restore")
         if wipe_and_rejoin + recover_alone + (restore is not None) > 1:
             raise click.UsageError(
-                "--wipe-and-rejoin, --restore and --recover-alone exclude each other"
+                "--wipe-and-rejoin, --restore and --recover-alone cannot be used together"
             )
         check_node(config, node_id)
         if check_config:
@@ -268,7 +268,7 @@ def _confirm(what: str, *, yes: bool) -> bool:
         tell(what)
     if not yes and not sys.stdin.isatty():
         raise click.UsageError(
-            "this needs a confirmation, but there is no terminal; to confirm, add --yes"
+            "confirmation is required, but there is no terminal; to confirm, add --yes"
         )
     return yes or click.confirm(f"{what}. Continue?", err=True)
 
@@ -354,7 +354,7 @@ def _configured(
     config_file: Path | None, node_id: str | None, dev_only: Path | str | None
 ) -> tuple[ClusterConfig, str]:
     if dev_only:
-        raise click.UsageError("--data-dir and --grpc need --dev")
+        raise click.UsageError("--data-dir and --grpc require --dev")
     if config_file is None:
         raise click.UsageError(
             "missing option: give --config FILE and --node ID, or --dev; see --help"

@@ -65,7 +65,7 @@ def test_life_of_a_cluster(run: Run, tmp_path: Path) -> None:
     assert run("kill", "1").stdout == "n1 killed\n"
     cluster.process("n2").signal(signal.SIGKILL)
     health = [row["health"] for row in _rows(run, exit_code=1)]
-    assert health == ["down", "ended; see its log", "not serving"]
+    assert health == ["down", "exited; see its log", "not serving"]
     assert run("up").stdout.startswith("already running: n3\nstarted: n1, n2\n")
 
     assert run("stop", "n3").stdout == "n3 stopped\n"

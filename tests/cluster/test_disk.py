@@ -108,10 +108,10 @@ def test_a_disk_that_fills_up_leaves_time_to_act(tmp_path: Path) -> None:
         with NameStore(cluster.endpoints, timeout=3) as store:
             assert store.register("user:first")
             fill(disk, leave=1 << 20)
-            with pytest.raises(Overloaded, match="make room"):
+            with pytest.raises(Overloaded, match="free some space"):
                 _register_endlessly(store)
             assert store.lookup("user:first")
-            assert any("make room" in warning for warning in _warnings(cluster, "n1"))
+            assert any("free some space" in warning for warning in _warnings(cluster, "n1"))
             (disk / "filler").unlink()
             cluster.wait_until(lambda: not _warnings(cluster, "n1"), "no warnings")
             assert store.register("user:last")

@@ -215,7 +215,7 @@ def test_a_call_without_a_token_was_not_applied(
     """
     with NameStore(node.endpoint, tls=authority.certificate, token=token, timeout=0.3) as names:
         for _ in range(2):
-            with pytest.raises(errors.Unavailable, match="the function for the token"):
+            with pytest.raises(errors.Unavailable, match="the token function"):
                 names.register("user:bob")
 
 
@@ -277,7 +277,7 @@ def test_nothing_is_sent_to_a_server_that_is_not_trusted(node: ServedNode) -> No
     (
         ({"tls": "nowhere.pem"}, "tls=nowhere.pem cannot be used"),
         ({"tls": True, "certificate": ("nowhere.pem", "nowhere.key")}, "cannot be used"),
-        ({"token": "secret"}, "need tls"),
+        ({"token": "secret"}, "require tls"),
     ),
 )
 def test_options_that_cannot_work_are_refused_at_once(options: dict[str, Any], says: str) -> None:

@@ -37,9 +37,7 @@ def test_a_host_that_does_not_exist_is_unreachable() -> None:
 def test_a_foreign_grpc_server_is_recognised_at_once() -> None:
     """A gRPC server of another kind does not know the service, and waiting does not help."""
     with foreign_grpc_server() as endpoint:
-        with pytest.raises(
-            errors.Unreachable, match=f"{endpoint}: answers, but not as a namestore server"
-        ):
+        with pytest.raises(errors.Unreachable, match=f"{endpoint}: is not a namestore server"):
             register(endpoint, timeout=60)
 
 
@@ -54,9 +52,9 @@ def test_a_server_of_another_protocol_is_described(reply: bytes) -> None:
             with pytest.raises(errors.Unreachable) as caught:
                 register(endpoint, timeout=timeout)
             heard = caught.value.message
-            if "answers, but" in heard:
+            if "is not a namestore server" in heard:
                 break
-    assert "answers, but not as a namestore server" in heard
+    assert "is not a namestore server" in heard
 
 
 def test_a_port_that_accepts_and_says_nothing_is_passed_over(node: ServedNode) -> None:

@@ -248,10 +248,10 @@ async def test_one_caller_cannot_take_the_places_of_all(tmp_path: Path) -> None:
     async with RawCaller(it.address) as greedy:
         for _ in range(4):
             await greedy.call(f"{REGISTRY}/Watch", request)
-        await until(lambda: says(it, "2 streams of the kind watch"))
+        await until(lambda: says(it, "2 watch streams"))
         async with httpx.AsyncClient(base_url=it.http) as console:
             (own,) = (await console.get("/console/cluster")).json()["nodes"]
-            assert "2 streams of the kind watch" in " ".join(own["warnings"])
+            assert "2 watch streams" in " ".join(own["warnings"])
         await it.registry.Register(pb.RegisterRequest(name="user:a"))
         for _ in range(2):
             assert (await it.registry.Watch(request).read()).revision == 1  # type: ignore[union-attr]

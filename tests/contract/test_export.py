@@ -68,7 +68,7 @@ def test_too_many_at_once_are_overloaded(store: NameStore) -> None:
     """Certainly nothing was done; the others go on."""
     running = [store.export() for _ in range(exports.EXPORTS_MAX - 1)]
     # On a slow machine, the last attempt times out. The message still has the refusal.
-    with pytest.raises(errors.Unavailable, match=r"exports are in progress|streams of the kind"):
+    with pytest.raises(errors.Unavailable, match=r"exports are in progress|streams at this node"):
         running.extend(store.export(timeout=1) for _ in range(2))
     assert {len(list(export)) for export in running} == {len(NAMES)}
 

@@ -261,7 +261,7 @@ async def test_a_port_that_a_stranger_has_is_refused(shares: bool) -> None:
         stranger.listen()
         address = f"127.0.0.1:{stranger.getsockname()[1]}"
         server = open_server()
-        with pytest.raises(errors.ConfigError, match=f"cannot serve at {address}"):
+        with pytest.raises(errors.ConfigError, match=f"cannot listen on {address}"):
             server.bind(address)
         await server.start()
         await server.stop(None)
@@ -272,7 +272,7 @@ async def test_two_nodes_never_share_a_port(host: str) -> None:
     """Nor does one that has a name for its address."""
     first, second = open_server(), open_server()
     address = first.bind(f"{host}:0")
-    with pytest.raises(errors.ConfigError, match=f"cannot serve at {address}"):
+    with pytest.raises(errors.ConfigError, match=f"cannot listen on {address}"):
         second.bind(address)
     for server in (first, second):
         await server.start()

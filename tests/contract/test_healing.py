@@ -181,5 +181,5 @@ def test_a_peer_that_floods_the_connection_is_left() -> None:
         bytes((0, 0, 8, 6, 0, 0, 0, 0, 0, *range(8))),
     )
     with plain_tcp_server(settings + ping * 5000) as endpoint, NameStore(endpoint) as store:
-        with pytest.raises(errors.Unreachable, match="pings without end"):
+        with pytest.raises(errors.Unreachable, match="too many pings"):
             store.register("user:alice", timeout=0.5)

@@ -63,11 +63,11 @@ async def test_a_node_says_why_it_is_not_ready(running: RunningNode) -> None:
         for path, lines in (("/readyz", 1), ("/readyz?verbose", 7)):
             unready = await client.get(path)
             assert unready.status_code == 503
-            assert unready.text.startswith("not ready: no majority of the nodes is connected")
+            assert unready.text.startswith("not ready: the node is not connected to a majority")
             assert len(unready.text.splitlines()) == lines
         running.replica.switches.quorum = True
         running.replica.switches.behind = True
-        assert "catches up" in (await client.get("/readyz")).text
+        assert "catching up" in (await client.get("/readyz")).text
         assert (await client.get("/livez")).status_code == 200
 
 

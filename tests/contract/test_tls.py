@@ -145,7 +145,7 @@ def test_an_authority_is_made_once(authority: Authority, tmp_path: Path) -> None
     (authority.directory / "authority.key").unlink()
     with pytest.raises(ConfigError, match="only one of"):
         make_authority(authority.directory)
-    with pytest.raises(ConfigError, match="no usable authority"):
+    with pytest.raises(ConfigError, match="no usable certificate authority"):
         issue_certificate(tmp_path, "test", "n1")
 
 
@@ -157,5 +157,5 @@ def test_an_authority_that_is_being_replaced_still_signs(tmp_path: Path) -> None
     authority.certificate.write_bytes(foreign + ours)
     load_contexts(authority.issue("n1"), "test", "n1")
     authority.certificate.write_bytes(foreign)
-    with pytest.raises(ConfigError, match="belongs to none of"):
+    with pytest.raises(ConfigError, match="does not match any"):
         authority.issue("n1")

@@ -196,12 +196,12 @@ def test_the_console_answers_and_asks_before_it_changes(page: Any) -> None:
 
     page.get_by_role("link", name="Policies").click()
     page.get_by_role("link", name="user", exact=True).click()
-    page.get_by_label("Shortest").fill("3")
+    page.get_by_label("Minimum length").fill("3")
     page.get_by_label("Names, one per line").fill("hello\nhe11o\nme\nalice")
     page.get_by_role("button", name="Try").click()
     page.get_by_text("2 of 4 names would be refused").wait_for()
-    page.get_by_role("button", name="Put in force…").click()
-    page.get_by_role("button", name="Put in force", exact=True).click()
+    page.get_by_role("button", name="Apply policy…").click()
+    page.get_by_role("button", name="Apply policy", exact=True).click()
     page.locator(".lead", has_text="3 to 512 characters").wait_for()
 
     page.get_by_role("button", name="Sign out").click()

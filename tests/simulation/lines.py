@@ -201,7 +201,7 @@ class SimNetwork:
             raise NoAnswer(endpoint, Silence.UNSENT, "Connection refused")
         if not host.running or lines.silence(host.node_id):
             await asyncio.sleep(CONNECT_SECONDS)
-            raise NoAnswer(endpoint, Silence.UNSENT, "does not answer at all")
+            raise NoAnswer(endpoint, Silence.UNSENT, "does not answer")
         connection = SimConnection(self, host, endpoint)
         self.connections[connection] = None
         return connection

@@ -134,7 +134,7 @@ class _Network:
         await asyncio.sleep(node.connect_s)
         if node.reachable is None:
             await asyncio.sleep(2)
-            raise NoAnswer(endpoint, Silence.UNSENT, "does not answer at all")
+            raise NoAnswer(endpoint, Silence.UNSENT, "does not answer")
         if not node.reachable:
             raise NoAnswer(endpoint, Silence.UNSENT, "Connection refused")
         node.connections.append(_Connection(endpoint, node))

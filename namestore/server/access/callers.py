@@ -173,8 +173,8 @@ class Callers:
             _log.warning("callers.not_reloaded", reason=str(error))
             # Not the reason: it can quote the file, and every caller can read the status.
             self._warning = (
-                "callers keep their earlier rights, because the configuration file cannot be used; "
-                "see callers.not_reloaded in the log"
+                "callers keep their previous rights, because the configuration file cannot be "
+                "used; see callers.not_reloaded in the log"
             )
 
     def _check(self, caller: Caller, is_endless: bool) -> None:

@@ -130,7 +130,7 @@ class Issuer:
         """Raises `Unauthenticated` if the key of a caller's token has been withdrawn."""
         self._refresh()
         if caller.key not in (self._keys or ()):
-            raise Unauthenticated("the key of the token was withdrawn; retry with a new token")
+            raise Unauthenticated("the token's signing key was withdrawn; retry with a new token")
 
     async def _checked(self, token: str) -> Caller:
         key_id = _part(token, 0).get("kid")

@@ -144,8 +144,8 @@ class CallerLimits:
         key = kind, caller
         if self._open[key] >= most:
             raise self.refusal(
-                f"{caller} has {most} streams of the kind {kind} at this node, which is the "
-                "maximum for one caller; close some, or use another node"
+                f"{caller} has {most} {kind} streams at this node, which is the maximum for one "
+                "caller; close some, or use another node"
             )
         self._open[key] += 1
         try:

@@ -59,8 +59,8 @@ def not_served(address: str, key: str) -> ConfigError:
         key: The key of the address in the configuration.
     """
     return ConfigError(
-        f"cannot serve at {address}: another process uses the port, or the address is not one of "
-        f"this machine; end that process, or configure another {key} address"
+        f"cannot listen on {address}: another process uses the port, or the address does not "
+        f"belong to this machine; stop that process, or configure another {key} address"
     )
 
 

@@ -265,7 +265,7 @@ class GuardedNode:
     def __getattr__(self, call: str) -> Callable[..., Any]:
         """Returns the call of `Node` with that name, with its check."""
         if call not in RULES:
-            raise AttributeError(f"no rule says who may call {call}")
+            raise AttributeError(f"no access rule exists for {call}")
         return partial(self._stream if call in _STREAMS else self._answer, call)
 
     async def register_columns(
@@ -364,7 +364,7 @@ class GuardedNode:
         rule, caller = RULES[call], self._caller
         names = rule.names(request)
         if len(names) > BATCH_REQUESTS_MAX:  # before any work is done for them
-            raise InvalidRequest(f"at most {BATCH_REQUESTS_MAX} names go into one call")
+            raise InvalidRequest(f"a call can have at most {BATCH_REQUESTS_MAX} names")
         if caller.owner is not None:
             for owner in rule.owners(request):
                 if owner != caller.owner:

@@ -128,7 +128,7 @@ class CertificateWarnings:
         try:
             check_certificates(self._config, self._node_id)
         except ConfigError as error:
-            yield f"this node keeps its earlier certificate, and cannot restart: {error.message}"
+            yield f"this node keeps its previous certificate, and cannot restart: {error.message}"
 
     def _expiring(self, now: float) -> Iterator[str]:
         for what, path in self._shown:

@@ -74,9 +74,9 @@ class SignIn:
             if config.issuer == issuer and config.console_client_id:
                 break
         else:
-            raise InvalidRequest("the console does not know this provider", field="issuer")
+            raise InvalidRequest("this provider is not configured for the console", field="issuer")
         if self._exchanges >= _EXCHANGES_MAX:
-            raise Overloaded("too many people sign in at this moment; try again")
+            raise Overloaded("too many sign-ins are in progress; try again")
         self._exchanges += 1
         try:
             about = await self._about(config)
@@ -130,4 +130,4 @@ def _exchange(issuer: str, endpoint: str, form: Mapping[str, str]) -> dict[str, 
             )
         raise Unauthenticated(f"{issuer} did not confirm the sign-in; try again") from None
     except (OSError, ValueError, KeyError, TypeError) as error:
-        raise Overloaded(f"{issuer} gave no token: {error!r}; try again") from None
+        raise Overloaded(f"{issuer} returned no token: {error!r}; try again") from None

@@ -308,7 +308,8 @@ async def _write(context: Context, message: bytes) -> None:
             await finished(context.write(message))
     except TimeoutError:
         raise Overloaded(
-            f"the caller did not read {len(message)} bytes in time; continue from what it read"
+            f"the caller did not read {len(message)} bytes in time; continue after the last "
+            "message received"
         ) from None
     except grpc.aio.InternalError as error:  # the caller has left
         raise asyncio.CancelledError from error

@@ -110,5 +110,5 @@ def _check_name(request: Request) -> None:
     host = re.sub(r":[0-9]+$", "", named).strip("[]").lower()
     if is_loopback(server[0]) and not is_loopback(host):
         raise PermissionDenied(
-            f"this node is on loopback: use the address {server[0]}, not {named}"
+            f"this node listens on loopback; use the address {server[0]}, not {named}"
         )

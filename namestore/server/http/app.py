@@ -82,7 +82,9 @@ class _WholeBodies:
             while (message := await receive())["type"] == "http.request":
                 body += message.get("body", b"")
                 if len(body) > REQUEST_BYTES_MAX:
-                    raise HTTPException(413, f"a request has at most {REQUEST_BYTES_MAX} bytes")
+                    raise HTTPException(
+                        413, f"a request can have at most {REQUEST_BYTES_MAX} bytes"
+                    )
                 if not message.get("more_body", False):
                     return {**message, "body": bytes(body)}
             return message  # the caller has left

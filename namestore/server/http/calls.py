@@ -186,7 +186,9 @@ class Calls:
             target = message if operation.body == "*" else getattr(message, operation.body)
             await read_body(request, operation.body_bytes_max, partial(ParseDict, message=target))
             if getattr(target, "request_id", b""):
-                raise InvalidRequest(f"requestId belongs in {KEY_HEADER}", field="request_id")
+                raise InvalidRequest(
+                    f"send requestId in the header {KEY_HEADER}", field="request_id"
+                )
         else:
             target = message
             sent = request.headers
@@ -301,7 +303,8 @@ def _query_of(request: Request, known: Collection[str]) -> dict[str, str]:
     for name, value in items:
         if name not in known:
             raise InvalidRequest(
-                f"{shown(name)} is no parameter of this call; it has {', '.join(sorted(known))}",
+                f"{shown(name)} is not a parameter of this call; valid parameters: "
+                f"{', '.join(sorted(known))}",
                 field=name,
             )
         if name in found:
@@ -330,7 +333,9 @@ def _fill_from_path(target: Any, name: str, encoded: str) -> None:
     except UnicodeDecodeError:
         raise InvalidName("the name in the path is not UTF-8", field=name) from None
     if getattr(target, name) not in ("", text):
-        raise InvalidRequest(f"{name} is another one in the body than in the path", field=name)
+        raise InvalidRequest(
+            f"the {name} in the body differs from the {name} in the path", field=name
+        )
     setattr(target, name, text)
 
 
@@ -371,7 +376,7 @@ async def read_body(request: Request, bytes_max: int, read: Callable[[dict[str, 
     if len(data) > bytes_max:
         raise HTTPException(
             HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
-            f"the body has {len(data)} bytes; at most {bytes_max} are read",
+            f"the body has {len(data)} bytes; the maximum is {bytes_max}",
         )
 
     def understood() -> T:
@@ -384,7 +389,7 @@ async def read_body(request: Request, bytes_max: int, read: Callable[[dict[str, 
             return read(values)
         except (ParseError, ValueError, KeyError, TypeError, RecursionError) as error:
             text = " ".join(str(error).split())
-            raise InvalidRequest(f"the body is not understood: {text}") from None
+            raise InvalidRequest(f"the body is invalid: {text}") from None
 
     return await off_loop(len(data), understood)
 
@@ -396,12 +401,10 @@ def _checked_object(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
     """
     found = dict(pairs)
     if len(found) < len(pairs):
-        raise InvalidRequest("an object in the body has a field twice")
+        raise InvalidRequest("an object in the body has a duplicate field")
     for name, value in pairs:
         if isinstance(value, list) and len(value) > _LIST_ITEMS_MAX:
-            raise InvalidRequest(
-                f"{shown(name)} has {len(value)} items, more than any list may have"
-            )
+            raise InvalidRequest(f"{shown(name)} has {len(value)} items, which is too many")
         if value is None:
             raise InvalidRequest(f"{shown(name)} is null; leave it out", field=name)
         if name in _ENUMS:

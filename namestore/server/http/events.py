@@ -52,7 +52,7 @@ async def _watch(calls: Calls, operation: Operation, call: Call) -> Response:
     last_id = call.request.headers.get("Last-Event-ID")
     if last_id is not None:
         if not (last_id.isascii() and last_id.isdigit() and len(last_id) < 20):
-            raise InvalidRequest("Last-Event-ID is not that of an event", field="from_revision")
+            raise InvalidRequest("Last-Event-ID must be the id of an event", field="from_revision")
         call.message.from_revision = int(last_id) + 1
     call.message.progress_ms, call.message.events_max = POSITION_MS, _EVENTS_MAX
     feed = _feed(calls, call)

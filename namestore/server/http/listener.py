@@ -240,7 +240,7 @@ class HttpServer:
                     await send(part)
                 connection.deadline = inf
                 if connection.ended.is_set():
-                    raise ConnectionResetError("the caller has left")
+                    raise ConnectionResetError("the caller has disconnected")
 
             is_whole = False
 

@@ -303,10 +303,14 @@ async def _checks(access: NodeAccess) -> dict[str, str]:
     checks = {
         "started": "",
         "takes calls": "the node is stopping" if access.node.is_draining else "",
-        "votes": "the node has no vote yet" if status.role == cluster_pb2.LEARNER else "",
-        "majority": "" if status.has_quorum else "no majority of the nodes is connected",
+        "votes": "the node is not a voting member yet"
+        if status.role == cluster_pb2.LEARNER
+        else "",
+        "majority": "" if status.has_quorum else "the node is not connected to a majority",
         "leader": "" if status.leader_id else "no leader is known",
     }
     unexplained = status.not_serving and not any(checks.values())
-    checks["up to date"] = "the node catches up, or hands leadership over" if unexplained else ""
+    checks["up to date"] = (
+        "the node is catching up or transferring leadership" if unexplained else ""
+    )
     return checks if status.not_serving else dict.fromkeys(checks, "")

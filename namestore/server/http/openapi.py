@@ -44,7 +44,7 @@ _SCALARS: dict[int, _Schema] = {
 }
 _PROBLEM: _Schema = {
     "type": "object",
-    "description": "RFC 9457. A refusal also has the fields of the answer that it stands for.",
+    "description": "RFC 9457. A refusal also has the fields of the corresponding gRPC response.",
     "properties": {
         "title": _TEXT,
         "status": {"type": "integer"},

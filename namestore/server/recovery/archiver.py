@@ -170,7 +170,7 @@ class Archiver:
                     self._base = bases[-1]
                     self._next_base_at = bases[-1].time_ms / 1000 + self._config.interval_s
                     return archive
-            reason = "this node's log begins later"
+            reason = "this node's log no longer has the entries that the backup needs"
         except DiskDamaged as error:
             reason = error.message
         if bases:
@@ -253,7 +253,7 @@ class Archiver:
             return
         last = datetime.fromtimestamp(since, UTC).isoformat(" ", "seconds")
         reason = f": {self._failure}" if self._failure else ""
-        self._status.warnings = (f"backups have not been complete since {last}{reason}",)
+        self._status.warnings = (f"the backup has been incomplete since {last}{reason}",)
 
 
 async def _ends_of_log(archive: Archive, bases: Sequence[Moment]) -> list[Moment]:

@@ -69,10 +69,10 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
                     f"{path}: there are no names to recover{_remedy(path)}", path=str(path)
                 )
             if not confirm(
-                f"{node_id} becomes a new cluster of one with {meta.name_count:,} names, as of "
+                f"{node_id} becomes a new one-node cluster with {meta.name_count:,} names, as of "
                 f"{describe(Moment.of(meta))}. Changes that did not reach this node are lost. The "
-                "other nodes must not start again with their old data: two of them would go on as "
-                f"the old cluster. The old data of {node_id} stays in {aside}"
+                "other nodes must not start again with their old data: two of them would "
+                f"continue as the old cluster. The old data of {node_id} stays in {aside}"
             ):
                 return False
             shutil.rmtree(beginning, ignore_errors=True)  # of an interrupted attempt
@@ -106,8 +106,8 @@ def _check_alone(config: ClusterConfig, node_id: str) -> None:
         # OSError: it does not run, or cannot be reached from here.
         with suppress(OSError), socket.create_connection(split_address(other.grpc), _CONNECT_S):
             raise Refused(
-                f"{other.id} runs at {other.grpc}: if the cluster has a majority, replace the "
-                "nodes that it lost; otherwise stop all nodes, and run this on the one that had "
+                f"{other.id} is running at {other.grpc}. If the cluster has a majority, replace "
+                "the lost nodes. Otherwise, stop all nodes and run this command on the node with "
                 "the highest revision"
             )
 

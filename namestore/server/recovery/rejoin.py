@@ -67,8 +67,8 @@ def leave_and_wipe(
         _await_quorum(store, config, node_id, clock, sleep)
         if not confirm(
             f"{node_id} leaves cluster {config.name}, everything namestore keeps in "
-            f"{node.data_dir} is removed ({content or 'nothing is there'}), and {node_id} joins "
-            "again as a new member"
+            f"{node.data_dir} is removed ({content or 'it is empty'}), and {node_id} joins again "
+            "as a new member"
         ):
             return False
         store.remove_member(node_id, timeout=_REMOVE_SECONDS)
@@ -136,8 +136,8 @@ def _others(config: ClusterConfig, node_id: str) -> list[str]:
     others = [node.grpc for node in config.nodes if node.id != node_id]
     if not others:
         raise ConfigError(
-            f"the configuration names no node but {node_id}: there is nothing to rejoin; move "
-            "its data directory away, and start it with --restore"
+            f"{node_id} is the only node in the configuration, so there is no cluster to rejoin; "
+            "move its data directory away, and start it with --restore"
         )
     return others
 
@@ -153,7 +153,7 @@ def _leader(config: ClusterConfig, answers: Sequence[EndpointStatus]) -> NodeSta
     for node in nodes:
         if node.cluster_name != config.name:
             raise ConfigError(
-                f"cluster {node.cluster_name!r} answers at an address of the configuration, not "
+                f"a configured address belongs to cluster {node.cluster_name!r}, not to "
                 f"{config.name!r}; correct the grpc addresses"
             )
     leading = [node for node in nodes if node.leader_id == node.node_id and node.has_quorum]
@@ -161,14 +161,14 @@ def _leader(config: ClusterConfig, answers: Sequence[EndpointStatus]) -> NodeSta
         if not nodes and config.callers is not None:
             errors = dict.fromkeys(a.error.message for a in answers if a.error is not None)
             raise NoQuorum(
-                f"no other node answers ({'; '.join(errors)}). Are they running, and do "
-                "NAMESTORE_CA and NAMESTORE_TOKEN_FILE name an authority and a token for them?"
+                f"no other node answers ({'; '.join(errors)}). Check that they are running, and "
+                "that NAMESTORE_CA and NAMESTORE_TOKEN_FILE are correct for them"
             )
         raise NoQuorum(
-            "no other node of the configuration leads: the others reach no majority, and without "
-            "one no member can be removed; start them first, then run this again. If all of them "
-            "run, they need this node's vote: start it as it is until the others are whole. If "
-            "most nodes are lost for good, continue with a surviving one: --recover-alone"
+            "the other nodes have no leader, so this member cannot be removed. Start them, then "
+            "run this command again. If they are all running, they need this node's vote: start "
+            "it normally until they have recovered. If a majority is permanently lost, run "
+            "--recover-alone on a surviving node"
         )
     return max(leading, key=lambda node: node.term)
 
@@ -179,6 +179,6 @@ def _check_quorum_without(node_id: str, leader: NodeStatus) -> None:
     if len(remaining & alive) * 2 <= len(remaining):
         raise NoQuorum(
             f"without {node_id}, the members are {', '.join(sorted(remaining))}, and only "
-            f"{', '.join(sorted(remaining & alive))} are connected: no majority; start the others "
-            "first, then run this again"
+            f"{', '.join(sorted(remaining & alive))} are connected, which is not a majority; "
+            "start the others, then run this command again"
         )

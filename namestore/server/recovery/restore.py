@@ -127,7 +127,7 @@ def _check_new(config: ClusterConfig, node_id: str) -> None:
 
 def _not_new(path: Path) -> StorageError:
     return StorageError(
-        f"{path}: this node has data, and a backup is restored into a new cluster only. Start "
+        f"{path}: this node has data, but a backup can be restored only into a new cluster. Start "
         "it without --restore, or move the data directories of all nodes away first",
         path=str(path),
     )
@@ -169,7 +169,7 @@ class BackupCheck:
 
     def __init__(self, config: BackupConfig | None) -> None:
         self._url = "" if config is None else config.to
-        self._reason = f"this node still checks whether {self._url} has the backup of a cluster"
+        self._reason = f"this node is still checking whether {self._url} contains a backup"
         self._thread: threading.Thread | None = None
 
     def __call__(self) -> str:
@@ -188,14 +188,14 @@ class BackupCheck:
                 revision = asyncio.run(asyncio.wait_for(_last_revision(self._url), _LOOK_S))
             except (NamestoreError, TimeoutError) as error:
                 self._reason = (
-                    f"no new cluster begins before {self._url} can be read, because it may have "
-                    f"the backup of one: {str(error) or 'it does not answer in time'}"
+                    f"a new cluster cannot start until {self._url} is readable, because it may "
+                    f"contain a backup: {str(error) or 'it does not answer in time'}"
                 )
                 time.sleep(_LOOK_EVERY_S)
         found = (
-            f"no new cluster begins, because {self._url} has the backup of one, with revision "
-            f"{revision} or later: restore it with --restore on one node, or have the new cluster "
-            "back up to another place"
+            f"a new cluster cannot start, because {self._url} contains a backup at revision "
+            f"{revision} or later; restore it with --restore on one node, or configure another "
+            "backup destination"
         )
         self._reason = found if revision else ""
 

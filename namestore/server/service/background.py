@@ -259,9 +259,11 @@ class DiskSpaceMonitor:
         self.free_bytes = free_bytes
         self.is_full = free_bytes < min(_FULL_BYTES, total_bytes // _FULL_PART)
         is_low = free_bytes < min(_LOW_BYTES, total_bytes // _LOW_PART)
-        warning = f"{free_bytes >> 20} MiB are left on the disk of {self._directory}; make room"
+        warning = (
+            f"{free_bytes >> 20} MiB are left on the disk of {self._directory}; free some space"
+        )
         if self.is_full:
-            warning += "; until then, this node accepts no changes while it leads"
+            warning += "; until then, this node accepts no changes while it is the leader"
         self.warnings = (warning,) if is_low else ()
         self._refuse(warning if self.is_full else "")
 

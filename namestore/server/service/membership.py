@@ -83,7 +83,7 @@ class MembershipChanges:
         Returns the new leader's id.
         """
         controls = self._controls()
-        reply: PendingFuture[str] = self._reply(timeout, "Status shows who leads")
+        reply: PendingFuture[str] = self._reply(timeout, "Status shows the leader")
         controls.transfer_leadership(node_id, replica_timeout(timeout), reply.post)
         return await reply.future
 
@@ -111,7 +111,8 @@ class MembershipChanges:
                 taken = (other.raft_address, other.grpc_address)
                 if other.node_id != node_id and address in taken:
                     raise InvalidRequest(
-                        f"{address} is an address of {other.node_id}; give that of {node_id}",
+                        f"{address} is an address of {other.node_id}; give the address of "
+                        f"{node_id}",
                         field=f"member.{field}",
                     )
         if member.raft_address == member.grpc_address:

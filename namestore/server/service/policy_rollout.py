@@ -403,7 +403,7 @@ def _refuse_if_changed(space: NamespaceState, command: PutNamespace) -> None:
 
 def _stale(version: int) -> StaleFence:
     metadata = {"policy_version": str(version)} if version else {}
-    return StaleFence("the policy in force is not the expected version", **metadata)
+    return StaleFence("the current policy does not have the expected version", **metadata)
 
 
 def _busy() -> ChangeUnderWay:

@@ -109,7 +109,7 @@ class Previews:
         """
         with self._calls("PreviewPolicy"):
             if len(trial.labels) > BATCH_REQUESTS_MAX:
-                raise InvalidRequest(f"at most {BATCH_REQUESTS_MAX} names can be tried at once")
+                raise InvalidRequest(f"at most {BATCH_REQUESTS_MAX} names can be checked at once")
             policy = asked_policy(trial.namespace.policy)
             labels = self._in_time(trial.labels, self._clock() + timeout)
             return await asyncio.to_thread(lambda: list(check(policy, labels)))

@@ -188,7 +188,7 @@ class ReadPath:
         try:
             result = asyncio.get_running_loop().run_in_executor(threads, work, unwanted)
         except RuntimeError as error:  # for example when the process ends
-            raise Overloaded(f"the node has no thread for this read: {error}") from error
+            raise Overloaded(f"the node cannot start a thread for this read: {error}") from error
         try:
             async with asyncio.timeout(max(0.0, deadline - self._clock())):
                 return await result

@@ -185,7 +185,9 @@ class Session:
 
     async def _call(self, call: SingleCall, traceparent: str) -> pb.SessionResponse:
         if not call.kind:
-            raise InvalidRequest("the item holds no call that this version knows", field="call")
+            raise InvalidRequest(
+                "the item contains no call that this version of namestore supports", field="call"
+            )
         serve: Callable[..., Coroutine[Any, Any, Message]] = getattr(self._node, call.kind)
         with tracing.serving(f"{_SERVICE}/{call.kind.capitalize()}", {tracing.HEADER: traceparent}):
             answer = await serve(call.request, self._timeout(call.timeout_ms))

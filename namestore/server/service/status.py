@@ -111,27 +111,28 @@ class StatusReport:
         """
         members = {member.node_id: member for member in status.members}
         unnamed = [
-            f"the configuration of {status.node_id} does not name the member {member.node_id}; "
+            f"the configuration of {status.node_id} does not list the member {member.node_id}; "
             f'add it to [[nodes]]: raft = "{member.raft_address}", grpc = "{member.grpc_address}"'
             for node_id, member in members.items()
             if node_id not in self._grpc_addresses
         ]
         outside = [
-            f"the configuration of {status.node_id} names {node_id}, which is not a member; "
+            f"the configuration of {status.node_id} lists {node_id}, which is not a member; "
             "remove it from [[nodes]], or add the member: namestore-cli members add"
             for node_id in self._grpc_addresses
             if node_id not in members and node_id != status.node_id
         ]
         unreached = [
-            f"{status.node_id} does not reach {node_id} at {self._raft_addresses[node_id]}, the "
-            f"address in its configuration, nor at {members[node_id].raft_address}, where it was "
-            f"added; if it has moved: namestore-cli members add {node_id}"
+            f"{status.node_id} cannot reach {node_id} at its configured address "
+            f"{self._raft_addresses[node_id]} or at its original address "
+            f"{members[node_id].raft_address}; if it has moved, run: namestore-cli members add "
+            f"{node_id}"
             for node_id in self._unreached(status)
             if members[node_id].raft_address not in ("", self._raft_addresses[node_id])
         ]
         away = ", ".join(peer.node_id for peer in status.peers if not peer.connected)
         alone = (
-            f"{status.node_id} is not connected to a majority, and answers no calls; it does not "
+            f"{status.node_id} is not connected to a majority, and answers no calls; it cannot "
             f"reach {away}"
         )
         clocks = [

@@ -290,7 +290,7 @@ class Watches:
             )
         if status.writer_id is not None:
             return NoLeader("this node lags behind its leader; retry, or use another one")
-        return NoLeader("this node knows no leader; retry, or use another one")
+        return NoLeader("this node has no leader; retry, or use another one")
 
 
 # -- reading events -------------------------------------------------------------------------------

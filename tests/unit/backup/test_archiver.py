@@ -256,7 +256,7 @@ async def test_operators_are_warned_while_nothing_is_backed_up(
     registry.later_s = 301.0
     await archiver.round()
     (warning,) = registry.node.health()[1]
-    assert "not been complete since" in warning
+    assert "been incomplete since" in warning
     assert "backups" in warning
     (tmp_path / "backups").unlink()
     await registry.archive_state(archiver)
@@ -277,7 +277,7 @@ async def test_operators_are_warned_if_only_the_log_is_archived(
     async def is_told() -> bool:
         registry.later_s += 200
         await archiver.round()
-        return any("not been complete" in warning for warning in registry.node.health()[1])
+        return any("been incomplete" in warning for warning in registry.node.health()[1])
 
     await registry.use(10)
     registry.later_s += INTERVAL_S
@@ -347,7 +347,7 @@ async def test_a_damaged_log_is_restored_up_to_there_only_if_asked(
     for number, wanted in enumerate(untils):
         with pytest.raises(DiskDamaged, match=f"add --until {whole.end.revision}$"):
             await rebuild(archive, wanted, tmp_path / f"refused-{number}")
-    with pytest.raises(DiskDamaged, match="lacks changes" if harm == "lost" else None):
+    with pytest.raises(DiskDamaged, match="has a gap" if harm == "lost" else None):
         await verify(archive, tmp_path / "verify")
     found, rows = await restored(archive, Until(whole.end.revision), tmp_path / "restored")
     assert (found, rows) == (whole.end, registry.states[whole.end.index])

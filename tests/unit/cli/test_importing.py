@@ -189,7 +189,7 @@ def test_lines_of_an_export_keep_payload_and_time(run: Run, store: ObservedStore
             ("user:a", b"\x00\xff")
         ]
     assert "line 2: invalid: user:b: it is not a line of an export" in result.stderr
-    assert "line 3: invalid: user:b: it was a reservation and ended at 2001" in result.stderr
+    assert "line 3: invalid: user:b: it was a reservation that expired at 2001" in result.stderr
 
 
 def test_files_and_pipes_are_read_alike(run: Run, store: ObservedStore, tmp_path: Path) -> None:

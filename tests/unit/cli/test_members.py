@@ -25,7 +25,7 @@ def test_list_shows_what_the_leader_knows(run: Run, store: ObservedStore) -> Non
     result = run("members", "list")
     assert result.stdout.splitlines() == [
         "n1  votes  raft=127.0.0.1:7201  grpc=127.0.0.1:7101  leader",
-        "n2  catching up  raft=127.0.0.1:7202  grpc=127.0.0.1:7102  lacks 1,200 entries",
+        "n2  catching up  raft=127.0.0.1:7202  grpc=127.0.0.1:7102  1,200 entries behind",
         "n3  votes  raft=127.0.0.1:7203  grpc=127.0.0.1:7103  not connected",
     ]
     assert result.stderr == "127.0.0.1:7102: look here\n"
@@ -67,7 +67,7 @@ def test_status_does_not_call_two_members_ready_for_a_restart(
 ) -> None:
     """Without one of them, there is no majority."""
     store.answers["status"] = lambda **_: nodes()
-    assert run("status").stdout.endswith("ready to restart a node\n")
+    assert run("status").stdout.endswith("a node can be restarted safely\n")
     pair = (member_of("n1"), member_of("n2"))
     store.answers["status"] = lambda **_: [
         status_of("n1", NodeRole.LEADER, members=pair),
@@ -92,7 +92,7 @@ def test_nodes_are_restarted_one_by_one_the_leader_last(
     result = run("cluster", "rolling-restart", "--run", command)
     assert (result.exit_code, result.stdout) == (0, "restarted: n2, n3, n1\n")
     assert (tmp_path / "restarted").read_text().split() == ["n2", "n3", "n1"]
-    assert "n2 leads now" in result.stderr
+    assert "n2 is now the leader" in result.stderr
     assert capfd.readouterr() == ("", "n2\nn3\nn1\n")
 
 
@@ -100,7 +100,7 @@ def test_nodes_are_restarted_one_by_one_the_leader_last(
     ("command", "status", "words"),
     (
         ("false", nodes(), "check whether n2 is running"),
-        ("true", nodes(serving=False), "n3 does not serve yet"),
+        ("true", nodes(serving=False), "n3 is not ready yet"),
         ("true", nodes()[:2], "n3 does not answer"),
         ("true", nodes(cluster_id="c2"), "different clusters"),
         ("true", nodes(uptime=timedelta(days=1)), "n3 has not been restarted"),

@@ -73,10 +73,10 @@ def test_help_of_every_command_needs_no_registry(run: Run, store: ObservedStore)
     ("arguments", "words"),
     (
         # An unset variable of a script must not make a registry of the working directory.
-        (("--data-dir", "", "list"), "an empty path"),
-        (("list", "--data-dir="), "an empty path"),
-        (("--endpoints", "a:1", "list", "--data-dir", "names"), "exclude each other"),
-        (("--data-dir", "names", "list", "--endpoints", "a:1"), "exclude each other"),
+        (("--data-dir", "", "list"), "the path is empty"),
+        (("list", "--data-dir="), "the path is empty"),
+        (("--endpoints", "a:1", "list", "--data-dir", "names"), "cannot be used together"),
+        (("--data-dir", "names", "list", "--endpoints", "a:1"), "cannot be used together"),
         *((("--timeout", each, "list"), "--timeout") for each in ("nan", "inf", "-inf", "1e999")),
         *((("register", "user:a", f"--ttl={each}"), "--ttl") for each in NO_TIMES),
     ),

@@ -325,7 +325,7 @@ async def test_calls_go_to_the_leader_and_follow_it(scene: Scene) -> None:
 def test_endpoints_of_two_clusters_are_refused(scene: Scene) -> None:
     """Each would grant the same name."""
     scene.nodes["b:1"].status.cluster_name = "other"
-    with pytest.raises(errors.ConfigError, match="would grant the same name"):
+    with pytest.raises(errors.ConfigError, match="could grant the same name"):
         scene.run(keep_registering(scene))
 
 
@@ -415,7 +415,7 @@ def test_an_error_names_its_place_in_the_whole_batch(scene: Scene) -> None:
 def test_an_answer_that_does_not_fit_its_batch_is_unknown(scene: Scene) -> None:
     """Nothing is guessed from it."""
     scene.nodes["a:1"].script = [lambda _: pb.RegisterManyResponse(results=[pb.RegisterResponse()])]
-    with pytest.raises(errors.OutcomeUnknown, match="does not fit"):
+    with pytest.raises(errors.OutcomeUnknown, match="does not match"):
         scene.run(scene.names.register_many(["user:a", "user:b"]))
 
 

@@ -103,7 +103,7 @@ def test_a_restored_cluster_and_the_old_one_are_not_used_together() -> None:
     endpoints.note_status("b:1", status("n2", "", "old", not_serving=True), ["a:1"])
     assert endpoints.pick(0) == "a:1"
     assert "b:1" in endpoints.to_ask(0)
-    with pytest.raises(ConfigError, match="would grant the same name"):
+    with pytest.raises(ConfigError, match="could grant the same name"):
         endpoints.note_status("b:1", status("n2", "n2", "old"), ["a:1"])
     with pytest.raises(ConfigError):
         endpoints.pick(1)

@@ -60,7 +60,7 @@ async def test_a_feed_goes_on_from_where_it_was(scene: Scene, failure: Any) -> N
 async def test_a_feed_that_repeats_is_refused(scene: Scene) -> None:
     """A node that sends what was handed out before is broken."""
     script(scene, [event(5, 5)])
-    with pytest.raises(errors.InvariantViolation, match="a feed that wants 6 next"):
+    with pytest.raises(errors.InvariantViolation, match="a feed that expected revision 6"):
         async for _ in scene.names.watch(from_revision=5):
             pass
 

@@ -50,7 +50,7 @@ def test_up_does_not_wait_for_a_node_that_is_not_a_member(cluster: LocalCluster)
     assert cluster.bring_up(10) == ALL
     cluster.end()
     _answer(cluster, {"n1": _serving(*ALL), "n2": _serving(*ALL), "n3": waiting})
-    with pytest.raises(LocalClusterError, match="all members serve"):
+    with pytest.raises(LocalClusterError, match="all members are ready"):
         cluster.bring_up(0.01)
     assert cluster.running() == []
 
@@ -83,7 +83,7 @@ def test_stop_asks_and_end_insists(cluster: LocalCluster, monkeypatch: pytest.Mo
     for node_id in ("n1", "n2"):
         wait_ready(cluster.process(node_id))
     cluster.pause("n1")
-    with pytest.raises(LocalClusterError, match="still runs"):
+    with pytest.raises(LocalClusterError, match="still running"):
         cluster.stop("n2", timeout=0.05)
     assert cluster.running() == ["n1", "n2"]
     assert cluster.end(timeout=0.3) == ["n2"]
@@ -106,4 +106,4 @@ def test_every_state_of_a_node_is_shown(cluster: LocalCluster) -> None:
     assert rows[2] == (None, None, None, "no answer")
     cluster.process("n3").signal(signal.SIGKILL)
     cluster.process("n3")._child.wait()  # type: ignore[union-attr]
-    assert node_rows(cluster)[2]["health"] == "ended; see its log"
+    assert node_rows(cluster)[2]["health"] == "exited; see its log"

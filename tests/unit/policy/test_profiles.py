@@ -264,20 +264,20 @@ def test_a_letter_becomes_the_one_that_its_writer_means(label: str, canonical: s
 @pytest.mark.parametrize(
     ("label", "said"),
     (
-        ("admi\u0307n", "U+0307 (COMBINING DOT ABOVE), which cannot be seen"),
-        ("i\u0307lker", "cannot be seen"),
-        ("j\u0307an", "cannot be seen"),
-        ("\u012f\u0307", "cannot be seen"),  # with an ogonek between
-        ("al\u0307ce", "cannot be seen"),  # an l with a dot is an i
-        ("a\u0303\u0303", "twice"),
-        ("a\u0301\u0303\u0301", "twice"),
+        ("admi\u0307n", "U+0307 (COMBINING DOT ABOVE), which is invisible"),
+        ("i\u0307lker", "is invisible"),
+        ("j\u0307an", "is invisible"),
+        ("\u012f\u0307", "is invisible"),  # with an ogonek between
+        ("al\u0307ce", "is invisible"),  # an l with a dot is an i
+        ("a\u0303\u0303", "repeated"),
+        ("a\u0301\u0303\u0301", "repeated"),
         ("e\u0300\u0301\u0302\u0303\u0304", "number 5"),
         ("ale\u0335x", "drawn over"),
-        ("\u0301a", "stands on no letter"),
-        ("a_\u0332", "stands on no letter"),
-        ("1\u0307", "stands on no letter"),
-        ("ka\u3099", "another script"),
-        ("\u09151\u0968", "digits of two writing systems"),
+        ("\u0301a", "not attached to a letter"),
+        ("a_\u0332", "not attached to a letter"),
+        ("1\u0307", "not attached to a letter"),
+        ("ka\u3099", "a different script"),
+        ("\u09151\u0968", "digits of two scripts"),
     ),
 )
 def test_username_has_no_marks_that_cannot_be_seen(label: str, said: str) -> None:
@@ -395,7 +395,7 @@ def test_a_domain_in_a_policy_that_is_none_is_refused_by_its_field(field: str, d
 
 def test_an_alias_of_an_alias_is_refused() -> None:
     """The canonical form would not be a fixed point."""
-    with pytest.raises(InvalidRequest, match="both an alias and has one"):
+    with pytest.raises(InvalidRequest, match="both an alias and the target"):
         email_form(Policy(Profile.EMAIL, email_domain_aliases=("a.org=b.org", "b.org=a.org")))
 
 

@@ -302,12 +302,12 @@ async def test_what_little_room_means(
     """First a warning, in the status and the log; then new names are refused, and looked up."""
     node.disk.update(total, free)
     status = await node.status(cluster_pb2.StatusRequest(), 1.0)
-    assert [("make room" in each) for each in status.warnings] == [True] * little
+    assert [("free some space" in each) for each in status.warnings] == [True] * little
     assert tuple(status.warnings) == node.health()[1]
     assert (await node.lookup(pb.LookupRequest(name="user:a"), 1.0)).found is False
     ask = pb.RegisterRequest(name="user:a")
     if closed:
-        with pytest.raises(errors.Overloaded, match="make room"):
+        with pytest.raises(errors.Overloaded, match="free some space"):
             await node.register(ask, 1.0)
         node.disk.update(total, total)
     assert (await node.register(ask, 1.0)).registered

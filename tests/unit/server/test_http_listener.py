@@ -175,7 +175,7 @@ async def test_nothing_is_read_after_a_body_with_two_lengths() -> None:
 async def test_a_port_in_use_is_refused() -> None:
     """Before anything else is opened."""
     async with serving() as served:
-        with pytest.raises(ConfigError, match=f"cannot serve at {served.address}.*http address"):
+        with pytest.raises(ConfigError, match=f"cannot listen on {served.address}.*http address"):
             HttpServer().bind(served.address)
 
 

@@ -87,7 +87,7 @@ async def test_an_operation_ends_though_its_caller_is_cancelled() -> None:
     with pytest.raises(asyncio.CancelledError):
         await waiting
     assert not answer.cancelled()
-    answer.set_exception(OSError("the caller has left"))
+    answer.set_exception(OSError("the caller has disconnected"))
     await asyncio.sleep(0.01)
     gc.collect()
     assert unheard == []

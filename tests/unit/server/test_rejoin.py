@@ -88,7 +88,7 @@ def test_a_majority_is_waited_for(leave: Leave, before: tuple[EndpointStatus, ..
 def test_without_a_majority_nothing_is_removed(leave: Leave, look: EndpointStatus) -> None:
     """It is not waited for longer than an election takes."""
     others = Others(look)
-    with pytest.raises(NoQuorum, match="run this again"):
+    with pytest.raises(NoQuorum, match="run this command again"):
         leave(others)
     assert others.removed == []
     assert others.now > 0

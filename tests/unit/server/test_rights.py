@@ -438,7 +438,7 @@ def test_changes_of_the_file_count_or_are_warned_of(tmp_path: Path) -> None:
     assert config is not None
     callers = Callers(config)
     for settings, warning in (
-        ("allow_anonymous = maybe", "keep their earlier rights"),
+        ("allow_anonymous = maybe", "keep their previous rights"),
         ('authority = "c"', "only after a restart"),
         ("allow_anonymous = false", None),
     ):

@@ -49,17 +49,17 @@ def test_differences_between_file_and_members_are_warned_of(replica: FakeReplica
     replica.warnings = ("said by the replica",)
     own, unnamed, outside = warnings_of(replica)
     assert own == "said by the replica"
-    assert "does not name the member n4" in unnamed
+    assert "does not list the member n4" in unnamed
     assert 'raft = "r:7204"' in unnamed
-    assert "names n3, which is not a member" in outside
+    assert "lists n3, which is not a member" in outside
 
 
 def test_a_warning_names_both_addresses_of_an_unreachable_member(replica: FakeReplica) -> None:
     """The member has moved, and this node's file still has the old address."""
     replica.peers = (PeerInfo("n2", False, None, None), PeerInfo("n3", True, None, None))
     (moved,) = warnings_of(replica)
-    assert "does not reach n2 at h:7202" in moved
-    assert "nor at r:7202" in moved
+    assert "cannot reach n2 at its configured address h:7202" in moved
+    assert "original address r:7202" in moved
 
 
 def test_a_lost_majority_is_explained(replica: FakeReplica) -> None:
@@ -67,7 +67,7 @@ def test_a_lost_majority_is_explained(replica: FakeReplica) -> None:
     replica.peers = (PeerInfo("n2", False, None, None), PeerInfo("n3", False, None, None))
     replica.switches.quorum = False
     alone, *_ = warnings_of(replica)
-    assert alone.endswith("it does not reach n2, n3")
+    assert alone.endswith("it cannot reach n2, n3")
 
 
 def test_clocks_that_differ_are_warned_of(replica: FakeReplica) -> None:
@@ -103,7 +103,7 @@ def test_certificates_are_warned_of_before_they_expire(
     tls.key.write_bytes(old_key)  # the node cannot use the new certificate
     now += days
     (unusable,) = source.warnings()
-    assert "keeps its earlier certificate" in unusable
+    assert "keeps its previous certificate" in unusable
     now += 670 * days  # the authority ends before the certificates
     (last,) = source.warnings()
     assert "authority of the nodes, expires" in last

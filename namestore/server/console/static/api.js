@@ -73,7 +73,7 @@ async function send(path, options) {
     response = await fetch(path, { cache: "no-store", ...options });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new Problem({ detail: "The node does not answer. Check that it runs, and your connection.", reason: "UNREACHABLE", retry: "same-id" });
+    throw new Problem({ detail: "The node does not answer. Check your connection, and that the node is running.", reason: "UNREACHABLE", retry: "same-id" });
   }
   if (response.ok) return response;
   const problem = new Problem({ status: response.status, ...(await response.json().catch(() => ({}))) });

@@ -17,7 +17,7 @@ const COLUMNS = [{ label: "Time" }, { label: "Name" }, { label: "Change" }, { la
 const KINDS = {
   REGISTERED: "registered", RELEASED: "released", UPDATED: "updated", CONFIRMED: "confirmed", EXPIRED: "not confirmed in time",
   RENAMED: "new name", RENAMED_AWAY: "renamed away", HANDED_OVER: "changed owner",
-  POLICY_PENDING: "policy being applied", POLICY_ACTIVE: "policy in force", POLICY_ABANDONED: "policy given up",
+  POLICY_PENDING: "policy being applied", POLICY_ACTIVE: "policy applied", POLICY_ABANDONED: "policy abandoned",
 };
 
 export async function showChanges(place, begin, signal) {
@@ -28,7 +28,7 @@ export async function showChanges(place, begin, signal) {
   let rateFrom = { at: performance.now(), since: 0 }, rate = 0;
 
   const status = h("p", { class: "lead" });
-  const list = table("Changes, the newest first", COLUMNS, []);
+  const list = table("Changes, newest first", COLUMNS, []);
   const rows = list.querySelector("tbody");
   // The list stands still while the pointer is over it.
   list.addEventListener("pointerenter", () => { isPointed = true; });
@@ -64,8 +64,8 @@ export async function showChanges(place, begin, signal) {
       drawnTotal = total;
       list.hidden = false;
     }
-    const flow = since ? `${count(since, "change")} since you opened this page, ${number(Math.round(rate))} a second.` : "Nothing has changed since you opened this page.";
-    const rest = isHeld && total > drawnTotal ? ` ${number(total - drawnTotal)} wait to be shown.` : total > ROWS_MAX ? ` The last ${ROWS_MAX} are shown.` : "";
+    const flow = since ? `${count(since, "change")} since you opened this page, ${number(Math.round(rate))} per second.` : "Nothing has changed since you opened this page.";
+    const rest = isHeld && total > drawnTotal ? ` ${number(total - drawnTotal)} not shown yet.` : total > ROWS_MAX ? ` The last ${ROWS_MAX} are shown.` : "";
     status.textContent = trouble ? `The feed is interrupted. ${sentence(trouble.message)}` : flow + rest;
     status.offsetHeight;  // so that the time below includes the layout
     return performance.now() - now;

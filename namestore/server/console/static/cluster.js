@@ -38,7 +38,7 @@ async function keepShowing(place, shown, signal) {
       if (signal.aborted) return;
       last = null;
       document.title = `${title} – namestore`;
-      update(place, h("h1", { class: "verdict bad" }, title), h("p", { class: "lead" }, `${sentence(error.message)} The page goes on trying.`));
+      update(place, h("h1", { class: "verdict bad" }, title), h("p", { class: "lead" }, `${sentence(error.message)} This page keeps trying.`));
     }
     if (title !== shown) announce(title);
     shown = title;
@@ -73,14 +73,14 @@ function judge({ nodes, leaderId, hasQuorum }) {
       title: "Names cannot be registered",
       more: running < needed
         ? `${running} of ${count(members.length, "node")} ${running === 1 ? "answers" : "answer"}, and ${needed} are needed. Start ${count(needed - running, "more node")}, or repair the network between them.`
-        : "This node does not reach a majority of the others. Check the network between them.",
+        : "This node cannot reach a majority of the cluster. Check the network between them.",
     };
   }
   if (!leaderId) {
     return { level: "bad", title: "The nodes are electing a leader", more: "This takes about a second. Until then, calls wait." };
   }
   if (members.length === 1) {
-    return { level: "good", title: "The node is up", more: "It is the only one: while it is down, names cannot be registered." };
+    return { level: "good", title: "The node is up", more: "It is the only node. While it is down, names cannot be registered." };
   }
   if (up < needed) {
     return { level: "bad", title: "Names cannot be registered yet", more: `${count(needed - up, "more node")} must catch up first. This can take minutes.` };
@@ -108,18 +108,18 @@ function parts(cluster, verdict) {
         !warning.startsWith(`${nodes[0]} `) && [h("strong", null, nodes.join(", ")), ": "], warning)))),
     h("dl", { class: "figures" },
       figure("Names", number(cluster.nameCount)),
-      figure("Changes a second", now ? number(Math.round(now.changes)) : "–", chart("changes")),
+      figure("Changes per second", now ? number(Math.round(now.changes)) : "–", chart("changes")),
       figure("Response time", responseMs ? [decimal(responseMs), h("small", null, " ms")] : "–", chart("responseMs")),
       figure("Failed calls", errors ? `${decimal(errors * 100)} %` : "none")),
     h("h2", null, "Nodes"),
     table("Nodes", COLUMNS, cluster.nodes.map(row)),
-    h("p", { class: "hint" }, "Response times and failed calls cover the last minute. Those at the top are of the slowest node. The charts start when you open this page, and show up to five minutes."),
+    h("p", { class: "hint" }, "Response times and failed calls cover the last minute. The summary shows the slowest node. The charts start when you open this page, and show up to five minutes."),
   ];
 }
 
 const COLUMNS = [
   { label: "Node" }, { label: "State" }, { label: "Lag", number: true }, { label: "Response time", number: true },
-  { label: "Failed calls", number: true }, { label: "Running for", number: true }, { label: "Version", number: true },
+  { label: "Failed calls", number: true }, { label: "Uptime", number: true }, { label: "Version", number: true },
 ];
 const STATES = {
   serving: ["good", "up"],

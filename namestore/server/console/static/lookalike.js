@@ -11,13 +11,13 @@ export function drawAlike(wanted, other) {
   const mine = wanted.slice(0, DRAWN_MAX), theirs = other.slice(0, DRAWN_MAX);
   const [inMine, inTheirs] = common(mine, theirs);
   return inMine.size + inTheirs.size < mine.length + theirs.length && h("div", { class: "alike" },
-    half("Asked for", mine, inMine),
-    half("In the way", theirs, inTheirs));
+    half("Requested", mine, inMine),
+    half("Conflicts with", theirs, inTheirs));
 }
 
 // Shows a name, and describes its characters beyond ASCII, which may look like others or be
 // invisible.
-export function drawStrangers(characters, label = "Asked for") {
+export function drawStrangers(characters, label = "Requested") {
   const drawn = characters.slice(0, DRAWN_MAX);
   const plain = new Set([...drawn.keys()].filter((place) => drawn[place].character <= "~"));
   return plain.size < drawn.length && h("div", { class: "alike" }, half(label, drawn, plain));

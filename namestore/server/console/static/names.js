@@ -29,7 +29,7 @@ export async function showNames(place, begin, signal) {
     list.replaceChildren(
       page.records.length ? table("Names", [{ label: "Name" }, { label: "Owner" }, { label: "Held since" }], page.records.map((record) => [
         link(record.name), text(record.owner), [time(record.createTime), record.expireTime && h("small", null, "reserved")],
-      ])) : h("p", null, prefix ? "There are none." : "There are no names yet."),
+      ])) : h("p", null, prefix ? "No names match." : "There are no names yet."),
       tokens.length > 1 || page.nextPageToken ? h("div", { class: "buttons" },
         turn("Previous", tokens.length > 1 && tokens.slice(0, -1)),
         turn("Next", page.nextPageToken && [...tokens, page.nextPageToken]),
@@ -38,7 +38,7 @@ export async function showNames(place, begin, signal) {
   };
   place.replaceChildren(
     h("h1", null, prefix ? ["Names that begin with ", text(prefix)] : "Names"),
-    h("p", { class: "lead" }, "In alphabetical order. To see a part, search for its beginning and a star, such as user:al*."),
+    h("p", { class: "lead" }, "In alphabetical order. To filter by prefix, end your search with a star, such as user:al*."),
     list);
   await show([""]);
 }
@@ -92,11 +92,11 @@ async function showNamespaces(place, label, signal) {
 function held(record, holding) {
   const { name, owner, displayName, payload, createRevision, modRevision, createTime, expireTime, ...further } = record;
   if (!createTime) {
-    return [h("p", { class: "verdict warning" }, "Taken"), h("p", { class: "lead" }, "Your token has no right to see the owner.")];
+    return [h("p", { class: "verdict warning" }, "Taken"), h("p", { class: "lead" }, "Your token does not allow you to see the owner.")];
   }
   const content = decoded(payload), since = holding?.fromTime ?? createTime;
   return [
-    h("p", { class: "verdict" }, expireTime ? "Reserved by " : "Held by ", owner ? text(owner) : "an owner without a name"),
+    h("p", { class: "verdict" }, expireTime ? "Reserved by " : "Held by ", owner ? text(owner) : "an unnamed owner"),
     h("p", { class: "lead" }, "Since ", time(since), `, ${ago(since)}.`,
       expireTime && [" The reservation ends ", time(expireTime), " unless it is confirmed."]),
     h("dl", { class: "facts" },

@@ -8,34 +8,34 @@ const LABELS_MAX = 1000;
 const CONFLICTS_SHOWN_MAX = 10;
 
 const PROFILES = {
-  EXACT: "Any text, as it is written",
+  EXACT: "Any text, exactly as written",
   SLUG: "Slugs: a-z, 0-9 and single hyphens",
-  USERNAME: "Usernames, in one script and without regard to case",
+  USERNAME: "Usernames, in one script, case-insensitive",
   EMAIL: "E-mail addresses",
 };
 
 // In the order of the form. `seconds` are written as 90d, 12h, 30m or 45s.
 const FIELDS = [
-  { name: "profile", label: "Names are", kind: "profile" },
-  { name: "lengthMin", label: "Shortest", kind: "number", unit: "characters" },
-  { name: "lengthMax", label: "Longest", kind: "number", unit: "characters" },
+  { name: "profile", label: "Kind of name", kind: "profile" },
+  { name: "lengthMin", label: "Minimum length", kind: "number", unit: "characters" },
+  { name: "lengthMax", label: "Maximum length", kind: "number", unit: "characters" },
   { name: "lookAlikes", label: "Refuse names that look like another", kind: "flag" },
   { name: "squeeze", label: "Refuse names that differ only in case, hyphens, underscores and dots", kind: "flag" },
-  { name: "reservedShipped", label: "Reserve the words of namestore's own list", kind: "flag" },
+  { name: "reservedShipped", label: "Use the built-in list of reserved words", kind: "flag" },
   { name: "reserved", label: "Reserved words", kind: "words", hint: "One per line. * stands for any characters, ? for one." },
   { name: "holdBack.percent", label: "Hold released names back for", kind: "number", unit: "% of the time they were held" },
   { name: "holdBack.minimumS", label: "but at least", kind: "seconds" },
   { name: "holdBack.maximumS", label: "and at most", kind: "seconds", hint: "Such as 90d, 12h or 30m. With a maximum of 0, released names are free at once." },
   { name: "redirectAfterRename", label: "Redirect from the old name to the new one after a rename", kind: "flag" },
-  { name: "namesPerOwnerMax", label: "Names per owner", kind: "number", unit: "at most; 0: any number" },
-  { name: "namesMax", label: "Names in the namespace", kind: "number", unit: "at most; 0: any number" },
+  { name: "namesPerOwnerMax", label: "Names per owner", kind: "number", unit: "at most; 0 means no limit" },
+  { name: "namesMax", label: "Names in the namespace", kind: "number", unit: "at most; 0 means no limit" },
   { name: "reservationDefaultS", label: "Reservations last", kind: "seconds" },
   { name: "reservationLongestS", label: "and at most", kind: "seconds" },
   { name: "exclusionGroup", label: "Exclusion group", kind: "text", hint: "A name held in one namespace of the group is refused in the others." },
   { name: "emailTagDomains", label: "Ignore + and what follows it in addresses at", kind: "words", isForEmail: true },
   { name: "emailDotlessDomains", label: "Ignore dots in addresses at", kind: "words", isForEmail: true },
   { name: "emailAnyDotsDomains", label: "Allow dots anywhere in addresses at", kind: "words", isForEmail: true },
-  { name: "emailDomainAliases", label: "Treat domains as another one", kind: "words", isForEmail: true, hint: "Such as googlemail.com=gmail.com." },
+  { name: "emailDomainAliases", label: "Domain aliases", kind: "words", isForEmail: true, hint: "Such as googlemail.com=gmail.com." },
 ];
 const NO_POLICY = { profile: "EXACT", lengthMin: 1, lengthMax: 512, reservationDefaultS: "600", reservationLongestS: "604800" };
 
@@ -92,10 +92,10 @@ export async function showPolicy(place, name, signal) {
   showEmail();
   place.replaceChildren(
     h("h1", null, "Policy of ", text(name)),
-    h("p", { class: "lead" }, !isNew ? summary(space.policy) : isPending ? "Its first policy is not in force yet." : "It has none: every valid name is accepted."),
+    h("p", { class: "lead" }, !isNew ? summary(space.policy) : isPending ? "Its first policy is still being applied." : "This namespace has no policy, so every valid name is accepted."),
     isPending ? h("p", { class: "note" }, "A new policy is being applied to existing names, up to ", text(space.pendingThrough || "the first"), `. New names must already satisfy it${isNew ? "" : " as well"}: `, summary(space.pendingPolicy)) : "",
     h("div", { class: "columns" },
-      h("section", null, h("h2", null, mayChange ? "Rules" : "Rules in force"), form,
+      h("section", null, h("h2", null, mayChange ? "Rules" : "Current rules"), form,
         mayChange ? putInForce(space, form) : ""),
       mayChange ? dryRun(space, form) : ""));
 }
@@ -199,16 +199,16 @@ function putInForce(space, form) {
       // The names are checked again. The policy may still be applied to them after the answer.
       const timeout = 10 + Math.ceil((performance.now() - began) / 500);
       if (Number(conflictCount)) {
-        result.replaceChildren(h("p", { class: "problem" }, `${count(Number(conflictCount), "existing name")} would break these rules, so they cannot be put in force:`),
-          table("Names in conflict", [{ label: "Name" }, { label: "Why", long: true }], conflicts.slice(0, CONFLICTS_SHOWN_MAX).map((each) => [link(each.name), sentence(each.message)])),
+        result.replaceChildren(h("p", { class: "problem" }, `${count(Number(conflictCount), "existing name")} would break these rules, so they cannot be applied:`),
+          table("Conflicting names", [{ label: "Name" }, { label: "Why", long: true }], conflicts.slice(0, CONFLICTS_SHOWN_MAX).map((each) => [link(each.name), sentence(each.message)])),
           Number(conflictCount) > CONFLICTS_SHOWN_MAX ? h("p", { class: "hint" }, `The first ${CONFLICTS_SHOWN_MAX} are shown.`) : "");
         return;
       }
-      result.replaceChildren(h("p", null, "All existing names agree with these rules."));
+      result.replaceChildren(h("p", null, "All existing names satisfy these rules."));
       change({
-        title: `Put the policy of ${name} in force`,
+        title: `Apply the policy of ${name}`,
         consequences: () => [`From now on, new names in ${name} must satisfy these rules:`, summary({ reserved: [], ...policy })],
-        action: "Put in force",
+        action: "Apply policy",
         run: (_, key) => put(policy, { timeout }, key),
       });
     } catch (error) {
@@ -217,6 +217,6 @@ function putInForce(space, form) {
       button.disabled = false;
     }
   };
-  const button = h("button", { type: "button", onclick: checked }, "Put in force…");
+  const button = h("button", { type: "button", onclick: checked }, "Apply policy…");
   return h("div", null, h("div", { class: "buttons" }, button), result);
 }

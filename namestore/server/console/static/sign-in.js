@@ -75,7 +75,7 @@ export async function tokenFromProvider() {
   const { issuer, verifier, state } = underWay;
   try {
     if (answer.get("state") !== state || (answer.has("iss") && answer.get("iss") !== issuer)) {
-      throw new Problem({ detail: "This answer is not for the sign-in that you began. Try again." });
+      throw new Problem({ detail: "This response does not belong to your sign-in. Try again." });
     }
     if (!answer.has("code")) {
       throw new Problem({ detail: `${issuer} did not sign you in: ${answer.get("error_description") ?? answer.get("error")}` });
