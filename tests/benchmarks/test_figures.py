@@ -31,7 +31,7 @@ traffic: 375.44KB (384450) total, 77.93KB (79800) headers (space savings 88.63%)
     ("percent", "expected"), ((1, 1.0), (25, 1.0), (50, 2.0), (51, 3.0), (99, 4.0), (100, 4.0))
 )
 def test_percentile_is_a_value_that_was_measured(percent: float, expected: float) -> None:
-    """So many percent of the values do not exceed it, whatever order they came in."""
+    """The order of the values does not matter."""
     assert percentile([3.0, 1.0, 4.0, 2.0], percent) == expected
 
 
@@ -46,7 +46,8 @@ def test_ratio_is_taken_within_a_round() -> None:
 
 
 def test_figures_add_up_processes() -> None:
-    """Names of several processes add up; latencies are ranked together; CPU is for each name."""
+    """Names of several processes add up, their latencies are ranked together, and CPU time is per
+    name."""
     found = figures(
         [
             Outcome(names=300, seconds=2.0, cpu_seconds=0.5, latencies_us=[1000, 2000, 3000]),
@@ -64,20 +65,20 @@ def test_figures_add_up_processes() -> None:
 
 
 def test_many_failed_calls_are_an_error() -> None:
-    """The speed of those that came through says nothing."""
+    """The speed of the remaining calls would be misleading."""
     outcome = Outcome(names=100, seconds=1.0, latencies_us=[1000] * 100, failed=6, failure="lost")
     with pytest.raises(BenchmarkError, match="6 calls failed, 100 did not; the first: lost"):
         figures([outcome], server_seconds=1.0)
 
 
 def test_outage_is_the_longest_pause_after_the_kill() -> None:
-    """A longer pause before it does not count; one that began just before it does."""
+    """A longer pause before the kill does not count, but one that spans the kill does."""
     answered = [0.0, 5.0, 5.1, 5.2, 7.0, 7.5]
     assert longest_gap(answered, killed=5.3) == pytest.approx(1.8)
 
 
 def test_h2load_rate_counts_only_whole_answers() -> None:
-    """An error is an HTTP success without a message: too few bytes give it away."""
+    """A gRPC error is an HTTP success without a message, so only the byte count reveals it."""
     assert rate_of(_H2LOAD.format(data="113.79KB (116515) data"), message_bytes=30) == 1664.5
     with pytest.raises(BenchmarkError):
         rate_of(_H2LOAD.format(data="100.00KB (102400) data"), message_bytes=30)

@@ -14,8 +14,9 @@ from tests.support.proxy import Proxy
 pytestmark = pytest.mark.cluster
 
 
-def test_each_node_finds_the_others_in_its_own_way(tmp_path: Path) -> None:
-    """By its own file as long as that leads to them, and else at the addresses that they give."""
+def test_nodes_find_each_other_by_configured_or_announced_addresses(tmp_path: Path) -> None:
+    """A node uses the addresses in its own file while they work, and otherwise those that its peers
+    announce."""
     with ExitStack() as stack, running_cluster(tmp_path, start=False) as cluster:
         proxies = []
         for source in cluster.node_ids:

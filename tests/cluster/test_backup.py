@@ -22,8 +22,8 @@ from tests.support.programs import run_program
 pytestmark = pytest.mark.cluster
 
 
-def test_the_survivor_of_a_lost_majority_goes_on_alone(tmp_path: Path) -> None:
-    """It has what had reached it. The others join it anew, and not with their old data."""
+def test_the_survivor_of_a_lost_majority_can_recover_alone(tmp_path: Path) -> None:
+    """It keeps the names that reached it. The other nodes join without their old data."""
     with running_cluster(tmp_path / "cluster") as cluster:
         with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as names:
             for number in range(20):
@@ -75,7 +75,7 @@ def _archived_revision(url: str) -> int:
     return asyncio.run(newest())
 
 
-def test_a_lost_cluster_is_restored_and_nodes_of_the_old_one_stay_out(tmp_path: Path) -> None:
+def test_a_restored_cluster_rejects_nodes_of_the_old_one(tmp_path: Path) -> None:
     """The restored cluster serves waiting callers only after it has the names of the backup."""
     backups = tmp_path / "backups"
     backups.mkdir()

@@ -49,8 +49,8 @@ def _register(cluster: LocalCluster, owner: str) -> int:
     return run_program(*cli, "register", "user:alice", "--owner", owner).returncode
 
 
-def test_life_of_a_cluster(run: Run, tmp_path: Path) -> None:
-    """Up, status, kill, up again, stop, start, down. Names survive until the data is wiped."""
+def test_a_local_cluster_can_be_started_stopped_and_restarted(run: Run, tmp_path: Path) -> None:
+    """Names survive until the data is wiped."""
     place = tmp_path / ".namestore"
     up = run("up", "--base-port", "0")
     assert up.returncode == 0, up.stderr
@@ -91,8 +91,8 @@ def test_a_refused_up_creates_nothing(run: Run, tmp_path: Path) -> None:
     assert not (tmp_path / ".namestore").exists()
 
 
-def test_a_node_that_cannot_start_ends_the_others(run: Run, tmp_path: Path) -> None:
-    """The end of its log is shown."""
+def test_a_node_that_cannot_start_stops_the_others(run: Run, tmp_path: Path) -> None:
+    """The command shows the end of that node's log."""
     place = tmp_path / ".namestore"
     LocalCluster.create(place, base_port=0)
     (place / "n2").write_text("not a directory")
@@ -106,7 +106,6 @@ def test_a_node_that_cannot_start_ends_the_others(run: Run, tmp_path: Path) -> N
 def test_an_interrupted_up_leaves_nothing_running(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While `up` runs, a second command is refused."""
     place = tmp_path / ".namestore"
     up = subprocess.Popen([*COMMAND, "up", "--base-port", "0"], cwd=tmp_path, stdout=-1, stderr=-1)
     try:
@@ -134,7 +133,7 @@ def test_an_interrupted_up_leaves_nothing_running(
         (("start",), "NODE"),
     ),
 )
-def test_wrong_use_is_explained(
+def test_usage_errors_are_explained(
     tmp_path: Path,
     arguments: tuple[str, ...],
     message: str,

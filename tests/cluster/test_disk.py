@@ -74,7 +74,6 @@ def _warnings(cluster: LocalCluster, node_id: str) -> list[str]:
 
 
 def test_a_full_disk_stops_its_node_only(tmp_path: Path, history: History) -> None:
-    """With free space it starts again and catches up."""
     with cluster_on_small_disks(tmp_path / "cluster", nodes=3) as cluster:
         _, (node_id, _) = role_ids(cluster)
         disk = cluster.config.node(node_id).data_dir
@@ -100,9 +99,8 @@ def _register_endlessly(store: NameStore) -> None:
         time.sleep(0.01)
 
 
-def test_a_disk_that_fills_up_leaves_time_to_act(tmp_path: Path) -> None:
-    """A single node warns, and refuses new names before the disk is full. Lookups go on, and with
-    free space so do registrations."""
+def test_a_nearly_full_disk_causes_a_warning_and_refuses_new_names(tmp_path: Path) -> None:
+    """Lookups continue, and registrations resume when there is free space."""
     with cluster_on_small_disks(tmp_path / "cluster", nodes=1) as cluster:
         disk = cluster.config.node("n1").data_dir
         with NameStore(cluster.endpoints, timeout=3) as store:
@@ -117,11 +115,11 @@ def test_a_disk_that_fills_up_leaves_time_to_act(tmp_path: Path) -> None:
             assert store.register("user:last")
 
 
-def test_another_nodes_state_replaces_a_damaged_one(
+def test_a_damaged_state_can_be_replaced_by_a_copy_from_another_node(
     cluster: LocalCluster, history: History
 ) -> None:
-    """A node needed for a majority cannot be rebuilt by the others, but its log is sound, and the
-    state is the same on all nodes: a copy will do (docs/guides/replacing-a-node.md)."""
+    """The others cannot rebuild a node that they need for a majority. Its log is intact, so a copy
+    of the state is enough (docs/guides/replacing-a-node.md)."""
     leader, (victim, away) = role_ids(cluster)
     with Load(cluster.endpoints, history) as load:
         load.wait_for_answers(50)
@@ -150,7 +148,7 @@ def test_data_directory_is_used_by_one_process(cluster: LocalCluster) -> None:
 
 
 def test_a_read_only_file_system_is_refused(tmp_path: Path) -> None:
-    """With a sentence that says so, for a new directory and for a used one."""
+    """The error names the cause, for both a new and an existing directory."""
     with small_disk(tmp_path / "disk", "16m") as disk:
         DataDirectory.open(disk / "n1", "home", "n1").close()
         remount(disk, "ro")
@@ -159,8 +157,8 @@ def test_a_read_only_file_system_is_refused(tmp_path: Path) -> None:
                 DataDirectory.open(disk / name, "home", "n1")
 
 
-def test_no_room_to_begin_with_is_refused(tmp_path: Path) -> None:
-    """A node that cannot even be made says why, and can be made once there is room."""
+def test_a_new_node_reports_a_full_disk(tmp_path: Path) -> None:
+    """It starts once there is free space."""
     with small_disk(tmp_path / "disk", "16k") as disk:
         with pytest.raises(StorageError, match="the disk is full"):
             DataDirectory.open(disk / "n1", "home", "n1")

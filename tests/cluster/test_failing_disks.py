@@ -69,7 +69,7 @@ def test_failing_disk_stops_its_node_only(
 @pytest.mark.parametrize(
     ("seconds", "serves"), ((0.25, True), (30.0, False)), ids=("slow", "hangs")
 )
-def test_a_leader_whose_disk_is_slow_or_hangs_leads_no_longer(
+def test_a_leader_with_a_slow_or_hanging_disk_steps_down(
     cluster: LocalCluster, history: History, seconds: float, serves: bool
 ) -> None:
     """Its heartbeats are in time, so the followers would not depose it. If the disk hangs, the node

@@ -19,9 +19,7 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.parametrize("how", ("kill", "pause", "stop"))
-def test_killed_leader_is_followed_by_another(
-    cluster: LocalCluster, history: History, how: str
-) -> None:
+def test_a_failed_leader_is_replaced(cluster: LocalCluster, history: History, how: str) -> None:
     """The leader is killed, paused or stopped under load. Callers continue, and the old leader
     catches up. If it is stopped, it hands over leadership first, so no outcome is unknown."""
     leader, _ = role_ids(cluster)
@@ -41,8 +39,9 @@ def test_killed_leader_is_followed_by_another(
     finish(cluster, history)
 
 
-def test_all_nodes_are_killed_at_once(cluster: LocalCluster, history: History) -> None:
-    """Under load, twice: every acknowledged name is there."""
+def test_acknowledged_names_survive_killing_all_nodes(
+    cluster: LocalCluster, history: History
+) -> None:
     with Load(cluster.endpoints, history) as load:
         for _ in range(2):
             load.wait_for_answers(40)
@@ -55,8 +54,6 @@ def test_all_nodes_are_killed_at_once(cluster: LocalCluster, history: History) -
 
 
 def test_a_restart_keeps_every_answer(cluster: LocalCluster, history: History) -> None:
-    """Names are held, and the winner's retry is granted again. One node starts later, and is sent
-    what it missed."""
     with NameStore(cluster.endpoints) as store:
         granted = Caller(store, history, "alice").register("user:restart")
         assert granted

@@ -61,7 +61,7 @@ def test_a_copy_follows_through_leader_changes(cluster: LocalCluster, history: H
     assert copy == expected
 
 
-def test_a_feed_leaves_a_paused_node(cluster: LocalCluster) -> None:
+def test_a_feed_moves_away_from_a_paused_node(cluster: LocalCluster) -> None:
     """No connection breaks; the client notices the silence and resumes at another node."""
     with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as store:
         with store.export() as export:
@@ -80,7 +80,6 @@ def test_a_feed_leaves_a_paused_node(cluster: LocalCluster) -> None:
 
 
 def test_a_node_without_a_majority_ends_its_feeds(cluster: LocalCluster) -> None:
-    """It cannot know what it misses; clients continue elsewhere."""
     leader, (alone, other) = role_ids(cluster)
     with grpc.insecure_channel(cluster.endpoint(alone)) as channel:
         stub = NameRegistryStub(channel)
@@ -98,7 +97,6 @@ def test_a_node_without_a_majority_ends_its_feeds(cluster: LocalCluster) -> None
 
 
 def test_an_export_is_the_registry_at_its_revision(cluster: LocalCluster) -> None:
-    """Names move while it is read, through each node. Their histories tell what it must contain."""
     names = [f"export:{number:05}" for number in range(1500)]
     stop, exports = threading.Event(), dict[int, dict[str, int]]()
 

@@ -83,7 +83,9 @@ def _change_with_kill(
         under_way.result(SERVE_SECONDS)
 
 
-def test_three_grow_to_five_and_back_under_load(cluster: LocalCluster, history: History) -> None:
+def test_a_cluster_grows_to_five_nodes_and_shrinks_again_under_load(
+    cluster: LocalCluster, history: History
+) -> None:
     """During the changes, the leader, a follower and the new node are killed. Then each node leads
     in turn."""
     with (
@@ -111,9 +113,7 @@ def test_three_grow_to_five_and_back_under_load(cluster: LocalCluster, history: 
     _finish(cluster, history)
 
 
-def test_one_change_at_a_time(cluster: LocalCluster, history: History) -> None:
-    """While a missing newcomer is waited for, another is refused; removing it ends the wait. A
-    removed node stops, and its data remains."""
+def test_only_one_membership_change_runs_at_a_time(cluster: LocalCluster, history: History) -> None:
     shutil.rmtree(cluster.path / "n4", ignore_errors=True)
     with NameStore(endpoints_of(cluster, FOUNDERS), timeout=SERVE_SECONDS) as store:
         with ThreadPoolExecutor(1) as beside:

@@ -47,7 +47,6 @@ def test_the_demonstration_succeeds() -> None:
 
 
 def test_benchmarks_of_namestore_alone(tmp_path: Path) -> None:
-    """A run verifies, measures, writes its report, and ends what it started."""
     if is_memory(tmp_path):
         pytest.skip("the benchmarks refuse directories in memory")
     (tmp_path / "data").mkdir()
@@ -65,7 +64,7 @@ def test_benchmarks_of_namestore_alone(tmp_path: Path) -> None:
     assert _left_behind(str(tmp_path / "data")) == []
 
 
-def test_a_node_serves_although_nobody_reads_its_log(tmp_path: Path) -> None:
+def test_a_node_serves_while_its_log_output_is_blocked(tmp_path: Path) -> None:
     """Its standard error is a full pipe, as behind a stalled log collector."""
     reader, writer = os.pipe()
     os.set_blocking(writer, False)

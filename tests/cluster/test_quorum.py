@@ -26,7 +26,9 @@ REQUEST_SECONDS = 1.5
 SETTINGS = {"limits": {"request_timeout_ms": int(REQUEST_SECONDS * 1000)}}
 
 
-def test_node_without_a_quorum_says_so_in_time(cluster: LocalCluster, history: History) -> None:
+def test_a_node_without_a_quorum_reports_it_within_the_deadline(
+    cluster: LocalCluster, history: History
+) -> None:
     """Reads and writes get NO_QUORUM within the deadline; health is NOT_SERVING."""
     survivor = "n2"
     with NameStore(cluster.endpoint(survivor), timeout=30) as store:
@@ -73,7 +75,7 @@ def _refusal(ask: Callable[..., object], request: object) -> tuple[grpc.StatusCo
     return refused.value.code(), info.reason
 
 
-def test_leader_that_loses_its_followers_never_guesses(
+def test_a_leader_without_followers_reports_an_unknown_outcome(
     cluster: LocalCluster, history: History
 ) -> None:
     """Its proposals may still be applied, so the outcome is unknown. A retry settles it."""

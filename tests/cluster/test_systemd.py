@@ -27,8 +27,8 @@ def _until(notifications: Iterator[str], wanted: str) -> list[str]:
     return found
 
 
-def test_a_node_under_systemd(tmp_path: Path) -> None:
-    """It is ready when it can answer, survives reloads, and keeps its files to its user."""
+def test_a_node_runs_under_systemd(tmp_path: Path) -> None:
+    """It reports when it is ready, survives reloads, and keeps its files private."""
     address, log, data = f"namestore-test-{os.getpid()}", tmp_path / "log", tmp_path / "data"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify, log.open("w") as stderr:
         notify.bind(f"\0{address}")
@@ -60,8 +60,8 @@ def test_a_node_under_systemd(tmp_path: Path) -> None:
     assert not any(modes.values()), modes
 
 
-def test_a_node_ends_with_its_terminal(tmp_path: Path) -> None:
-    """A forgotten one would keep its port. A mere SIGHUP does not end it."""
+def test_a_node_exits_when_its_terminal_closes(tmp_path: Path) -> None:
+    """Otherwise it would keep its port. SIGHUP alone does not stop it."""
     controller, terminal = os.openpty()
     with dev_node(tmp_path, stderr=terminal) as (node, endpoint):
         os.close(terminal)

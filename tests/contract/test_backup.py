@@ -43,7 +43,7 @@ def use(names: NameStore) -> None:
 
 
 def test_backups_are_created_listed_and_verified(url: str, tmp_path: Path) -> None:
-    """Each one is a state. Without a URL, the configuration says where they are."""
+    """Without a URL, the command uses the destination in the configuration."""
     registry = tmp_path / "registry"
     with embedded.open(registry) as names:
         use(names)
@@ -68,10 +68,9 @@ def test_backups_are_created_listed_and_verified(url: str, tmp_path: Path) -> No
 @pytest.mark.parametrize(
     ("place", "code"), ((("ftp://x/y",), 2), (("file:///does/not/exist",), 2), ((), 2))
 )
-def test_a_backup_that_cannot_be_there_is_refused(
+def test_an_impossible_backup_location_is_an_error(
     tmp_path: Path, place: tuple[str, ...], code: int
 ) -> None:
-    """With a sentence, not with an empty list."""
     found, output = run(tmp_path / "registry", "list", *place)
     assert found == code
     assert output[0]["message"]

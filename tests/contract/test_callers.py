@@ -69,10 +69,9 @@ def opened(node: ServedNode, authority: Authority, **options: Any) -> NameStore:
     return NameStore(node.endpoint, tls=authority.certificate, timeout=10, **options)
 
 
-def test_half_a_handshake_ends(
+def test_an_incomplete_handshake_times_out(
     files: TlsConfig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The node closes the connection."""
     monkeypatch.setattr(grpc_server, "_HANDSHAKE_MS_MAX", 300)
     with served_node(tmp_path, CallersConfig(files.certificate, files.key, tokens=TOKENS)) as it:
         host, port = it.endpoint.split(":")
@@ -96,7 +95,6 @@ def test_the_status_warns_of_a_certificate_that_expires_soon(
 
 
 def test_a_token_gives_its_rights(node: ServedNode, authority: Authority) -> None:
-    """A sign-up page registers, and does not learn who has a name."""
     with opened(node, authority, token="page-token") as page:
         assert page.register("user:alice", owner="account-1")
         assert "user:alice" in page
@@ -123,7 +121,7 @@ def test_a_token_gives_its_rights(node: ServedNode, authority: Authority) -> Non
 def test_a_caller_registers_no_faster_than_its_quota(
     node: ServedNode, authority: Authority
 ) -> None:
-    """It counts names, in batches and one by one, and concerns no other caller."""
+    """The quota counts names, in batches and single calls, and does not affect other callers."""
     with (
         opened(node, authority, token="import-token") as limited,
         opened(node, authority, token="page-token") as page,
@@ -144,10 +142,10 @@ def test_a_caller_registers_no_faster_than_its_quota(
         assert time.monotonic() - began >= 4
 
 
-def test_each_change_keeps_who_made_it(
+def test_each_change_records_its_caller(
     node: ServedNode, authority: Authority, tmp_path: Path
 ) -> None:
-    """In the history of a name and in the feed, and in what is restored from a backup."""
+    """The caller appears in the history, in the feed, and after a restore."""
     with (
         opened(node, authority, token="page-token") as page,
         opened(node, authority, token="admin-token") as admin,
@@ -191,7 +189,7 @@ async def _fresh_token() -> str:
 def test_a_token_may_come_from_a_function(
     node: ServedNode, authority: Authority, token: Any
 ) -> None:
-    """Or from a coroutine function. A context of the caller's own is used as it is."""
+    """A coroutine function works too. The client uses a custom SSL context unchanged."""
     context = ssl.create_default_context(cafile=authority.certificate)
     with NameStore(node.endpoint, tls=context, token=token, timeout=10) as names:
         assert "user:nobody" not in names
@@ -209,18 +207,15 @@ async def _exiting_token() -> str:
 def test_a_call_without_a_token_was_not_applied(
     node: ServedNode, authority: Authority, token: Any
 ) -> None:
-    """It is tried again until its timeout, and so is the next call.
-
-    A file that is being replaced is empty for a moment.
-    """
+    """The client retries until the timeout, because a token file is briefly empty while it is
+    replaced."""
     with NameStore(node.endpoint, tls=authority.certificate, token=token, timeout=0.3) as names:
         for _ in range(2):
             with pytest.raises(errors.Unavailable, match="the token function"):
                 names.register("user:bob")
 
 
-def test_a_function_must_return_a_token(node: ServedNode, authority: Authority) -> None:
-    """Waiting would not help."""
+def test_a_token_function_must_return_a_token(node: ServedNode, authority: Authority) -> None:
     nothing: Any = lambda: None  # noqa: E731
     with NameStore(node.endpoint, tls=authority.certificate, token=nothing) as names:
         with pytest.raises(errors.ConfigError, match="the token is NoneType"):
@@ -238,7 +233,6 @@ class _Distant(Proxy):
 def test_a_distant_host_may_have_many_addresses(
     node: ServedNode, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each of them gets enough time for a handshake."""
     real = socket.getaddrinfo
     addresses = [f"127.0.0.{number}" for number in range(1, 9)]
 
@@ -280,22 +274,21 @@ def test_nothing_is_sent_to_a_server_that_is_not_trusted(node: ServedNode) -> No
         ({"token": "secret"}, "require tls"),
     ),
 )
-def test_options_that_cannot_work_are_refused_at_once(options: dict[str, Any], says: str) -> None:
-    """When the client is made."""
+def test_invalid_options_are_refused_when_the_client_is_created(
+    options: dict[str, Any], says: str
+) -> None:
     with pytest.raises(errors.ConfigError, match=says):
         NameStore("localhost:7101", **options)
 
 
 @pytest.mark.parametrize("token", (None, "wrong"))
-def test_strangers_are_refused(node: ServedNode, authority: Authority, token: Any) -> None:
-    """At once, and certainly without effect."""
+def test_unknown_callers_are_refused(node: ServedNode, authority: Authority, token: Any) -> None:
     with opened(node, authority, token=token) as stranger:
         with pytest.raises(errors.Unauthenticated):
             stranger.register("user:bob")
 
 
-def test_plain_connections_are_not_served(node: ServedNode) -> None:
-    """A caller without TLS reaches nobody."""
+def test_connections_without_tls_are_refused(node: ServedNode) -> None:
     with NameStore(node.endpoint, timeout=1) as plain, pytest.raises(errors.Unavailable):
         plain.register("user:bob")
 
@@ -303,7 +296,7 @@ def test_plain_connections_are_not_served(node: ServedNode) -> None:
 def test_a_renewed_certificate_is_used_at_once(
     node: ServedNode, authority: Authority, files: TlsConfig, tmp_path: Path
 ) -> None:
-    """By new connections. One that does not fit its key is not."""
+    """New connections use it, unless it does not match its key."""
     other = Authority(tmp_path / "other")
     mine, key = files.certificate.read_bytes(), files.key.read_bytes()
     renewed = other.issue("server")
@@ -318,10 +311,10 @@ def test_a_renewed_certificate_is_used_at_once(
 
 
 @pytest.mark.slow
-def test_changed_rights_count_at_once(
+def test_changed_rights_apply_at_once(
     authority: Authority, files: TlsConfig, tmp_path: Path
 ) -> None:
-    """Also over connections that are open. A file with a mistake changes nothing."""
+    """They also apply to open connections. An invalid file changes nothing."""
     path, token = tmp_path / "cluster.toml", "secret"
 
     def write(rights: str) -> None:
@@ -383,7 +376,8 @@ async def test_refused_calls_share_a_new_token_and_keep_their_timeouts(
 def test_certificates_identify_callers(
     authority: Authority, files: TlsConfig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By the URI in them. Those of authorities that are not trusted reach nobody."""
+    """The URI in the certificate names the caller. Certificates of untrusted authorities are
+    refused."""
     # gRPC keeps the connections that it refused for so long.
     monkeypatch.setattr(grpc_server, "_HANDSHAKE_MS_MAX", 300)
     search = CertificateConfig("namestore://test/search", ("read",))
@@ -406,10 +400,9 @@ def test_certificates_identify_callers(
             assert caller.lookup("user:alice") is None
 
 
-def test_the_command_line_identifies_itself(
+def test_the_command_line_takes_credentials_from_options_or_variables(
     node: ServedNode, authority: Authority, tmp_path: Path
 ) -> None:
-    """By options, or by variables."""
     token = tmp_path / "token"
     token.write_text("page-token\n")
 
@@ -428,10 +421,10 @@ def test_the_command_line_identifies_itself(
 
 
 @pytest.mark.slow  # tokens are valid for whole seconds
-def test_calls_go_on_when_a_token_expires(
+def test_calls_continue_when_a_token_expires(
     authority: Authority, files: TlsConfig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Sessions and feeds end with their token; a client that has another one goes on."""
+    """Sessions and feeds end with their token, and the client reopens them with a new one."""
     key = RSAKey.generate_key(2048, {"kid": "one"})
     keys = tmp_path / "jwks.json"
     keys.write_text(json.dumps(KeySet([key]).as_dict()))
@@ -475,7 +468,7 @@ def test_calls_go_on_when_a_token_expires(
 def test_a_withdrawn_key_ends_open_sessions(
     authority: Authority, files: TlsConfig, tmp_path: Path
 ) -> None:
-    """A thief of the key could otherwise go on with a token that never expires."""
+    """Otherwise a stolen key could sign a token that never expires."""
     old, new = (RSAKey.generate_key(2048, {"kid": kid}) for kid in ("old", "new"))
     keys = tmp_path / "jwks.json"
     keys.write_text(json.dumps(KeySet([old, new]).as_dict()))

@@ -44,8 +44,7 @@ def test_a_foreign_grpc_server_is_recognised_at_once() -> None:
 @pytest.mark.parametrize(
     "reply", (b"HTTP/1.1 400 Bad Request\r\nContent-Length: 3\r\n\r\nbad", b"220 smtp\r\n", b"")
 )
-def test_a_server_of_another_protocol_is_described(reply: bytes) -> None:
-    """Something listens there, but it is no namestore server: the message says so."""
+def test_a_server_with_another_protocol_is_reported(reply: bytes) -> None:
     heard = ""
     with plain_tcp_server(reply) as endpoint:
         for timeout in (0.3, 3, 30):  # a busy machine hears what it says later
@@ -57,8 +56,9 @@ def test_a_server_of_another_protocol_is_described(reply: bytes) -> None:
     assert "is not a namestore server" in heard
 
 
-def test_a_port_that_accepts_and_says_nothing_is_passed_over(node: ServedNode) -> None:
-    """A stopped process keeps its port: the call goes elsewhere well within its timeout."""
+def test_a_silent_endpoint_is_skipped(node: ServedNode) -> None:
+    """A paused process keeps its port open. The call moves to another node well within its
+    timeout."""
     with plain_tcp_server(None) as endpoint:
         assert register(f"{endpoint},{node.endpoint}", timeout=30)
         with pytest.raises(errors.Unreachable, match="does not answer in time"):
@@ -70,11 +70,9 @@ def test_a_port_that_accepts_and_says_nothing_is_passed_over(node: ServedNode) -
 )
 @pytest.mark.slow
 def test_a_client_works_on_both_sides_of_a_fork(node: ServedNode, fork: str, rest_s: float) -> None:
-    """Used before or not, and with or without Python's fork hooks, which uWSGI does not run.
-
-    Without the hooks Python itself can hang in the child if another thread was waiting for the
-    interpreter at that moment, so the client's thread comes to rest first.
-    """
+    """This also holds without Python's fork hooks, which uWSGI does not run. Without them, Python
+    can hang in the child if another thread was waiting for the interpreter, so the test lets the
+    client's thread become idle first."""
     program = """
         import ctypes, os, sys, time, warnings
         from namestore import NameStore, aio
@@ -98,8 +96,7 @@ def test_a_client_works_on_both_sides_of_a_fork(node: ServedNode, fork: str, res
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_a_fork_is_quiet_in_asyncios_debug_mode(node: ServedNode) -> None:
-    """There, event loops check the thread of each call."""
+def test_a_fork_logs_nothing_in_asyncio_debug_mode(node: ServedNode) -> None:
     program = """
         import os, sys
         os.environ["PYTHONASYNCIODEBUG"] = "1"
@@ -138,7 +135,9 @@ def test_a_forked_child_leaves_the_streams_of_its_parent_alone(node: ServedNode)
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_an_event_loop_that_ends_in_a_forked_child_goes_on_in_its_parent(node: ServedNode) -> None:
+def test_an_event_loop_that_ends_in_a_forked_child_continues_in_the_parent(
+    node: ServedNode,
+) -> None:
     """The child ends its copy of the tasks, but not the connection."""
     program = """
         import asyncio, os, sys, warnings
@@ -161,7 +160,6 @@ def test_an_event_loop_that_ends_in_a_forked_child_goes_on_in_its_parent(node: S
 
 @pytest.mark.slow
 def test_under_gevent_a_forked_child_leaves_its_parent_alone(node: ServedNode) -> None:
-    """There, the greenlet that runs the client's event loop goes on in the child."""
     pytest.importorskip("gevent")
     program = """
         import gevent.monkey
@@ -188,7 +186,7 @@ def test_under_gevent_a_forked_child_leaves_its_parent_alone(node: ServedNode) -
 
 
 def test_a_client_can_be_given_to_a_spawned_process(node: ServedNode) -> None:
-    """As `multiprocessing` starts them on macOS and Windows, and from Python 3.14 on."""
+    """`multiprocessing` spawns processes on macOS and Windows, and from Python 3.14 on."""
     context = multiprocessing.get_context("spawn")
     with NameStore(node.endpoint, timeout=30) as store, ProcessPoolExecutor(1, context) as pool:
         assert store.register("user:parent")
@@ -198,7 +196,7 @@ def test_a_client_can_be_given_to_a_spawned_process(node: ServedNode) -> None:
 
 @pytest.mark.parametrize("patches_first", (True, False))
 @pytest.mark.slow
-def test_it_works_under_gevent(node: ServedNode, patches_first: bool) -> None:
+def test_the_client_works_under_gevent(node: ServedNode, patches_first: bool) -> None:
     """Greenlets that call do not block each other, and several clients may be used.
 
     Some servers patch after they have loaded the application.

@@ -57,8 +57,9 @@ def ended(program: str, directory: Path, *arguments: str) -> subprocess.Complete
 
 
 @pytest.mark.parametrize(("command", "code"), PRINTING)
-def test_full_output_is_said(tmp_path: Path, command: tuple[str, ...], code: int) -> None:
-    """By a sentence and the program's code for it."""
+def test_a_full_standard_output_is_reported(
+    tmp_path: Path, command: tuple[str, ...], code: int
+) -> None:
     done = ended(FULL, tmp_path, *command)
     assert done.returncode == code
     assert os.strerror(errno.EFBIG) in done.stderr
@@ -66,16 +67,14 @@ def test_full_output_is_said(tmp_path: Path, command: tuple[str, ...], code: int
 
 
 @pytest.mark.parametrize("command", [command for command, _ in PRINTING[2:]], ids=" ".join)
-def test_output_that_nobody_reads_ends_as_other_programs_do(
+def test_a_broken_pipe_exits_silently_with_the_code_of_sigpipe(
     tmp_path: Path, command: tuple[str, ...]
 ) -> None:
-    """By the code of SIGPIPE, and silently."""
     done = ended(UNREAD, tmp_path, *command)
     assert (done.returncode, done.stderr) == (141, "")
 
 
-def test_closed_output_is_said(tmp_path: Path) -> None:
-    """A check whose result nobody hears has not been made."""
+def test_a_closed_standard_output_is_reported(tmp_path: Path) -> None:
     check = ("server", "--config", EXAMPLE, "--node", "n1", "--check-config")
     done = ended(CLOSED, tmp_path, *check)
     assert done.returncode == 1
@@ -86,7 +85,7 @@ def test_closed_output_is_said(tmp_path: Path) -> None:
 
 
 def test_embedded_registry_prints_results_only(tmp_path: Path) -> None:
-    """No server needed, and standard output holds one object: what a node logs is not a result."""
+    """Standard output contains one object and none of the node's log."""
     command = (*CLI, "--json", "--data-dir", tmp_path / "r")
     for registered in (True, False):
         done = run_program(*command, "register", "user:alice", "--owner", "o", cwd=ROOT)
@@ -96,7 +95,7 @@ def test_embedded_registry_prints_results_only(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("closed", "codes"), ((">&- 2>&-", [4, 3]), ("2>&-", [0, 0])))
 def test_process_starts_with_closed_streams(tmp_path: Path, closed: str, codes: list[int]) -> None:
-    """The real registry, whose files get none of their numbers: it opens again afterwards."""
+    """The registry's files must not reuse the descriptors of the standard streams."""
     shell = ("/bin/sh", "-c", f'exec "$@" <&- {closed}', "sh", *CLI, "--data-dir", tmp_path / "r")
     done = [run_program(*shell, verb, "user:a", cwd=ROOT) for verb in ("register", "lookup")]
     assert [each.returncode for each in done] == codes

@@ -31,8 +31,8 @@ from tests.support.stubs import error_from_rpc
 pytestmark = pytest.mark.slow
 
 
-async def test_a_health_watcher_who_does_not_read_holds_up_nobody(tmp_path: Path) -> None:
-    """What the others are told changes all the same, and the node drains by itself."""
+async def test_a_blocked_health_watcher_delays_no_other(tmp_path: Path) -> None:
+    """The others still get updates, and the node can still drain."""
     it = await start(tmp_path, drain_timeout_ms=5000)
     async with RawCaller(it.address) as deaf:
         await deaf.call(
@@ -64,14 +64,13 @@ async def test_a_health_watcher_who_does_not_read_holds_up_nobody(tmp_path: Path
         ),
     ),
 )
-async def test_who_leaves_in_the_middle_leaves_no_traceback(
+async def test_a_caller_that_disconnects_causes_no_traceback(
     method: str,
     request_: pb.LookupRequest,
     more: bool,
     running: RunningNode,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """It is everyday, and no fault of the node's."""
     name = pb.RegisterRequest(name="user:a", owner="o" * 256, payload=b"p" * 1024)
     await running.registry.Register(name)
     async with RawCaller(running.address, window=100) as caller:
@@ -84,7 +83,6 @@ async def test_who_leaves_in_the_middle_leaves_no_traceback(
 
 
 async def test_sessions_are_bounded(running: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One more is refused with what to do; a session that ends makes room."""
     monkeypatch.setattr(servicers, "SESSIONS_MAX", 2)
 
     async with RawCaller(running.address) as caller:
@@ -106,7 +104,7 @@ async def test_sessions_are_bounded(running: RunningNode, monkeypatch: pytest.Mo
 
 
 async def test_calls_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Those beyond the limit are refused at once; when others end there is room again."""
+    """Calls above the limit are refused at once, until others finish."""
     monkeypatch.setattr(grpc_server, "_calls_max", lambda _: 20)
     it = await start(tmp_path)
     it.replica.switches.hold = True
@@ -128,7 +126,6 @@ async def all_proposed(it: RunningNode, count: int) -> bool:
 
 
 async def test_callers_that_send_no_request_delay_no_others(running: RunningNode) -> None:
-    """However many calls they begin."""
     async with RawCaller(running.address) as silent:
         for _ in range(500):
             await silent.call(f"{REGISTRY}/Register", more=True)
@@ -137,8 +134,7 @@ async def test_callers_that_send_no_request_delay_no_others(running: RunningNode
         assert (await running.registry.Register(name, timeout=10)).registered
 
 
-async def test_a_call_sends_little_before_it_is_read(running: RunningNode) -> None:
-    """Otherwise strangers would fill the memory of a node with calls that it has not accepted."""
+async def test_an_unaccepted_call_can_send_little_data(running: RunningNode) -> None:
     caller = H2Connection(H2Configuration(client_side=True))
     caller.initiate_connection()
     host, port = running.address.split(":")
@@ -152,10 +148,10 @@ async def test_a_call_sends_little_before_it_is_read(running: RunningNode) -> No
 
 
 @pytest.mark.parametrize("begins", (b"", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"))
-async def test_a_connection_that_says_nothing_is_closed(
+async def test_a_silent_connection_is_closed(
     begins: bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Or stops in the middle of its greeting."""
+    """A connection that stops in the middle of its preface is closed too."""
     monkeypatch.setattr(grpc_server, "_HANDSHAKE_MS_MAX", 300)
     it = await start(tmp_path)
     host, port = it.address.split(":")
@@ -171,7 +167,7 @@ async def test_a_connection_that_says_nothing_is_closed(
 async def test_unfinished_requests_are_bounded(
     running: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Those that began first are given up, then those that take too long; the status says so."""
+    """The node drops the oldest first, then those that take too long. Its status reports this."""
     monkeypatch.setattr(limits, "ARRIVING_MAX", 3)
     monkeypatch.setattr(limits, "ARRIVAL_S_MAX", 1000.0)
     async with RawCaller(running.address) as slow:
@@ -200,7 +196,7 @@ _LOOKUP = pb.SessionRequest.Lookups(ids=[1], names=["user:a"], consistency=pb.ST
         ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", None, True),
     ),
 )
-async def test_who_keeps_a_node_waiting_while_memory_is_short_is_disconnected(
+async def test_slow_callers_are_disconnected_when_memory_is_short(
     path: str, request_: Message | None, more: bool, tmp_path: Path
 ) -> None:
     """The node closes only connections with incomplete requests or unread answers."""
@@ -241,8 +237,7 @@ async def says(it: RunningNode, text: str) -> bool:
     return False
 
 
-async def test_one_caller_cannot_take_the_places_of_all(tmp_path: Path) -> None:
-    """It may have half of the watchers; others watch on."""
+async def test_one_caller_cannot_use_all_watcher_slots(tmp_path: Path) -> None:
     it = await start(tmp_path, watchers_max=4)
     request = pb.WatchRequest(from_revision=1)
     async with RawCaller(it.address) as greedy:

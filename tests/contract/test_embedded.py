@@ -31,7 +31,6 @@ pytestmark = pytest.mark.slow
 
 
 def test_names_are_granted_once_and_survive_reopening(tmp_path: Path) -> None:
-    """What was granted before a close is held after the next open."""
     with embedded.open(tmp_path / "names") as store:
         first = store.register("user:alice", "me", b"payload")
         assert first
@@ -45,10 +44,9 @@ def test_names_are_granted_once_and_survive_reopening(tmp_path: Path) -> None:
         assert store.register("user:alice", "you")
 
 
-def test_a_full_disk_ends_the_registry_and_not_the_process(
+def test_a_full_disk_stops_the_registry_but_not_the_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Once there is room again, the application opens it anew; nothing that was granted is lost."""
 
     def full(log: Wal) -> None:
         if log.dirty:
@@ -68,8 +66,8 @@ def test_a_full_disk_ends_the_registry_and_not_the_process(
 
 
 @pytest.mark.parametrize("reader", ("lookup", "list", "export"))
-def test_after_damage_a_copy_can_be_put_back(tmp_path: Path, reader: str) -> None:
-    """As the error says; by the same process, which kept what was open where the error was met."""
+def test_a_damaged_registry_can_be_replaced_by_a_copy(tmp_path: Path, reader: str) -> None:
+    """This works in the same process that met the damage."""
     home, copy = tmp_path / "names", tmp_path / "copy"
     names = [f"user:{n:05}" for n in range(5000)]
     with embedded.open(home) as store:
@@ -128,7 +126,7 @@ def test_a_child_forked_after_a_registry_was_open_cannot_open_one(tmp_path: Path
 
 
 def test_an_embedded_registry_has_no_members_to_change(tmp_path: Path) -> None:
-    """It says why, and not that a newer server would help."""
+    """The error does not suggest a newer server."""
     with embedded.open(tmp_path) as store:
         for order in (
             lambda: store.add_member("n4", "127.0.0.1:7204", "127.0.0.1:7104"),
@@ -140,7 +138,7 @@ def test_an_embedded_registry_has_no_members_to_change(tmp_path: Path) -> None:
         assert len(store.members()) == 1
 
 
-def test_the_async_flavour_serves_the_same_directory(tmp_path: Path) -> None:
+def test_the_asyncio_client_opens_the_same_directory(tmp_path: Path) -> None:
     """`open_async` gives the asyncio client; concurrent calls are all answered."""
 
     async def use() -> list[bool]:
@@ -153,8 +151,7 @@ def test_the_async_flavour_serves_the_same_directory(tmp_path: Path) -> None:
         assert "user:9" in store
 
 
-def test_a_registry_that_nobody_waited_for_is_closed(tmp_path: Path) -> None:
-    """Who gave up its opening, as `asyncio.wait_for` does, can open it again soon."""
+def test_a_cancelled_open_closes_the_registry(tmp_path: Path) -> None:
 
     async def give_up() -> None:
         with pytest.raises(TimeoutError):
@@ -185,7 +182,7 @@ def test_a_registry_left_open_is_closed_at_the_end_of_the_process(tmp_path: Path
 
 
 def test_a_process_that_ends_waits_for_an_interrupted_close(tmp_path: Path) -> None:
-    """Else threads of the storage engine would be cut off in the middle, which ends in a crash."""
+    """Otherwise the storage engine's threads would be cut off, and the process would crash."""
     program = """
         import signal, sys
         from namestore import embedded
@@ -203,7 +200,7 @@ def test_a_process_that_ends_waits_for_an_interrupted_close(tmp_path: Path) -> N
 
 
 def test_a_directory_that_cannot_be_used_is_a_storage_error(tmp_path: Path) -> None:
-    """A file where the directory should be is said to be one, and nothing is left running."""
+    """The error says that the path is a file, and nothing keeps running."""
     (tmp_path / "file").write_text("x")
     before = threading.active_count()
     with pytest.raises(errors.StorageError, match="file"):
@@ -211,7 +208,7 @@ def test_a_directory_that_cannot_be_used_is_a_storage_error(tmp_path: Path) -> N
     assert threading.active_count() <= before  # fewer if one of an earlier test ended
 
 
-def test_an_empty_path_is_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_empty_path_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It does not mean the working directory."""
     monkeypatch.chdir(tmp_path)
     with pytest.raises(errors.InvalidRequest, match="path is empty"):
@@ -262,7 +259,7 @@ def store(network: LocalNetwork) -> NameStore:
     return NameStore.wrapping(AsyncNameStore.over(network, ("embedded",), 5.0, Random(0)))
 
 
-def test_closing_leaves_a_waiting_write_unknown(
+def test_closing_makes_the_outcome_of_a_pending_write_unknown(
     store: NameStore, node: _Node, closings: list[str]
 ) -> None:
     """A write under way when the registry closes may have been applied; the node stops once."""
@@ -276,14 +273,13 @@ def test_closing_leaves_a_waiting_write_unknown(
     assert closings == ["closed"]
 
 
-def test_a_stuck_gateway_does_not_hold_its_caller(store: NameStore) -> None:
+def test_a_stuck_node_does_not_block_its_caller(store: NameStore) -> None:
     """A call ends soon after its timeout even if the node never answers."""
     with pytest.raises(errors.OutcomeUnknown):
         store.register("user:alice", timeout=0.05)
 
 
-def test_a_node_that_stopped_says_why(store: NameStore, network: LocalNetwork) -> None:
-    """After the disk failed every call hears of it."""
+def test_a_stopped_node_reports_why(store: NameStore, network: LocalNetwork) -> None:
     network.fail(errors.DiskFailed("the disk is full"))
     with pytest.raises(errors.DiskFailed, match="the disk is full"):
         store.lookup("user:alice")
@@ -305,10 +301,9 @@ class _Receiver:
 @pytest.mark.parametrize(
     ("method", "request_type"), ((SESSION, SessionRequest), (STATUS, StatusRequest))
 )
-def test_a_call_that_has_hardly_begun_also_ends(
+def test_a_call_ends_if_the_registry_closes_before_it_arrives(
     network: LocalNetwork, method: Method, request_type: type[Message]
 ) -> None:
-    """The registry closes before the node sees the call: its caller does not wait for nothing."""
 
     async def begin_and_close() -> list[Failure | None]:
         connection, receiver = await network.connect("embedded"), _Receiver()

@@ -49,23 +49,20 @@ def filled(store: NameStore) -> NameStore:
     return store
 
 
-def test_an_export_that_is_left_makes_room(store: NameStore) -> None:
-    """Closing it lets the node's picture go: one more than a node holds at once can follow."""
+def test_closing_an_export_frees_its_slot(store: NameStore) -> None:
     for _ in range(exports.EXPORTS_MAX + 1):
         with store.export("user:0") as export:
             assert next(iter(export)).name == NAMES[0]
 
 
-def test_an_export_of_nothing_is_an_export(store: NameStore) -> None:
-    """It has a revision and no record; a bad prefix is refused."""
+def test_an_empty_export_has_a_revision(store: NameStore) -> None:
     with store.export("post:") as export:
         assert (export.revision, list(export)) == (len(NAMES), [])
     with pytest.raises(errors.InvalidRequest, match="prefix"):
         store.export("x" * 600)
 
 
-def test_too_many_at_once_are_overloaded(store: NameStore) -> None:
-    """Certainly nothing was done; the others go on."""
+def test_too_many_exports_are_refused_as_overloaded(store: NameStore) -> None:
     running = [store.export() for _ in range(exports.EXPORTS_MAX - 1)]
     # On a slow machine, the last attempt times out. The message still has the refusal.
     with pytest.raises(errors.Unavailable, match=r"exports are in progress|streams at this node"):
@@ -74,7 +71,7 @@ def test_too_many_at_once_are_overloaded(store: NameStore) -> None:
 
 
 def test_an_export_shows_one_revision(store: NameStore) -> None:
-    """Whatever moves while it is taken: nothing is gone, nothing twice, nothing new."""
+    """Concurrent changes do not add, remove or duplicate names in it."""
     before = list(store.list("user:"))
     with store.export("user:") as export:
         taken = list(islice(export, 1))
@@ -93,8 +90,8 @@ def test_an_export_shows_one_revision(store: NameStore) -> None:
     assert "user:00000a" in [record.name for record in after]
 
 
-async def test_the_asyncio_flavour_exports(tmp_path: Path) -> None:
-    """The same, awaited; leaving early frees its thread and the node's picture."""
+async def test_the_asyncio_client_exports(tmp_path: Path) -> None:
+    """Leaving early frees the thread and the node's snapshot."""
     async with await embedded.open_async(tmp_path) as names:
         await names.register_many(NAMES, "ann", b"p" * 900, timeout=60)
         async with await names.export("user:") as export:
@@ -108,8 +105,7 @@ async def test_the_asyncio_flavour_exports(tmp_path: Path) -> None:
                     break
 
 
-async def test_a_cancelled_export_lets_its_stream_go(node: ServedNode) -> None:
-    """Of asyncio: whoever is cancelled while it begins leaves nothing open at the node."""
+async def test_a_cancelled_export_closes_its_stream(node: ServedNode) -> None:
     async with aio.NameStore(node.endpoint, timeout=60) as names:
         await names.register("user:a")
         for _ in range(exports.EXPORTS_MAX + 1):
@@ -122,10 +118,10 @@ async def test_a_cancelled_export_lets_its_stream_go(node: ServedNode) -> None:
 
 
 @pytest.mark.parametrize("bound", ("UNREAD_S_MAX", "DURATION_S_MAX"))
-def test_a_caller_who_does_not_read_is_ended(
+def test_an_unread_export_is_ended(
     node: ServedNode, monkeypatch: pytest.MonkeyPatch, bound: str
 ) -> None:
-    """What is on its way arrives; then it hears that the node let the picture go."""
+    """The caller gets the pages that were already sent, and then the error."""
     monkeypatch.setattr(exports, bound, 0.2)
     ended = _watch_ends(monkeypatch)
     with NameStore(node.endpoint, timeout=60) as store:
@@ -137,7 +133,7 @@ def test_a_caller_who_does_not_read_is_ended(
 
 
 def test_a_node_that_stops_ends_its_exports(node: ServedNode) -> None:
-    """The drain does not wait for them, and what was taken does not pass for the whole."""
+    """The drain does not wait for them, and a partial export raises an error."""
     with NameStore(node.endpoint, timeout=60) as store:
         records = iter(filled(store).export())
         assert next(records).name == NAMES[0]
@@ -147,7 +143,7 @@ def test_a_node_that_stops_ends_its_exports(node: ServedNode) -> None:
 
 
 def test_closing_an_embedded_registry_ends_its_exports(tmp_path: Path) -> None:
-    """The directory is free at once, and what was taken does not pass for the whole."""
+    """The directory is free at once, and a partial export raises an error."""
     with embedded.open(tmp_path, timeout=60) as store:
         records = iter(filled(store).export())
         assert next(records).name == NAMES[0]

@@ -43,7 +43,6 @@ async def failure(call: grpc.aio.Call) -> NamestoreError:
 
 
 async def test_calls_are_answered_over_the_wire(running: RunningNode) -> None:
-    """Register, look up, list, release, status."""
     name = pb.RegisterRequest(name="user:a", owner="o")
     assert (await running.registry.Register(name)).registered
     taken = await running.registry.Register(name)
@@ -61,7 +60,8 @@ async def test_calls_are_answered_over_the_wire(running: RunningNode) -> None:
 
 
 async def test_the_largest_batch_fits(running: RunningNode) -> None:
-    """A thousand of the largest requests, and the records in their way on the way back."""
+    """It has a thousand requests of the maximum size, and its answer has their conflicting
+    records."""
     requests = [
         pb.RegisterRequest(
             name=f"user:{n:04}" + "x" * 508,
@@ -80,17 +80,16 @@ async def test_the_largest_batch_fits(running: RunningNode) -> None:
 
 
 @pytest.mark.parametrize("data", (b"\x0a\x02\xff\xfe", b"\x0a\x7f", b"\xff"))
-async def test_bytes_that_are_no_request_are_an_invalid_argument(
+async def test_an_undecodable_request_is_an_invalid_argument(
     running: RunningNode, data: bytes
 ) -> None:
-    """Bad UTF-8, cut off, garbage: the caller's mistake, said with details."""
     error = await failure(running.channel.unary_unary(f"/{REGISTRY}/Register")(data))
     assert type(error) is errors.InvalidRequest
     assert "cannot be decoded" in error.message
 
 
-async def test_garbage_after_the_first_items_is_answered_too(running: RunningNode) -> None:
-    """The answer to them, the first of the stream and a long one, is still on its way out."""
+async def test_an_undecodable_message_after_valid_items_gets_an_error(running: RunningNode) -> None:
+    """The long answer to the valid items is still being sent at that moment."""
     item = pb.SessionRequest.Item(id=1, release=pb.ReleaseRequest(name="n" * 50))
 
     async def say() -> AsyncIterator[bytes]:
@@ -105,7 +104,7 @@ async def test_garbage_after_the_first_items_is_answered_too(running: RunningNod
     assert type(error_from_rpc(caught.value)) is errors.InvalidRequest
 
 
-async def test_a_backup_is_streamed_and_taken_only_by_an_empty_registry(
+async def test_a_backup_is_streamed_and_restored_only_into_an_empty_registry(
     running: RunningNode,
 ) -> None:
     """Its chunks are opaque; one that is damaged never reaches the log."""
@@ -117,7 +116,9 @@ async def test_a_backup_is_streamed_and_taken_only_by_an_empty_registry(
     assert type(await failure(cluster.Restore(damaged))) is errors.InvalidRequest
 
 
-async def test_a_silent_replica_is_answered_for_within_the_deadline(running: RunningNode) -> None:
+async def test_a_node_answers_within_the_deadline_if_its_replica_is_silent(
+    running: RunningNode,
+) -> None:
     """The node's own answer, with details, arrives before the caller's clock runs out."""
     running.replica.switches.drop_answers = True
     request = pb.RegisterRequest(name="user:a")
@@ -126,8 +127,8 @@ async def test_a_silent_replica_is_answered_for_within_the_deadline(running: Run
     assert "was proposed" in error.message
 
 
-def test_time_left_keeps_the_way_back_and_the_limit() -> None:
-    """A tenth of the caller's time, at most 100 ms, is kept; the node's limit holds in any case."""
+def test_the_deadline_reserves_time_for_the_answer() -> None:
+    """The node reserves a tenth of the caller's time, at most 100 ms, and applies its own limit."""
     assert time_left(None, 5.0) == 5.0
     assert time_left(100.0, 5.0) == 5.0
     assert time_left(4.0, 5.0) == pytest.approx(3.9)
@@ -135,10 +136,10 @@ def test_time_left_keeps_the_way_back_and_the_limit() -> None:
     assert time_left(0.0, 5.0) == 0.0
 
 
-async def test_an_unforeseen_error_under_a_write_is_unknown(
+async def test_an_unexpected_error_in_a_write_is_an_unknown_outcome(
     running: RunningNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It may have come after the write was handed on; the log holds the traceback."""
+    """The write may already have been proposed. The log has the traceback."""
     explode = Mock(side_effect=ZeroDivisionError("surprise"))
     monkeypatch.setattr(running.replica, "propose", explode)
     monkeypatch.setattr(running.replica, "read_barrier", lambda *_: None)
@@ -172,7 +173,7 @@ async def test_reflection_lists_every_service(running: RunningNode) -> None:
     assert {"grpc.health.v1.Health", "grpc.reflection.v1alpha.ServerReflection"} <= names
 
 
-async def test_a_drain_finishes_calls_hands_over_and_stops(tmp_path: Path) -> None:
+async def test_a_drain_finishes_calls_transfers_leadership_and_stops(tmp_path: Path) -> None:
     """New calls are refused as not applied, those under way are answered, the exit code is 0."""
     it = await start(tmp_path)
     it.replica.peers = (PeerInfo("n2", connected=True, match_index=1, lag_entries=0),)
@@ -193,7 +194,6 @@ async def test_a_drain_finishes_calls_hands_over_and_stops(tmp_path: Path) -> No
 
 
 async def test_a_drain_ends_in_bounded_time(tmp_path: Path) -> None:
-    """A replica that never answers and a caller who never hangs up delay it, no more."""
     it = await start(tmp_path, drain_timeout_ms=1_000)
     it.replica.peers = (PeerInfo("n2", connected=True, match_index=1, lag_entries=0),)
     it.replica.switches.drop_answers = True
@@ -209,7 +209,7 @@ async def test_a_drain_ends_in_bounded_time(tmp_path: Path) -> None:
 
 
 async def test_a_second_signal_ends_the_process_at_once(running: RunningNode) -> None:
-    """The first one begins the drain; whoever signals again does not want to wait for it."""
+    """The first signal starts the drain."""
     running.replica.switches.hold = True
     under_way = running.registry.Register(pb.RegisterRequest(name="user:a"))
     await until(running.asked)
@@ -226,8 +226,7 @@ async def test_a_second_signal_ends_the_process_at_once(running: RunningNode) ->
     assert (await under_way).registered
 
 
-async def test_a_fatal_replica_ends_the_process(running: RunningNode) -> None:
-    """At once, with a code of its own, and without another answer."""
+async def test_a_fatal_error_of_the_replica_ends_the_process(running: RunningNode) -> None:
     on_fatal = running.replica.on_fatal
     assert on_fatal is not None
     on_fatal(errors.DiskFailed("sync failed"))
@@ -237,7 +236,7 @@ async def test_a_fatal_replica_ends_the_process(running: RunningNode) -> None:
 
 @pytest.mark.parametrize(("deadline", "allowed"), ((None, 60.0), (900.0, 900.0)))
 @pytest.mark.parametrize("rpc", ("RemoveMember", "TransferLeadership"))
-async def test_a_change_of_the_cluster_has_the_callers_time(
+async def test_a_cluster_change_uses_the_callers_deadline(
     running: RunningNode, rpc: str, deadline: float | None, allowed: float
 ) -> None:
     """A node may need minutes to catch up, so request_timeout_ms does not limit these calls."""
@@ -253,8 +252,8 @@ def open_server() -> GrpcServer:
 
 
 @pytest.mark.parametrize("shares", (False, True))
-async def test_a_port_that_a_stranger_has_is_refused(shares: bool) -> None:
-    """Also if he would share it: who calls there must not reach the one or the other by chance."""
+async def test_a_port_of_another_process_is_refused(shares: bool) -> None:
+    """This holds even with SO_REUSEPORT, because callers would reach either process by chance."""
     with socket.socket() as stranger:
         stranger.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, int(shares))
         stranger.bind(("127.0.0.1", 0))
@@ -269,7 +268,7 @@ async def test_a_port_that_a_stranger_has_is_refused(shares: bool) -> None:
 
 @pytest.mark.parametrize("host", ("127.0.0.1", "localhost", "0.0.0.0"))
 async def test_two_nodes_never_share_a_port(host: str) -> None:
-    """Nor does one that has a name for its address."""
+    """This also holds if a node's address is a host name."""
     first, second = open_server(), open_server()
     address = first.bind(f"{host}:0")
     with pytest.raises(errors.ConfigError, match=f"cannot listen on {address}"):
@@ -279,9 +278,9 @@ async def test_two_nodes_never_share_a_port(host: str) -> None:
         await server.stop(None)
 
 
-async def test_a_name_is_looked_up_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who claimed one address must not serve at another that the name has as well; and a name may
-    stand twice for the same."""
+async def test_the_listening_address_is_resolved_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node listens only on the addresses that it claimed. A host name may resolve to the same
+    address twice."""
     place = (socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", 0))
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [place, place])
     server = open_server()

@@ -55,10 +55,10 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("endpoints", "seconds_max"), (pytest.param(1, 15.0, marks=pytest.mark.slow), (3, 2.0))
 )
-def test_connections_that_a_load_balancer_forgot_are_replaced(
+def test_connections_dropped_by_a_load_balancer_are_replaced(
     endpoints: int, seconds_max: float, server: ServedNode
 ) -> None:
-    """It takes what comes over them and passes nothing on."""
+    """The load balancer accepts their data and forwards nothing."""
     with ExitStack() as stack:
         proxies = [stack.enter_context(Proxy(server.endpoint)) for _ in range(endpoints)]
         store = stack.enter_context(NameStore([proxy.address for proxy in proxies]))
@@ -81,8 +81,8 @@ def _used(proxies: list[Proxy]) -> list[Proxy]:
 
 
 @pytest.mark.usefixtures("quick")
-def test_a_call_survives_a_forgotten_connection(server: ServedNode) -> None:
-    """Its time is enough to notice, connect anew and ask again."""
+def test_a_call_survives_a_dropped_connection(server: ServedNode) -> None:
+    """The default timeout is long enough to notice, reconnect and retry."""
     with Proxy(server.endpoint) as proxy, NameStore(proxy.address, timeout=20) as store:
         assert store.register("forgotten:alice")
         proxy.swallow()
@@ -91,7 +91,7 @@ def test_a_call_survives_a_forgotten_connection(server: ServedNode) -> None:
 
 @pytest.mark.usefixtures("quick")
 def test_each_address_of_a_host_is_tried(resolve: Callable[..., None], server: ServedNode) -> None:
-    """Nobody listens at the first, the second swallows everything, and the third is a node."""
+    """The first address refuses connections, the second never answers, and the third is a node."""
     with ExitStack() as stack:
         node = stack.enter_context(Proxy(server.endpoint))
         deaf = stack.enter_context(Proxy(server.endpoint, "127.0.0.2", node.port))
@@ -102,7 +102,6 @@ def test_each_address_of_a_host_is_tried(resolve: Callable[..., None], server: S
 
 
 def test_a_host_may_move(resolve: Callable[..., None], server: ServedNode) -> None:
-    """Its name is resolved for every connection; 127.0.1.1 is what Debian calls its host."""
     with Proxy(server.endpoint) as old, Proxy(server.endpoint, "127.0.1.1", old.port):
         resolve("127.0.0.1")
         with NameStore(f"{HOST}:{old.port}", timeout=20) as store:
@@ -113,7 +112,6 @@ def test_a_host_may_move(resolve: Callable[..., None], server: ServedNode) -> No
 
 
 def test_an_address_may_be_ipv6(server: ServedNode) -> None:
-    """Written in brackets."""
     try:
         proxy = Proxy(server.endpoint, "::1")
     except OSError:
@@ -122,10 +120,7 @@ def test_an_address_may_be_ipv6(server: ServedNode) -> None:
         assert store.register("ipv6:alice")
 
 
-def test_proxies_of_the_environment_mean_nothing(
-    monkeypatch: pytest.MonkeyPatch, server: ServedNode
-) -> None:
-    """They are for the web."""
+def test_proxy_variables_are_ignored(monkeypatch: pytest.MonkeyPatch, server: ServedNode) -> None:
     for variable in ("http_proxy", "https_proxy", "all_proxy", "grpc_proxy"):
         monkeypatch.setenv(variable, f"http://{closed_port()}")
         monkeypatch.setenv(variable.upper(), f"http://{closed_port()}")
@@ -164,8 +159,8 @@ def test_a_process_ends_in_time_although_no_name_server_answers() -> None:
 
 
 @pytest.mark.parametrize("slowly", (False, True))
-def test_a_port_that_says_nothing_keeps_no_call_longer_than_its_timeout(slowly: bool) -> None:
-    """Also the second, which finds the connection of the first being made."""
+def test_a_silent_endpoint_does_not_extend_the_timeout(slowly: bool) -> None:
+    """This also holds for a second call that shares the pending connection."""
     with plain_tcp_server(None, slowly=slowly) as endpoint, NameStore(endpoint) as store:
         for timeout in (0.2, 0.5):
             began = time.monotonic()
@@ -174,8 +169,7 @@ def test_a_port_that_says_nothing_keeps_no_call_longer_than_its_timeout(slowly: 
             assert time.monotonic() - began < timeout + 2
 
 
-def test_a_peer_that_floods_the_connection_is_left() -> None:
-    """To answer each ping would keep the client too busy to end its calls in time."""
+def test_a_peer_that_floods_the_connection_is_disconnected() -> None:
     settings, ping = (
         bytes((0, 0, 0, 4, 0, 0, 0, 0, 0)),
         bytes((0, 0, 8, 6, 0, 0, 0, 0, 0, *range(8))),

@@ -55,7 +55,7 @@ def named(name: str, **labels: str) -> tuple[str, frozenset[tuple[str, str]]]:
 
 
 async def test_a_node_says_why_it_is_not_ready(running: RunningNode) -> None:
-    """In plain words; `?verbose` lists each check. It is alive all the time."""
+    """`?verbose` lists each check. The liveness probe succeeds throughout."""
     async with httpx.AsyncClient(base_url=running.http) as client:
         ready = await client.get("/readyz")
         assert (ready.status_code, ready.text) == (200, "ready\n")
@@ -72,7 +72,8 @@ async def test_a_node_says_why_it_is_not_ready(running: RunningNode) -> None:
 
 
 async def test_probes_are_answered_while_a_node_starts(tmp_path: Path) -> None:
-    """To replay a long log may take minutes, in which no supervisor should restart the process."""
+    """Replaying a long log may take minutes, and a supervisor must not restart the process
+    meanwhile."""
     may_start, opened = threading.Event(), asyncio.get_running_loop().create_future()
 
     class SlowReplica(FakeReplica):
@@ -105,7 +106,6 @@ async def test_probes_are_answered_while_a_node_starts(tmp_path: Path) -> None:
 
 
 def test_metrics_count_calls_and_names(node: ServedNode) -> None:
-    """Of all callers, whether they send single calls or many at once."""
     with NameStore(node.endpoint, timeout=30) as names:
         assert names.register("user:alice", owner="a")
         assert not names.register("user:alice", owner="b")
@@ -143,7 +143,6 @@ def test_metrics_count_calls_and_names(node: ServedNode) -> None:
 
 
 def test_only_known_callers_read_metrics(authority: Authority, tmp_path: Path) -> None:
-    """Any right will do, as for the status. Probes know no secrets."""
     files = authority.issue("server")
     token = TokenConfig("prometheus", sha256(b"secret").digest(), ("check:none:",))
     callers = CallersConfig(files.certificate, files.key, tokens=(token,))
@@ -171,7 +170,8 @@ def test_only_known_callers_read_metrics(authority: Authority, tmp_path: Path) -
 
 
 def test_certificates_identify_callers_over_http(authority: Authority, tmp_path: Path) -> None:
-    """Where callers need one, a token alone is not enough, as with gRPC."""
+    """The URI in the certificate names the caller. Certificates of untrusted authorities are
+    refused."""
     files = authority.issue("server")
     search = CertificateConfig("namestore://test/search", ("read",))
     token = TokenConfig("stolen", sha256(b"secret").digest(), ("*",))
@@ -197,7 +197,7 @@ def test_certificates_identify_callers_over_http(authority: Authority, tmp_path:
 
 
 def test_a_web_site_cannot_pose_as_a_node_on_loopback(node: ServedNode) -> None:
-    """Its name may lead there (DNS rebinding); a browser says which name it called."""
+    """DNS rebinding can point a site's name at loopback, so the node checks the Host header."""
     eventually(lambda: is_ready(node), "it serves")
     for host, status in (
         ("evil.example", 403),

@@ -46,7 +46,7 @@ def change(block: Block) -> tuple[str, str, str]:
 
 
 def test_a_feed_continues_after_the_last_event_that_was_read(client: httpx.Client) -> None:
-    """Also if the address says where to begin, as when a browser connects again."""
+    """Last-Event-ID overrides the start revision in the URL, as a reconnecting browser needs."""
     for name in ("user:a", "post:a", "user:b"):
         register(client, name)
     address = "/v1/events?prefix=user:&from_revision=1"
@@ -62,8 +62,8 @@ def with_data(response: httpx.Response) -> Iterator[Block]:
     return (block for block in blocks(response) if "data" in block)
 
 
-def test_a_feed_says_at_once_where_it_begins(client: httpx.Client) -> None:
-    """So that a browser whose connection is lost before the first event misses none."""
+def test_a_feed_sends_its_start_revision_at_once(client: httpx.Client) -> None:
+    """A browser that loses its connection before the first event then misses nothing."""
     register(client, "user:a")
     with client.stream("GET", "/v1/events") as response:
         found = blocks(response)
@@ -71,8 +71,8 @@ def test_a_feed_says_at_once_where_it_begins(client: httpx.Client) -> None:
         assert next(found) == {"id": "1"}
 
 
-def test_a_feed_that_ends_says_why(node: ServedNode, client: httpx.Client) -> None:
-    """What is wrong with the request is an answer, and no feed."""
+def test_a_feed_that_ends_reports_why(node: ServedNode, client: httpx.Client) -> None:
+    """An invalid request gets an error response instead of a feed."""
     for last_id in ("yesterday", ""):
         answer = client.get("/v1/events", headers={"Last-Event-ID": last_id}, timeout=5)
         assert (answer.status_code, answer.json()["reason"]) == (400, "INVALID_ARGUMENT")
@@ -85,8 +85,7 @@ def test_a_feed_that_ends_says_why(node: ServedNode, client: httpx.Client) -> No
     assert json.loads(last["data"])["reason"] == "SHUTTING_DOWN"
 
 
-def test_a_caller_that_leaves_is_no_watcher_any_more(client: httpx.Client) -> None:
-    """At once, and not with the next event."""
+def test_a_disconnected_watcher_is_removed_at_once(client: httpx.Client) -> None:
     with client.stream("GET", "/v1/events") as response:
         found = blocks(response)
         next(found)

@@ -42,8 +42,8 @@ def others_find_it(store: NameStore) -> bool:
         others.shutdown(wait=False)
 
 
-def test_whoever_was_interrupted_may_call_again(store: NameStore) -> None:
-    """Nobody waits for what the interrupted one was about to do: send, or watch for deadlines."""
+def test_an_interrupted_caller_can_call_again(store: NameStore) -> None:
+    """Other calls do not depend on work that the interrupted call left undone."""
     store.register("user:a")
     for _ in range(10):
         assert interrupted_calls(lambda: store.register("user:a"), 200, 300e-6)
@@ -63,8 +63,7 @@ def test_the_first_call_of_a_client_may_be_interrupted(node: ServedNode, name: s
 
 
 @pytest.mark.parametrize("name", ("watch", "export"))
-def test_a_stream_whose_opening_was_interrupted_is_let_go(store: NameStore, name: str) -> None:
-    """A node serves so many and no more."""
+def test_a_stream_is_closed_if_its_opening_is_interrupted(store: NameStore, name: str) -> None:
     store.register("user:a")
     assert interrupted_calls(lambda: CALLS[name](store), 200, 2e-3)
     assert CALLS[name](store) in (None, list(store.list("user:")))
@@ -83,8 +82,8 @@ TAKING: dict[str, Callable[[NameStore], Iterator[int]]] = {
 
 
 @pytest.mark.parametrize("kind", TAKING)
-def test_an_interrupt_takes_nothing_away(store: NameStore, kind: str) -> None:
-    """Whoever goes on gets what comes next. Of an export he may hear that it broke off."""
+def test_an_interrupt_loses_no_item(store: NameStore, kind: str) -> None:
+    """The caller gets the next item. An export may raise an error instead."""
     for first in range(0, COUNT, 1000):
         store.register_many([f"user:{number:04}" for number in range(first, first + 1000)])
     interrupted = 0
@@ -118,8 +117,8 @@ class _Place:
                     return
 
 
-def test_whoever_interrupted_a_close_may_close_again(tmp_path: Path) -> None:
-    """It goes on meanwhile, and the second one waits for its end: the directory is free then."""
+def test_an_interrupted_close_can_be_repeated(tmp_path: Path) -> None:
+    """The second call waits until the directory is free."""
     interrupted = 0
     for number in range(10):
         made = embedded.open(tmp_path)
@@ -129,7 +128,7 @@ def test_whoever_interrupted_a_close_may_close_again(tmp_path: Path) -> None:
 
 
 def test_a_registry_whose_opening_was_interrupted_is_closed(tmp_path: Path) -> None:
-    """Nobody else could: its directory would stay in use."""
+    """Otherwise its directory would stay locked."""
 
     def opens() -> bool:
         with suppress(errors.DirectoryInUse):

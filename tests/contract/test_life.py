@@ -39,8 +39,8 @@ async def names(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
         yield await stack.enter_async_context(opened)
 
 
-async def test_a_block_keeps_its_name_or_gives_it_back(names: aio.NameStore) -> None:
-    """Confirmed on success; free after an exception, without hold-back."""
+async def test_a_with_block_confirms_or_releases_its_name(names: aio.NameStore) -> None:
+    """An exception releases the name without a hold-back."""
     await names.put_namespace("user", USERS)
     async with names.reserve("user:Alice", "me") as reservation:
         held = await names.lookup("user:alice")
@@ -67,8 +67,8 @@ async def test_a_late_confirm_raises_reservation_expired(running: RunningNode) -
             await names.confirm("user:alice", "me")
 
 
-async def test_an_embedded_registry_frees_what_is_over(tmp_path: Path) -> None:
-    """Nobody writes meanwhile: the node itself sees to it."""
+async def test_an_embedded_registry_frees_expired_reservations(tmp_path: Path) -> None:
+    """The node does this without any other write."""
     async with await embedded.open_async(tmp_path, timeout=30) as names:
         assert await names.register("user:alice", "me", ttl=0.05)
         async with asyncio.timeout(30):
@@ -78,8 +78,8 @@ async def test_an_embedded_registry_frees_what_is_over(tmp_path: Path) -> None:
         assert [holding.ended_by for holding in history.holdings] == [Ending.EXPIRED]
 
 
-async def test_a_policy_is_judged_and_its_refusals_say_why(names: aio.NameStore) -> None:
-    """Each with what is in the way, and the hold-back with its end."""
+async def test_refusals_of_a_policy_give_their_reasons(names: aio.NameStore) -> None:
+    """A refusal names the conflicting name, or the end of the hold-back."""
     result = await names.put_namespace("user", USERS)
     assert result
     assert result.namespace.policy == USERS
@@ -102,7 +102,6 @@ async def test_a_policy_is_judged_and_its_refusals_say_why(names: aio.NameStore)
 
 
 async def test_a_full_namespace_has_room_again_after_a_release(names: aio.NameStore) -> None:
-    """Names that are older than the limit count, batches stop at it exactly, and others go on."""
     assert await names.register("user:old", "me")
     assert await names.put_namespace("user", Policy(names_max=3))
     wanted = [NewName(f"user:{n}", owner=f"o{n}") for n in range(3)]
@@ -121,7 +120,7 @@ async def test_a_full_namespace_has_room_again_after_a_release(names: aio.NameSt
 
 
 async def test_an_owner_at_the_limit_has_room_again_after_a_release(names: aio.NameStore) -> None:
-    """However the next name would reach the owner; others are not affected."""
+    """The limit applies to every way of getting a name, and does not affect other owners."""
     assert await names.register("user:old", "me")
     assert await names.put_namespace("user", Policy(names_per_owner_max=2))
     wanted = [f"user:{n}" for n in range(3)]
@@ -138,8 +137,7 @@ async def test_an_owner_at_the_limit_has_room_again_after_a_release(names: aio.N
     await names.update("user:1", "you", new_owner="me")
 
 
-async def test_a_policy_that_names_stand_against_lists_them(names: aio.NameStore) -> None:
-    """Nothing is changed; asked again with the version that is in force, it can be replaced."""
+async def test_a_refused_policy_lists_the_conflicting_names(names: aio.NameStore) -> None:
     for name in ("user:alice", "user:Alice", "user:a b"):
         assert await names.register(name, "me")
     refused = await names.put_namespace("user", USERS)
@@ -161,7 +159,7 @@ async def test_a_policy_that_names_stand_against_lists_them(names: aio.NameStore
     assert (state.name, state.policy) == ("user", Policy())
 
 
-async def test_renames_redirect_and_histories_tell_all(names: aio.NameStore) -> None:
+async def test_renames_leave_redirects_and_history(names: aio.NameStore) -> None:
     """The old name leads to the new one; each holding has its owner, its end and its reason."""
     await names.put_namespace("user", USERS)
     first = await names.register("user:alice", "me", b"payload")

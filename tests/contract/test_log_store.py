@@ -37,7 +37,6 @@ def _summary(log: LogStore) -> tuple[object, ...]:
 
 
 def test_a_new_log_is_empty(log: MemoryLog) -> None:
-    """Before the first entry: indexes 1 to 0, term 0, no vote, nothing to sync."""
     assert (log.first_index, log.last_index, log.last_term) == (1, 0, 0)
     assert (log.term, log.voted_for, log.commit_index, log.synced_index) == (0, None, 0, 0)
     assert not log.dirty
@@ -46,7 +45,6 @@ def test_a_new_log_is_empty(log: MemoryLog) -> None:
 
 
 def test_changes_are_seen_at_once_and_durable_after_sync(log: MemoryLog) -> None:
-    """Reads see what is buffered; `synced_index` follows with `sync`, and survives a crash."""
     log.append(_run(1, 50))
     log.append(_run(51, 60, term=2))
     log.save_vote(2, "n1")
@@ -60,8 +58,8 @@ def test_changes_are_seen_at_once_and_durable_after_sync(log: MemoryLog) -> None
     assert _summary(log) == before
 
 
-def test_a_crash_takes_everything_since_the_last_sync(log: MemoryLog) -> None:
-    """All of it or nothing: entries, vote, truncation and dropping together."""
+def test_a_crash_loses_everything_since_the_last_sync(log: MemoryLog) -> None:
+    """Entries, votes, truncations and drops are lost together."""
     log.append(_run(1, 30))
     log.save_vote(1, "n2")
     log.save_commit(10)
@@ -77,8 +75,7 @@ def test_a_crash_takes_everything_since_the_last_sync(log: MemoryLog) -> None:
     assert log.synced_index == 30
 
 
-def test_truncated_entries_are_gone_for_good(log: MemoryLog) -> None:
-    """What replaced them is what a restart finds; what came after them is not back."""
+def test_truncated_entries_stay_gone_after_a_restart(log: MemoryLog) -> None:
     log.append(_run(1, 30))
     log.sync()
     log.truncate_from(11)
@@ -94,7 +91,7 @@ def test_truncated_entries_are_gone_for_good(log: MemoryLog) -> None:
     assert log.last_index == 13
 
 
-def test_truncating_everything_leaves_the_term_before(log: MemoryLog) -> None:
+def test_truncating_everything_keeps_the_preceding_term(log: MemoryLog) -> None:
     """An emptied log still knows the entry before its first."""
     log.append(_run(1, 9, term=2))
     log.save_commit(4)
@@ -146,8 +143,7 @@ def test_dropping_keeps_the_last_dropped_term(log: MemoryLog) -> None:
         log.crash()
 
 
-def test_dropping_entries_that_were_not_synced_yet(log: MemoryLog) -> None:
-    """Append, commit, drop and then one sync: the log goes on after what was dropped."""
+def test_unsynced_entries_can_be_dropped(log: MemoryLog) -> None:
     log.append(_run(1, 10))
     log.save_commit(8)
     log.drop_through(6)
@@ -170,7 +166,7 @@ def test_removing_entries_that_are_not_there_changes_nothing(log: MemoryLog) -> 
     assert (log.first_index, log.last_index, log.dirty) == (7, 10, False)
 
 
-def test_reset_goes_on_after_a_snapshot(log: MemoryLog) -> None:
+def test_reset_continues_the_log_after_a_snapshot(log: MemoryLog) -> None:
     """Old entries on either side of the snapshot's index are gone; new ones follow it."""
     log.append(_run(1, 100))
     log.save_commit(20)
@@ -185,8 +181,8 @@ def test_reset_goes_on_after_a_snapshot(log: MemoryLog) -> None:
     assert [log.term_at(index) for index in (49, 50, 51, 53)] == [None, 7, 8, None]
 
 
-def test_entries_fit_into_the_bytes_asked_for(log: MemoryLog) -> None:
-    """As many as fit, but at least one; none beyond the end; same on disk and in memory."""
+def test_entries_respect_the_byte_limit(log: MemoryLog) -> None:
+    """A read returns as many entries as fit, but at least one."""
     log.append([LogEntry(b"x" * 100, index, 1) for index in range(1, 31)])
     log.sync()
     for start in (1, 15, 25):
@@ -206,16 +202,16 @@ def test_entries_fit_into_the_bytes_asked_for(log: MemoryLog) -> None:
         [LogEntry(b"", 4, 0)],
     ),
 )
-def test_entries_must_follow_on(log: MemoryLog, bad: list[LogEntry]) -> None:
-    """No gap, no repetition, no term that goes back; nothing of such a run is taken."""
+def test_entries_must_be_consecutive(log: MemoryLog, bad: list[LogEntry]) -> None:
+    """A gap, a repetition or a decreasing term rejects the whole append."""
     log.append(_run(1, 3))
     with pytest.raises(InvariantViolation):
         log.append(bad)
     assert log.last_index == 3
 
 
-def test_votes_are_not_taken_back(log: MemoryLog) -> None:
-    """One vote a term, and terms only grow."""
+def test_votes_cannot_be_changed(log: MemoryLog) -> None:
+    """There is one vote per term, and terms only grow."""
     log.save_vote(3, None)
     log.save_vote(3, "n1")
     log.sync()
@@ -231,7 +227,7 @@ def test_votes_are_not_taken_back(log: MemoryLog) -> None:
 
 
 def test_the_commit_index_needs_no_sync_of_its_own(log: MemoryLog) -> None:
-    """It is not dirt; it reaches the disk together with the next change."""
+    """It reaches the disk with the next change."""
     log.append(_run(1, 10))
     log.sync()
     log.save_commit(4)
@@ -242,7 +238,7 @@ def test_the_commit_index_needs_no_sync_of_its_own(log: MemoryLog) -> None:
     assert log.commit_index == 4
 
 
-def test_a_closed_log_refuses_and_closes_twice(log: MemoryLog) -> None:
+def test_a_closed_log_refuses_access_and_can_be_closed_again(log: MemoryLog) -> None:
     """Nothing is read or written after `close`."""
     log.close()
     log.close()

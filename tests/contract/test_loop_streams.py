@@ -34,8 +34,7 @@ async def used(store: aio.NameStore, names: str, count: int = 20) -> list[bool]:
     return [bool(result) for result in await asyncio.gather(*calls)]
 
 
-def test_loops_come_and_go_under_one_client(node: ServedNode) -> None:
-    """One after the other and several at once; what an ended one left is closed by the next."""
+def test_one_client_serves_many_event_loops(node: ServedNode) -> None:
     store, before = aio.NameStore(node.endpoint), connections(node.endpoint)
     for turn in range(5):
         assert asyncio.run(used(store, f"turn-{turn}")) == [True] * 20
@@ -48,8 +47,8 @@ def test_loops_come_and_go_under_one_client(node: ServedNode) -> None:
     assert connections(node.endpoint) == before
 
 
-def test_a_loop_that_stands_still_between_calls(node: ServedNode) -> None:
-    """As where a framework runs it for each request; a client may be closed while it stands."""
+def test_an_event_loop_can_pause_between_calls(node: ServedNode) -> None:
+    """Some frameworks run the loop only during a request."""
     store, before = aio.NameStore(node.endpoint), connections(node.endpoint)
     loop = asyncio.new_event_loop()
     try:
@@ -69,8 +68,7 @@ def test_a_loop_that_stands_still_between_calls(node: ServedNode) -> None:
         loop.close()
 
 
-def test_more_is_asked_than_there_is_room_for(node: ServedNode) -> None:
-    """A frame is many times as long as what a new connection may carry, and its answers are."""
+def test_messages_can_exceed_the_flow_control_window(node: ServedNode) -> None:
     payload = b"x" * 1024
     count = 500
 
@@ -86,8 +84,7 @@ def test_more_is_asked_than_there_is_room_for(node: ServedNode) -> None:
     asyncio.run(use())
 
 
-def test_callers_of_a_node_that_has_ended_are_told(tmp_path: Path) -> None:
-    """At once, and not when their time is up."""
+def test_calls_fail_at_once_when_their_node_exits(tmp_path: Path) -> None:
     loop = asyncio.new_event_loop()
     with served_node(tmp_path) as ended:
         store = aio.NameStore(ended.endpoint)

@@ -83,7 +83,6 @@ class Provider:
 
 
 def test_only_valid_tokens_of_a_provider_give_rights(authority: Authority, tmp_path: Path) -> None:
-    """Also with new keys, another clock, and while the provider is down."""
     first, second = (RSAKey.generate_key(2048, {"kid": kid, "use": "sig"}) for kid in "ab")
     provider = Provider(tmp_path / "provider")
     files = authority.issue("server")

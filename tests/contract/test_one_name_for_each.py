@@ -31,7 +31,6 @@ def names(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NameStore]:
 
 
 def test_the_holder_changes_how_a_name_is_shown(names: NameStore) -> None:
-    """In one step, for every spelling with the same canonical form; it stays the same holding."""
     names.put_namespace("user", policy_from(USERS))
     first = names.register("user:maryann", owner="m", request_id=b"first")
     for spelling in ("user:Maryann", "user:MaryAnn", "user:\uff2daryann", "user:maryann"):
@@ -47,10 +46,9 @@ def test_the_holder_changes_how_a_name_is_shown(names: NameStore) -> None:
     assert again == first
 
 
-def test_a_spelling_is_refused_to_others_and_where_it_looks_like_another_name(
+def test_respelling_needs_the_owner_and_must_not_look_like_another_name(
     names: NameStore,
 ) -> None:
-    """Nothing changes then; the spelling that is shown already is no change."""
     names.register("user:paypal", owner="p")
     names.register("user:paypai", owner="q")
     with pytest.raises(NotOwner):
@@ -62,7 +60,6 @@ def test_a_spelling_is_refused_to_others_and_where_it_looks_like_another_name(
 
 
 def test_a_name_that_is_older_than_a_reserved_word_can_be_respelled(names: NameStore) -> None:
-    """It is its holder's all the same."""
     names.register("old:acme", owner="a")
     names.put_namespace("old", policy_from({"profile": "username", "reserved": ["acme"]}))
     assert names.rename("old:acme", "old:Acme", owner="a").renamed
@@ -93,7 +90,7 @@ def logins(names: NameStore) -> NameStore:
 def test_a_name_held_in_one_namespace_is_refused_in_the_other(
     logins: NameStore, name: str, held: str
 ) -> None:
-    """Whoever asks, alone, with others, or by a rename; the name in the way is told."""
+    """This holds for single calls, batches and renames. The refusal names the conflict."""
     refused = logins.register(name, owner="eve")
     assert refused.refusal is Refusal.EXCLUDED
     assert refused.record is not None
@@ -105,7 +102,6 @@ def test_a_name_held_in_one_namespace_is_refused_in_the_other(
 
 
 def test_two_names_of_one_request_exclude_each_other(logins: NameStore) -> None:
-    """In the same atomic step."""
     both = [NewName("login:cy@example.org"), NewName("email:cy@example.org")]
     first, second = logins.register_many(both, all_or_nothing=True)
     assert (first.registered, second.refusal) == (False, Refusal.EXCLUDED)
@@ -113,14 +109,13 @@ def test_two_names_of_one_request_exclude_each_other(logins: NameStore) -> None:
 
 
 def test_a_released_name_is_free_for_the_other_namespace(logins: NameStore) -> None:
-    """As it is for its own."""
     logins.register("login:dee@example.org", owner="d")
     logins.release("login:dee@example.org", owner="d")
     assert logins.register("email:dee@example.org", owner="e").registered
 
 
-def test_a_group_is_refused_while_names_of_it_exclude_each_other(logins: NameStore) -> None:
-    """They are listed, and nothing changes: its other names keep out nobody."""
+def test_an_exclusion_group_is_refused_while_its_names_conflict(logins: NameStore) -> None:
+    """The conflicts are listed, and nothing changes."""
     logins.register_many(["late:amy@gmail.com", "late:ann@gmail.com"], owner="x")
     refused = logins.put_namespace("late", policy_from({"profile": "username", **LOGIN}))
     assert not refused.accepted
@@ -130,7 +125,7 @@ def test_a_group_is_refused_while_names_of_it_exclude_each_other(logins: NameSto
     assert logins.register("email:amy@gmail.com", owner="a").registered
 
 
-def test_respelling_is_no_way_to_a_reserved_word(names: NameStore) -> None:
+def test_respelling_cannot_produce_a_reserved_word(names: NameStore) -> None:
     """A capital I looks like an l."""
     names.put_namespace("sign", policy_from({"profile": "username", "reserved": ["login"]}))
     names.register("sign:iogin", owner="a")

@@ -26,7 +26,6 @@ def proposed(running: RunningNode) -> list[Command]:
 
 
 async def test_concurrent_tasks_share_proposals(running: RunningNode) -> None:
-    """Hundreds of names in few proposals, each caller with its own answer, one of them an error."""
     async with aio.NameStore(running.address, timeout=30) as store:
         calls = [store.register(f"user:{n}", f"owner-{n}") for n in range(300)]
         bad = asyncio.ensure_future(store.register("nonsense"))
@@ -47,7 +46,6 @@ async def test_concurrent_tasks_share_proposals(running: RunningNode) -> None:
 
 
 async def test_concurrent_threads_share_proposals(running: RunningNode) -> None:
-    """The same for callers that block; of many for one name one is granted it."""
 
     def use() -> list[bool]:
         with NameStore(running.address, timeout=30) as store, ThreadPoolExecutor(32) as threads:
@@ -60,9 +58,8 @@ async def test_concurrent_threads_share_proposals(running: RunningNode) -> None:
     assert len(running.replica.calls.proposals) < 160
 
 
-async def test_names_granted_unheard_are_granted_to_the_retry(running: RunningNode) -> None:
-    """The connection breaks with items in flight: unknown, asked again under the same request_ids,
-    and every caller hears that it was granted its name."""
+async def test_a_retry_is_granted_after_its_answer_was_lost(running: RunningNode) -> None:
+    """The connection breaks with calls in flight. Each retry uses the same request_id."""
     with Proxy(running.address) as proxy:
         async with aio.NameStore(proxy.address, timeout=30) as store:
             assert await store.register("user:first")
@@ -82,8 +79,6 @@ async def test_names_granted_unheard_are_granted_to_the_retry(running: RunningNo
 async def test_a_flood_ends_in_success_or_overloaded(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """More calls at once than the node lets wait: nobody is cancelled, nobody is left without
-    an answer, and what was refused was certainly not applied."""
     caplog.set_level(logging.INFO, "namestore.client")
     it = await start(tmp_path, pending_commands_max=100)
     it.replica.switches.delay = 0.002

@@ -102,7 +102,6 @@ def _everything(state: StateStore) -> dict[bytes, bytes]:
 
 
 def test_a_new_state_is_empty(machine: _Real | _Fake) -> None:
-    """Nothing applied, nothing durable, no key."""
     state = machine.state
     assert state.meta == StateMeta()
     assert (state.durable_index, state.installed_index) == (0, 0)
@@ -119,8 +118,7 @@ def test_changes_are_visible_at_once(machine: _Real | _Fake) -> None:
     assert state.get_many([b"na", b"nb", b"nc", b"nb"]) == [None, b"3", b"", b"3"]
 
 
-def test_scan_follows_the_bytes(machine: _Real | _Fake) -> None:
-    """Only keys with the prefix, from `start` on, in byte order, whatever the bytes are."""
+def test_scan_returns_keys_in_byte_order(machine: _Real | _Fake) -> None:
     keys = [b"n", b"n\x00", b"na", b"na\xff", b"nb", b"n\xff\xff", b"o", b"\xff", b"\xff\xff\x01"]
     state = machine.state
     _write(state, 1, dict.fromkeys(keys, b"v"))
@@ -135,7 +133,6 @@ def test_scan_follows_the_bytes(machine: _Real | _Fake) -> None:
 
 
 def test_a_view_does_not_change(machine: _Real | _Fake) -> None:
-    """Values, order and meta are those of the moment it was taken."""
     state = machine.state
     meta = _write(state, 1, {b"na": b"1", b"nb": b"2"})
     with state.view() as view:
@@ -150,7 +147,6 @@ def test_a_view_does_not_change(machine: _Real | _Fake) -> None:
 
 
 def test_views_from_other_threads_are_consistent(machine: _Real | _Fake) -> None:
-    """While one thread writes, every view elsewhere shows one change, whole."""
     state = machine.state
     torn: list[tuple[int, bytes | None]] = []
     stop = threading.Event()
@@ -178,9 +174,7 @@ def test_views_from_other_threads_are_consistent(machine: _Real | _Fake) -> None
     assert torn == []
 
 
-def test_a_view_of_some_keys_holds_no_others(machine: _Real | _Fake) -> None:
-    """It stands still as any other; who asks for more than he said is told so, not that there is
-    nothing."""
+def test_a_partial_view_raises_for_other_keys(machine: _Real | _Fake) -> None:
     state = machine.state
     meta = _write(state, 1, {b"na": b"1", b"nb": b"2"})
     with state.view([b"nb", b"nx", b"nb"]) as view:
@@ -193,9 +187,8 @@ def test_a_view_of_some_keys_holds_no_others(machine: _Real | _Fake) -> None:
             view.scan(b"n", b"n")
 
 
-def test_a_view_of_some_keys_is_of_one_moment(machine: _Real | _Fake) -> None:
-    """Although nothing is held still while they are read, another thread writes them, some at a
-    time, and what did not change is remembered."""
+def test_a_partial_view_is_consistent(machine: _Real | _Fake) -> None:
+    """Another thread writes the keys while they are read."""
     state, keys = machine.state, [b"n%03d" % number for number in range(60)]
     stop = threading.Event()
 
@@ -225,7 +218,7 @@ def test_a_view_of_some_keys_is_of_one_moment(machine: _Real | _Fake) -> None:
     assert torn == 0
 
 
-def test_flush_says_what_survives(machine: _Real | _Fake) -> None:
+def test_flushed_changes_survive_a_crash(machine: _Real | _Fake) -> None:
     """`durable_index` follows `flush`, and a crash leaves at least that, whole."""
     state = machine.state
     _write(state, 1, {b"na": b"1"})
@@ -249,8 +242,7 @@ def test_closing_flushes(machine: _Real | _Fake) -> None:
     assert state.get_many([b"na"]) == [b"1"]
 
 
-def test_a_checkpoint_stands_still(machine: _Real | _Fake) -> None:
-    """It names where it stands, its files are what they are said to be, and nothing changes it."""
+def test_a_checkpoint_does_not_change(machine: _Real | _Fake) -> None:
     state = machine.state
     meta = _write(state, 5, {b"na": b"1"}, term=2)
     checkpoint = state.checkpoint()
@@ -325,7 +317,7 @@ def test_install_refuses_a_damaged_or_older_snapshot(
     checkpoint.release()
 
 
-def test_a_closed_state_refuses_and_closes_twice(machine: _Real | _Fake) -> None:
+def test_a_closed_state_refuses_access_and_can_be_closed_again(machine: _Real | _Fake) -> None:
     """Nothing is read or written after `close`."""
     state = machine.state
     state.close()
@@ -340,8 +332,7 @@ def test_a_closed_state_refuses_and_closes_twice(machine: _Real | _Fake) -> None
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_random_histories_end_alike(tmp_path: Path, seed: int) -> None:
-    """The state on disk and the fake agree after every step of a long random history."""
+def test_the_real_and_the_fake_state_agree_on_random_histories(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     real, fake = _Real(tmp_path), _Fake(tmp_path)
     for index in range(1, 120):

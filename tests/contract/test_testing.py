@@ -41,7 +41,6 @@ def test_the_guide_works_as_it_is_written(tmp_path: Path) -> None:
 
 
 def test_a_registry_begins_empty_within_50_ms() -> None:
-    """So that every test can have one."""
     took = []
     for _ in range(10):
         began = time.perf_counter()
@@ -53,7 +52,6 @@ def test_a_registry_begins_empty_within_50_ms() -> None:
 
 
 def test_policies_reservations_and_feeds_are_real(names: testing.MemoryStore) -> None:
-    """As on a cluster, but in memory."""
     assert names.put_namespace("user", policy_from({"profile": "username"}))
     assert names.register("user:Alice", "me")
     assert names.register("user:alice").refusal is Refusal.TAKEN
@@ -63,8 +61,7 @@ def test_policies_reservations_and_feeds_are_real(names: testing.MemoryStore) ->
     assert [record.name for record in names.list("user:")] == ["user:alice"]
 
 
-def test_a_planned_failure_waits_for_the_call_that_it_is_for(names: testing.MemoryStore) -> None:
-    """And the calls behind it are answered."""
+def test_a_planned_failure_affects_only_its_own_call(names: testing.MemoryStore) -> None:
     names.fail_next("taken")
     names.fail_next("unknown", applied=True)
     assert "user:a" not in names

@@ -28,18 +28,17 @@ def refusal(config: TlsConfig, cluster_name: str = "test", node_id: str = "n1") 
     return caught.value.message
 
 
-def test_an_issued_certificate_is_taken(authority: Authority) -> None:
-    """What the product's own authority makes, the product accepts, odd names included."""
+def test_an_issued_certificate_is_accepted(authority: Authority) -> None:
     for cluster_name, node_id in (("test", "n1"), ("my cluster/ü", "n 1")):
         contexts = load_contexts(authority.issue(node_id, cluster_name), cluster_name, node_id)
         assert contexts.server.minimum_version == ssl.TLSVersion.TLSv1_3
 
 
 @pytest.mark.parametrize("key", ("certificate", "key", "authority"))
-def test_a_file_that_is_missing_or_not_pem_is_named(
+def test_a_missing_or_invalid_pem_file_is_reported(
     authority: Authority, tmp_path: Path, key: str
 ) -> None:
-    """With its configuration key and its path, not by a traceback of the TLS library."""
+    """The error has the configuration key and the path."""
     wrong = tmp_path / "wrong.pem"
     config = dataclasses.replace(authority.issue("n1"), **{key: wrong})
     assert f"tls.{key} {wrong}: No such file" in refusal(config)
@@ -48,19 +47,17 @@ def test_a_file_that_is_missing_or_not_pem_is_named(
     assert "PEM" in refusal(config)
 
 
-def test_files_that_do_not_belong_together_are_refused(
+def test_mismatched_key_certificate_and_authority_are_refused(
     authority: Authority, tmp_path: Path
 ) -> None:
-    """The key of another certificate; or another authority, which its peers would refuse too."""
     config, other = authority.issue("n1"), Authority(tmp_path).issue("n1")
     assert "not the key of tls.certificate" in refusal(dataclasses.replace(config, key=other.key))
     assert "would not accept it" in refusal(dataclasses.replace(config, authority=other.authority))
 
 
-def test_an_encrypted_key_is_refused_and_nobody_is_asked_for_a_password(
+def test_an_encrypted_key_is_refused_without_a_password_prompt(
     authority: Authority,
 ) -> None:
-    """Neither a server nor a client may wait for a terminal."""
     from cryptography.hazmat.primitives import serialization
 
     config = authority.issue("n1")
@@ -78,8 +75,7 @@ def test_an_encrypted_key_is_refused_and_nobody_is_asked_for_a_password(
         NameStore("localhost:7101", tls=config.authority, certificate=files)
 
 
-def test_certificates_out_of_their_time_are_refused(authority: Authority) -> None:
-    """Better now than when the first peer is dialed."""
+def test_certificates_outside_their_validity_period_are_refused(authority: Authority) -> None:
     now, day = dt.datetime.now(dt.UTC), dt.timedelta(days=1)
     for start, problem in ((now - 3 * day, "expired"), (now + day, "not yet valid")):
         config = issue_certificate(
@@ -89,7 +85,7 @@ def test_certificates_out_of_their_time_are_refused(authority: Authority) -> Non
 
 
 def test_a_certificate_that_names_another_node_or_cluster_is_refused(authority: Authority) -> None:
-    """The sentence holds the name that is there and the one that is needed."""
+    """The error shows the actual and the expected name."""
     message = refusal(authority.issue("n2"))
     assert "namestore://test/n2" in message
     assert "needs exactly namestore://test/n1" in message
@@ -112,7 +108,7 @@ def test_a_half_replaced_certificate_is_not_used(authority: Authority) -> None:
 def test_a_certificate_that_is_not_valid_yet_is_used_later(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Though its files do not change any more."""
+    """The node picks it up although its files do not change again."""
     config, now = authority.issue("n1"), time.monotonic()
     certificate = node_certificate(config, "test", "n1")
     old = certificate.current()
@@ -125,21 +121,20 @@ def test_a_certificate_that_is_not_valid_yet_is_used_later(
     assert certificate.current() is not old
 
 
-def test_a_node_uri_escapes_what_separates() -> None:
+def test_a_node_uri_escapes_separators() -> None:
     """No cluster and node can be named so that they look like two others."""
     assert node_uri("a/b", "c") == "namestore://a%2Fb/c"
     assert node_uri("a", "b/c") == "namestore://a/b%2Fc"
 
 
-def test_private_keys_are_their_owners_only(authority: Authority) -> None:
-    """From the moment they exist."""
+def test_private_keys_are_readable_only_by_their_owner(authority: Authority) -> None:
     config = authority.issue("n1")
     for path in (config.key, authority.directory / "authority.key"):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-def test_an_authority_is_made_once(authority: Authority, tmp_path: Path) -> None:
-    """Making it again keeps it; half of one, or none, is an error that says so."""
+def test_an_authority_is_created_once(authority: Authority, tmp_path: Path) -> None:
+    """Creating it again keeps it. A missing file is an error."""
     before = authority.certificate.read_bytes()
     assert make_authority(authority.directory).read_bytes() == before
     (authority.directory / "authority.key").unlink()
@@ -150,7 +145,7 @@ def test_an_authority_is_made_once(authority: Authority, tmp_path: Path) -> None
 
 
 def test_an_authority_that_is_being_replaced_still_signs(tmp_path: Path) -> None:
-    """With the certificate that belongs to its key, whatever others are in the file."""
+    """It uses the certificate that matches its key."""
     authority = Authority(tmp_path / "ours")
     ours = authority.certificate.read_bytes()
     foreign = Authority(tmp_path / "foreign").certificate.read_bytes()

@@ -56,8 +56,9 @@ def _is_within(inner: ReadableSpan, outer: ReadableSpan) -> bool:
     return list(times) == sorted(times, key=lambda time_ns: time_ns or 0)
 
 
-def test_a_trace_shows_the_way_of_a_register(tmp_path: Path, spans: InMemorySpanExporter) -> None:
-    """Application, client, follower, leader, its disk and the other nodes, in their order."""
+def test_a_trace_shows_the_path_of_a_register_call(
+    tmp_path: Path, spans: InMemorySpanExporter
+) -> None:
     ids = ("n1", "n2", "n3")
     nodes = tuple(
         NodeConfig(node_id, "127.0.0.1:0", f"127.0.0.1:{port}", tmp_path / node_id)
@@ -95,8 +96,9 @@ def test_a_trace_shows_the_way_of_a_register(tmp_path: Path, spans: InMemorySpan
     assert sync.end_time == commit.start_time
 
 
-def test_http_callers_send_the_same_header(node: ServedNode, spans: InMemorySpanExporter) -> None:
-    """Unless its flag says that the trace is not sampled."""
+def test_http_callers_are_traced_by_the_same_header(
+    node: ServedNode, spans: InMemorySpanExporter
+) -> None:
     with NameStore(node.endpoint, timeout=60) as names:
         names.register("user:first")
     for name, flag in (("alice", "01"), ("bob", "00")):
@@ -134,7 +136,6 @@ class _Instrumentation(grpc.aio.ServerInterceptor):
 def test_other_calls_are_not_traced(
     tmp_path: Path, spans: InMemorySpanExporter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Neither with the call that began their session, nor with the session."""
     server, instrumentation = grpc.aio.server, _Instrumentation()
 
     def instrumented(**options: Any) -> grpc.aio.Server:
@@ -156,7 +157,6 @@ def test_other_calls_are_not_traced(
 
 
 def test_failed_attempts_are_events_of_the_call(spans: InMemorySpanExporter) -> None:
-    """So that it shows why a call took long."""
     scene = Scene()
     scene.nodes["a:1"].script = [Silence.LOST]
     with trace.get_tracer("application").start_as_current_span("sign-up"):

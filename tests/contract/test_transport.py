@@ -44,7 +44,6 @@ def chunk(offset: int, data: bytes) -> dict[str, object]:
 
 
 def test_messages_arrive_in_the_order_sent_in_both_directions(stage: Stage, tls: Issue) -> None:
-    """While a connection lasts, everything sent arrives once and in order."""
     a, b = stage.pair(tls=tls)
     for term in range(500):
         assert a.send("n2", removed(term))
@@ -54,8 +53,8 @@ def test_messages_arrive_in_the_order_sent_in_both_directions(stage: Stage, tls:
     assert a.changes == [("up", "n2")]
 
 
-def test_a_peer_whose_process_has_ended_is_known_by_its_host(stage: Stage, tls: Issue) -> None:
-    """Which refuses connections; that is over once somebody listens there again."""
+def test_a_refused_connection_marks_a_peer_as_ended(stage: Stage, tls: Issue) -> None:
+    """The mark is cleared once the peer listens again."""
     a, b = stage.pair(tls=tls, connect_retry_ms=50)
     address = b.address
     assert not a.transport.has_ended("n2")
@@ -68,7 +67,6 @@ def test_a_peer_whose_process_has_ended_is_known_by_its_host(stage: Stage, tls: 
 
 
 def test_a_peer_has_not_ended_while_one_of_its_addresses_is_silent(stage: Stage) -> None:
-    """A host may have several, and a process that stands still refuses nothing."""
     with socket.create_server(("127.0.0.2", 0)) as silent:
         port = silent.getsockname()[1]
         found = [SocketAddress(socket.AF_INET, (host, port)) for host in ("127.0.0.1", "127.0.0.2")]
@@ -89,8 +87,9 @@ def test_a_peer_has_not_ended_while_one_of_its_addresses_is_silent(stage: Stage)
     stage.until(lambda: a.transport.has_ended("n2"))
 
 
-def test_a_peer_that_does_not_read_fills_its_queue_and_no_more(stage: Stage, tls: Issue) -> None:
-    """`send` says no at the bound; when the peer reads again, what was queued arrives in order."""
+def test_the_queue_of_a_blocked_peer_is_bounded(stage: Stage, tls: Issue) -> None:
+    """`send` returns false at the limit. Queued messages arrive in order once the peer reads
+    again."""
     limits = TransportLimits(queue_bytes_max=300_000)
     a, b = stage.pair(tls=tls, limits=limits)
     sent, node, data = 0, Node("n2"), bytes(50_000)
@@ -107,14 +106,12 @@ def test_a_peer_that_does_not_read_fills_its_queue_and_no_more(stage: Stage, tls
     assert a.changes == [("up", "n2")]
 
 
-def test_without_tls_only_loopback_is_listened_on() -> None:
-    """Anybody who reaches an unencrypted port could speak for a node."""
+def test_listening_without_tls_requires_loopback() -> None:
     with pytest.raises(ConfigError, match=r"0\.0\.0\.0.*allow_insecure_network"):
         Station("n1", listen="0.0.0.0:0")
 
 
-def test_without_tls_only_loopback_is_dialed(stage: Stage) -> None:
-    """The reason for not connecting can be read."""
+def test_dialing_without_tls_requires_loopback(stage: Stage) -> None:
     station = stage.station("n1", peers={"n2": "192.0.2.1:7201"})
     station.transport.addNode(Node("n2"))
     stage.until(lambda: "n2" in station.transport.refusals)
@@ -128,8 +125,8 @@ def test_an_address_is_host_and_port(address: str) -> None:
         Station("n1", peers={"n2": address})
 
 
-def test_a_host_name_is_looked_up_anew_for_every_dial_and_never_in_poll(stage: Stage) -> None:
-    """A slow name server holds up nobody, and an address that moved is found."""
+def test_host_names_are_resolved_for_every_dial_and_never_in_poll(stage: Stage) -> None:
+    """A slow name server blocks nothing, and a changed address is found."""
     b = stage.station("n2")
     threads: list[str] = []
     answers: list[list[SocketAddress]] = [[], [SocketAddress(2, ("127.0.0.1", b.port))]]
@@ -147,7 +144,7 @@ def test_a_host_name_is_looked_up_anew_for_every_dial_and_never_in_poll(stage: S
     assert threads == ["resolve somewhere", "resolve somewhere"]
 
 
-def test_a_name_is_looked_up_again_where_no_thread_was_to_be_had(
+def test_name_resolution_is_retried_if_no_thread_could_start(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A machine that is short of threads for a moment does not end the node."""
@@ -210,7 +207,6 @@ def test_the_newer_of_two_connections_stays(stage: Stage) -> None:
 
 
 def test_a_dropped_node_is_closed_in_both_directions_without_a_callback(stage: Stage) -> None:
-    """The engine asked for it, so it need not be told; the peer sees it go and is not dialed."""
     a, b = stage.pair()
     a.transport.dropNode(Node("n2"))
     assert not a.send("n2", removed(1))
@@ -220,9 +216,8 @@ def test_a_dropped_node_is_closed_in_both_directions_without_a_callback(stage: S
 
 
 @pytest.mark.parametrize("busy", (False, True))
-def test_a_peer_that_answers_no_pings_is_given_up(stage: Stage, busy: bool) -> None:
-    """A process that hangs keeps its connections open; only its silence tells. What is sent to it
-    meanwhile leaves, as kernels take it in, for hours."""
+def test_a_peer_that_answers_no_pings_is_disconnected(stage: Stage, busy: bool) -> None:
+    """A hanging process keeps its connections open, so only its silence reveals it."""
     now = [0.0]
     a, b = stage.pair(clock=lambda: now[0])
     stage.stations.remove(b)
@@ -235,7 +230,7 @@ def test_a_peer_that_answers_no_pings_is_given_up(stage: Stage, busy: bool) -> N
     b.transport.destroy()
 
 
-def test_a_pause_of_ones_own_does_not_look_like_a_dead_peer(stage: Stage) -> None:
+def test_a_local_pause_does_not_look_like_a_dead_peer(stage: Stage) -> None:
     """Pings keep a quiet connection; after a long stall the time of the stall does not count."""
     now = [0.0]
     a, b = stage.pair(clock=lambda: now[0])

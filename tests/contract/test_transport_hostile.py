@@ -90,7 +90,6 @@ GARBAGE = {
 
 
 def test_pickles_are_never_loaded(stage: Stage, attackers: list[Attacker], tmp_path: Path) -> None:
-    """Neither before nor after a hello does anything that arrives get executed."""
     a, b = stage.pair()
     bomb = pickle.dumps(Bomb(tmp_path / "executed"))
     for payload in (bomb, frame(bomb), greeting_frame(hello_of("n9")) + frame(bomb)):
@@ -133,7 +132,7 @@ def test_garbage_closes_its_connection(
 
 
 def test_declared_lengths_reserve_no_memory(stage: Stage, attackers: list[Attacker]) -> None:
-    """A peer that announces 16 MiB and sends a little is held at the little."""
+    """A peer that announces 16 MiB and sends a few bytes costs only those bytes."""
     a, b = stage.pair()
     tracemalloc.start()
     for number in range(20):
@@ -147,10 +146,9 @@ def test_declared_lengths_reserve_no_memory(stage: Stage, attackers: list[Attack
 
 
 @pytest.mark.parametrize("encrypted", (False, True), ids=["clear", "tls"])
-def test_half_a_handshake_left_open_is_ended(
+def test_an_incomplete_hello_times_out(
     stage: Stage, attackers: list[Attacker], authority: Authority, encrypted: bool
 ) -> None:
-    """Silence, and a hello that comes byte by byte, end with the time a greeting may take."""
     now = [0.0]
     tls = authority.issue if encrypted else None
     limits = TransportLimits(peer_timeout_ms=10_000_000)
@@ -167,8 +165,10 @@ def test_half_a_handshake_left_open_is_ended(
     assert_honest_peers_talk(stage, a, b)
 
 
-def test_a_crowd_of_strangers_keeps_no_peer_out(stage: Stage, attackers: list[Attacker]) -> None:
-    """There are only so many connections without a hello; the oldest gives way to a new one."""
+def test_unknown_connections_cannot_lock_out_a_peer(
+    stage: Stage, attackers: list[Attacker]
+) -> None:
+    """Connections without a hello are limited, and the oldest is closed first."""
     a, b = stage.pair(limits=TransportLimits(strangers_max=8))
     attackers += [Attacker(a) for _ in range(30)]
     stage.until(lambda: sum(attacker.thrown_out for attacker in attackers) == 22)
@@ -179,7 +179,6 @@ def test_a_crowd_of_strangers_keeps_no_peer_out(stage: Stage, attackers: list[At
 
 
 def test_only_listening_links_carry_messages_to_the_engine(stage: Stage) -> None:
-    """Each side's schema holds what that side may say, no more."""
     assert ACCEPTED.decode(b"\x91\x03") == {"type": "ping"}
     a, b = stage.pair()
     link = b.transport._acceptor.incoming["n1"]

@@ -24,8 +24,7 @@ def refused(stage: Stage, a: Station, b: Station) -> str:
     return b.transport.refusals[a.node_id]
 
 
-def test_the_reason_of_a_refusal_reaches_the_refused(stage: Stage) -> None:
-    """Whoever is not let in can read why; once let in, the reason is forgotten."""
+def test_a_refused_peer_learns_the_reason(stage: Stage) -> None:
     a, b = stage.station("n1"), stage.station("n2")
     a.verdicts["n2"] = "no member of this cluster"
     assert refused(stage, a, b) == "no member of this cluster"
@@ -44,7 +43,7 @@ def test_another_cluster_and_unreadable_formats_are_refused(stage: Stage) -> Non
 
 
 def test_a_wrong_node_behind_an_address_is_refused(stage: Stage) -> None:
-    """Addresses swapped in a configuration connect nobody under a wrong name."""
+    """Swapped addresses in a configuration do not connect a node under the wrong id."""
     a, b = stage.station("n1"), stage.station("n2")
     b.transport.set_address("n3", a.address)
     b.transport.addNode(Node("n3"))
@@ -69,7 +68,6 @@ def test_the_certificate_of_another_node_is_refused(stage: Stage, authority: Aut
 
 
 def test_another_authority_is_refused(stage: Stage, authority: Authority, tmp_path: Path) -> None:
-    """A certificate that anybody could have made proves nothing; both sides say so."""
     a, b = stage.pair(tls=authority.issue)
     c = stage.station("n3", tls=Authority(tmp_path).issue("n3"))
     assert "certificate is not accepted" in refused(stage, a, c)
@@ -93,8 +91,7 @@ def test_a_new_authority_is_trusted_without_a_restart(
     stage.until(lambda: b.sees("n1"))
 
 
-def test_a_node_without_tls_and_one_with_do_not_meet(stage: Stage, authority: Authority) -> None:
-    """Neither side falls back to talking in the clear."""
+def test_nodes_with_and_without_tls_do_not_connect(stage: Stage, authority: Authority) -> None:
     a, b = stage.station("n1", tls=authority.issue("n1")), stage.station("n2")
     a.meet(b)
     b.meet(a)

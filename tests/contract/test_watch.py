@@ -43,7 +43,7 @@ def told(feed: Feed, count: int) -> list[tuple[int, str, str | None]]:
 
 
 def test_a_feed_has_begun_when_the_call_returns(store: NameStore) -> None:
-    """What is done next is in it, what was done before is not."""
+    """It contains later changes, but not earlier ones."""
     store.register("user:before")
     with store.watch() as feed:
         assert feed.revision == 1
@@ -53,8 +53,7 @@ def test_a_feed_has_begun_when_the_call_returns(store: NameStore) -> None:
     assert event.record == store.lookup("user:after")
 
 
-def test_every_kind_of_change_is_told(store: NameStore) -> None:
-    """Under its name, with the record and what else belongs to it."""
+def test_every_kind_of_change_has_an_event(store: NameStore) -> None:
     with store.watch("user:") as feed:
         store.register("user:a", "ann", ttl=600)
         store.confirm("user:a", "ann")
@@ -82,8 +81,7 @@ def test_every_kind_of_change_is_told(store: NameStore) -> None:
     assert [record.expire_time is None for record in records] == [False] + [True] * 6
 
 
-def test_what_was_missed_is_told_squashed_or_not(store: NameStore) -> None:
-    """From a revision on; squashed, each name as it stands, and from then on every change."""
+def test_missed_changes_are_sent_in_full_or_squashed(store: NameStore) -> None:
     for _ in range(3):
         store.register("user:a")
         store.release("user:a")
@@ -98,8 +96,7 @@ def test_what_was_missed_is_told_squashed_or_not(store: NameStore) -> None:
         assert feed.caught_up
 
 
-def test_a_copy_that_follows_equals_the_registry(store: NameStore) -> None:
-    """A picture, then the feed from its revision on: nothing between them, nothing twice."""
+def test_an_export_and_its_feed_reproduce_the_registry(store: NameStore) -> None:
     names = [f"user:{number:04}" for number in range(1500)]
     assert all(store.register_many(names, "ann", timeout=WAIT))
     with store.export("user:") as export:
@@ -119,8 +116,7 @@ def test_a_copy_that_follows_equals_the_registry(store: NameStore) -> None:
     assert copy == {record.name: record for record in store.list("user:")}
 
 
-def test_a_pending_wait_is_ended_by_another_thread(store: NameStore) -> None:
-    """Whoever waits finds the feed at its end; and a closed feed stays closed."""
+def test_another_thread_can_close_a_waiting_feed(store: NameStore) -> None:
     feed = store.watch()
     with ThreadPoolExecutor(1) as waiter:
         waiting = waiter.submit(list, feed)
@@ -132,7 +128,7 @@ def test_a_pending_wait_is_ended_by_another_thread(store: NameStore) -> None:
 
 
 def test_closing_the_client_ends_its_feeds(store: NameStore) -> None:
-    """Whoever waits is told that there is no client any more."""
+    """A waiting caller gets an error that the client is closed."""
     feed = store.watch()
     with ThreadPoolExecutor(1) as waiter:
         waiting = waiter.submit(next, feed)
@@ -141,8 +137,7 @@ def test_closing_the_client_ends_its_feeds(store: NameStore) -> None:
             waiting.result(WAIT)
 
 
-def test_two_threads_do_not_wait_for_one_feed(store: NameStore) -> None:
-    """Each would get some of the events: that is refused, and harms neither."""
+def test_two_threads_cannot_wait_for_one_feed(store: NameStore) -> None:
     feed = store.watch()
     with ThreadPoolExecutor(1) as waiter:
         waiting = waiter.submit(next, feed)
@@ -154,8 +149,7 @@ def test_two_threads_do_not_wait_for_one_feed(store: NameStore) -> None:
     feed.close()
 
 
-def test_a_forgotten_feed_holds_no_stream(node: ServedNode) -> None:
-    """Who leaves a loop without closing keeps no place at the node."""
+def test_an_abandoned_feed_closes_its_stream(node: ServedNode) -> None:
     with NameStore(node.endpoint, timeout=WAIT) as store:
         for number in range(3):
             store.register(f"user:{number}")
@@ -164,7 +158,7 @@ def test_a_forgotten_feed_holds_no_stream(node: ServedNode) -> None:
         eventually(lambda: not watchers(store), "nobody watches any more")
 
 
-def test_asyncio_begins_where_it_is_entered(tmp_path: Path) -> None:
+def test_an_asyncio_feed_starts_when_it_is_entered(tmp_path: Path) -> None:
     """Giving up waiting loses nothing; leaving the block ends it."""
 
     async def use() -> None:
@@ -185,8 +179,7 @@ def test_asyncio_begins_where_it_is_entered(tmp_path: Path) -> None:
     asyncio.run(use())
 
 
-def test_a_broken_connection_is_not_noticed(node: ServedNode) -> None:
-    """Cut again and again: every change once, in order."""
+def test_a_feed_survives_broken_connections(node: ServedNode) -> None:
     with (
         Proxy(node.endpoint) as proxy,
         NameStore(node.endpoint, timeout=WAIT) as writer,
@@ -205,8 +198,7 @@ def test_a_broken_connection_is_not_noticed(node: ServedNode) -> None:
         feed.close()
 
 
-def test_a_bare_stub_is_sent_changes_only(node: ServedNode) -> None:
-    """Without asking for more; what it does after the headers came is in the feed."""
+def test_a_plain_stub_receives_only_changes(node: ServedNode) -> None:
     with grpc.insecure_channel(node.endpoint) as channel:
         stub = NameRegistryStub(channel)
         stub.Register(pb.RegisterRequest(name="user:before"))
@@ -224,10 +216,9 @@ def test_a_bare_stub_is_sent_changes_only(node: ServedNode) -> None:
         assert caught.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
 
 
-def test_who_takes_nothing_is_cut_off_and_may_go_on(
+def test_a_watcher_that_does_not_read_is_disconnected_and_can_resume(
     node: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node keeps nothing for a watcher who does not read: it says so, and nobody else waits."""
     monkeypatch.setattr(servicers, "STALLED_S_MAX", 0.3)
     monkeypatch.setattr(servicers, "READ_BYTES_PER_S_MIN", inf)
     monkeypatch.setattr(connection, "_STREAM_BYTES", 70_000)
@@ -273,7 +264,7 @@ def register_and_read(store: NameStore, process: Any, number: int) -> None:
 
 
 def test_the_command_prints_changes_as_they_come(watching: tuple[NameStore, Any]) -> None:
-    """Also into a pipe. After Ctrl-C, it prints the revision from which to continue."""
+    """This also holds for a pipe. After Ctrl-C, it prints the revision from which to continue."""
     store, process = watching
     register_and_read(store, process, 2)
     process.send_signal(signal.SIGINT)
@@ -284,7 +275,6 @@ def test_the_command_prints_changes_as_they_come(watching: tuple[NameStore, Any]
 
 @pytest.mark.parametrize("pause", (0.0, 0.002, 0.05))
 def test_a_second_interrupt_ends_the_command(watching: tuple[NameStore, Any], pause: float) -> None:
-    """Whenever it comes, as when a group of processes gets the signal twice."""
     _, process = watching
     process.send_signal(signal.SIGINT)
     time.sleep(pause)  # varies where the second signal meets the command
@@ -293,8 +283,7 @@ def test_a_second_interrupt_ends_the_command(watching: tuple[NameStore, Any], pa
     assert "Traceback" not in process.stderr.read()
 
 
-def test_the_command_ends_when_nobody_reads(watching: tuple[NameStore, Any]) -> None:
-    """At the next change, and silently, as tools in a pipeline do."""
+def test_the_command_exits_silently_on_a_broken_pipe(watching: tuple[NameStore, Any]) -> None:
     store, process = watching
     process.stdout.close()
     store.register("user:2")
@@ -307,8 +296,7 @@ def watchers(store: NameStore) -> int:
     return status.node.watchers if status.node is not None else -1
 
 
-async def test_asyncio_begins_while_the_applications_threads_are_at_work(node: ServedNode) -> None:
-    """A feed does not wait for a place among them."""
+async def test_an_asyncio_feed_starts_while_the_default_executor_is_busy(node: ServedNode) -> None:
     going_on = threading.Event()
     loop = asyncio.get_running_loop()
     loop.set_default_executor(ThreadPoolExecutor(1))

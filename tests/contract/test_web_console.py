@@ -71,8 +71,7 @@ def guarded(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> I
             yield node
 
 
-def test_the_page_needs_nothing_from_elsewhere(node: ServedNode) -> None:
-    """All that its files name is served by the node, with headers that forbid anything else."""
+def test_the_page_loads_nothing_from_other_sites(node: ServedNode) -> None:
     found, left = set(), {"/"}
     with httpx.Client(base_url=node.http) as client:
         while left:
@@ -90,8 +89,7 @@ def test_the_page_needs_nothing_from_elsewhere(node: ServedNode) -> None:
     assert {"/console/main.js", "/console/style.css", "/console/sign-in.js"} <= found
 
 
-async def test_one_node_shows_all(node: ServedNode) -> None:
-    """Also one that does not answer."""
+async def test_one_node_shows_all_nodes(node: ServedNode) -> None:
     async with aio.NameStore(node.endpoint, timeout=30) as names:
         assert not await names.contains("user:a")  # it has started
     with socket.socket() as closed:
@@ -115,8 +113,9 @@ async def test_one_node_shows_all(node: ServedNode) -> None:
     }
 
 
-def test_a_node_asks_only_its_own_providers(guarded: ServedNode, authority: Authority) -> None:
-    """Strangers may ask it to exchange a code, but cannot choose with whom."""
+def test_a_node_contacts_only_its_configured_providers(
+    guarded: ServedNode, authority: Authority
+) -> None:
     trusted = ssl.create_default_context(cafile=authority.certificate)
     with httpx.Client(base_url=guarded.http, verify=trusted) as client:
         (provider,) = client.get("/console/providers").json()
@@ -126,7 +125,7 @@ def test_a_node_asks_only_its_own_providers(guarded: ServedNode, authority: Auth
 
 
 def test_the_console_reads_bodies_as_the_api_does(node: ServedNode) -> None:
-    """Strangers may send some of them. They neither hold up the node nor count as its faults."""
+    """Some routes need no token. Bad bodies neither block the node nor count as its errors."""
     trial = b'{"namespace": {"policy": {}}, "labels": [%b]}'
     with httpx.Client(base_url=node.http, headers={"Content-Type": "application/json"}) as client:
         eventually(lambda: client.get("/readyz").status_code == 200, "it serves")
@@ -165,8 +164,7 @@ def search(page: Any, name: str) -> None:
     page.get_by_role("heading", name=name).wait_for()
 
 
-def test_the_console_answers_and_asks_before_it_changes(page: Any) -> None:
-    """In a browser, from signing in to signing out."""
+def test_the_console_shows_names_and_confirms_changes(page: Any) -> None:
     page.goto("/")
     page.get_by_label("Token").fill("••••")
     page.get_by_role("button", name="Sign in", exact=True).click()
@@ -215,7 +213,6 @@ def test_the_console_answers_and_asks_before_it_changes(page: Any) -> None:
 def test_people_sign_in_with_their_provider(
     page: Any, guarded: ServedNode, authority: Authority
 ) -> None:
-    """And see why a token is refused, or else what it allows: here, changes as they happen."""
     page.route("**/console/token", lambda route: route.fulfill(json={"token": "wrong"}))
     page.goto("/#/changes")
     page.get_by_role("button", name="Sign in with 127.0.0.1").click()
@@ -248,8 +245,8 @@ def test_people_sign_in_with_their_provider(
     ]
 
 
-def test_the_console_tells_the_truth_while_its_node_does_not_answer(page: Any) -> None:
-    """It says so, and shows no page of names under the number of another."""
+def test_the_console_reports_an_unreachable_node(page: Any) -> None:
+    """It never shows a page of names under the wrong page number."""
     sign_in(page, "operator")
     page.route("**/console/cluster", lambda route: None)  # neither yes nor no
     # The page waits 6 s before it says so.
@@ -266,8 +263,7 @@ def test_the_console_tells_the_truth_while_its_node_does_not_answer(page: Any) -
     assert page.get_by_text("1 to 50").count() == 0
 
 
-def test_the_console_shows_what_is_invisible_in_a_name(page: Any) -> None:
-    """Otherwise nobody could tell it from the name that it looks like."""
+def test_the_console_shows_invisible_characters_in_a_name(page: Any) -> None:
     sign_in(page, "operator")
     page.goto("/#/name/post:al%E2%80%8Bice")
     page.get_by_text("zero width space").wait_for()
@@ -277,8 +273,8 @@ def test_the_console_shows_what_is_invisible_in_a_name(page: Any) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("npm"), reason="needs npm, for axe-core")
-def test_everybody_can_use_the_console(page: Any, tmp_path: Path) -> None:
-    """axe-core finds nothing, on any page, in light and dark, on a screen and a phone."""
+def test_the_console_is_accessible(page: Any, tmp_path: Path) -> None:
+    """axe-core finds no violation on any page, in light and dark mode, on a desktop and a phone."""
     install = ["npm", "install", "--no-audit", "--no-fund", "axe-core@4"]
     subprocess.run(install, cwd=tmp_path, check=True, timeout=200, capture_output=True)
     axe = (tmp_path / "node_modules/axe-core/axe.min.js").read_text("utf-8")
@@ -307,7 +303,7 @@ def test_everybody_can_use_the_console(page: Any, tmp_path: Path) -> None:
     check("a dialog")
 
 
-def test_a_namespace_does_not_seem_free_of_rules_during_its_first_policy(page: Any) -> None:
+def test_the_console_shows_a_pending_first_policy(page: Any) -> None:
     """New names must satisfy the policy as soon as it is being applied."""
     sign_in(page, "operator")
     pending = {"profile": "USERNAME", "lookAlikes": True, "reserved": []}

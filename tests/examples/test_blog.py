@@ -29,7 +29,6 @@ def derived_slugs(idempotency_key: str, count: int) -> list[str]:
 
 
 def test_an_instance_is_configured_by_its_environment() -> None:
-    """So two instances can run the same code."""
     environment = {
         "BLOG_DATABASE_URL": "sqlite:///a.db",
         "NAMESTORE_ENDPOINTS": "a:1,b:2",
@@ -40,7 +39,7 @@ def test_an_instance_is_configured_by_its_environment() -> None:
 
 
 async def test_one_of_many_sign_ups_at_two_instances_is_granted(instances: Instances) -> None:
-    """Two databases that know nothing of each other, twenty callers, one username: one 201."""
+    """Twenty callers ask two instances with separate databases for one username."""
     answers = await asyncio.gather(
         *(instances[n % 2].post("/users", json={"username": "alice"}) for n in range(20))
     )
@@ -53,7 +52,6 @@ async def test_one_of_many_sign_ups_at_two_instances_is_granted(instances: Insta
 
 
 async def test_a_chosen_slug_that_is_taken_is_refused(instances: Instances) -> None:
-    """409 at either instance: the author is told who holds it, and to choose another."""
     alice = (await instances[0].post("/users", json={"username": "alice"})).json()
     post = {**POST, "slug": "hello", "author": "alice"}
     first = await instances[0].post("/posts", json=post)
@@ -69,7 +67,6 @@ async def test_a_chosen_slug_that_is_taken_is_refused(instances: Instances) -> N
 
 
 async def test_an_author_from_another_instance_is_known(instances: Instances) -> None:
-    """Whose name it is, namestore knows before the user's row has come over; strangers get 422."""
     await instances[0].post("/users", json={"username": "alice"})
     known = await instances[1].post("/posts", json={**POST, "slug": "far", "author": "alice"})
     assert (known.status_code, known.json()["author"]) == (201, "alice")
@@ -78,7 +75,6 @@ async def test_an_author_from_another_instance_is_known(instances: Instances) ->
 
 
 async def test_anonymous_posts_get_a_sha(instances: Instances) -> None:
-    """Forty hexadecimal digits each, and no two alike."""
     answers = await asyncio.gather(*(instances[n % 2].post("/posts", json=POST) for n in range(10)))
     slugs = [answer.json()["slug"] for answer in answers]
     assert all(re.fullmatch("[0-9a-f]{40}", slug) for slug in slugs)
@@ -108,15 +104,13 @@ async def test_a_sha_that_is_taken_is_regenerated(
 async def test_a_request_sent_again_gets_the_same_answer(
     instances: Instances, route: str, content: dict[str, Any]
 ) -> None:
-    """Under one Idempotency-Key everything is done once, at the same instance or the other."""
     sends = [instances[n % 2].post(route, json=content, headers=key("k")) for n in range(6)]
     answers = await asyncio.gather(*sends)
     assert {answer.status_code for answer in answers} == {201}
     assert len({answer.text for answer in answers}) == 1
 
 
-async def test_a_refusal_sent_again_stays_one(instances: Instances) -> None:
-    """A refused request is not tried anew under its old key, whatever has happened since."""
+async def test_a_repeated_request_gets_the_same_refusal(instances: Instances) -> None:
     await instances[0].post("/users", json={"username": "alice"})
     refused = [
         await instances[0].post("/users", json={"username": "alice"}, headers=key("k"))
@@ -127,8 +121,8 @@ async def test_a_refusal_sent_again_stays_one(instances: Instances) -> None:
 
 
 async def test_a_key_belongs_to_one_request(instances: Instances) -> None:
-    """The key of a sign-up sent with another one is a mistake, seen where it was used; and at the
-    other instance, whose database is its own here, if namestore refused the first one."""
+    """Reusing the key for another sign-up is an error at the same instance. The other instance
+    detects it only if namestore refused the first request."""
     await instances[0].post("/users", json={"username": "alice"}, headers=key("k"))
     answer = await instances[0].post("/users", json={"username": "bob"}, headers=key("k"))
     assert (answer.status_code, answer.json()["error"]) == (422, "idempotency_key_reused")
@@ -140,8 +134,7 @@ async def test_a_key_belongs_to_one_request(instances: Instances) -> None:
 
 
 @pytest.mark.parametrize("username", ("", "a\tb", "x" * 513, "é" * 300, "a\u0000b"))
-async def test_a_username_that_is_none_is_invalid(instances: Instances, username: str) -> None:
-    """422, whether this application finds it or namestore does; nothing is left pending."""
+async def test_an_invalid_username_gets_422(instances: Instances, username: str) -> None:
     answer = await instances[0].post("/users", json={"username": username}, headers=key("k"))
     assert answer.status_code == 422
     again = await instances[0].post("/users", json={"username": username}, headers=key("k"))

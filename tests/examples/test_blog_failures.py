@@ -95,7 +95,6 @@ async def read_once_there(client: httpx.AsyncClient, path: str) -> dict[str, Any
 async def test_a_crash_between_name_and_row_is_healed_by_the_next_start(
     names: FaultyNames, registry: NameStore, database_url: str, start_instance: StartInstance
 ) -> None:
-    """A name without a row: taken for everybody, until its own pending request is finished."""
     names.after = [Crash()]
     async with start_instance(database_url, names) as client:
         with pytest.raises(Crash):
@@ -116,7 +115,6 @@ async def test_a_crash_between_name_and_row_is_healed_by_the_next_start(
 async def test_a_database_that_fails_after_the_name_is_healed(
     registry: NameStore, database_url: str, start_instance: StartInstance
 ) -> None:
-    """503, as long as the row cannot be written; then the retry writes it."""
     async with start_instance(database_url, registry, heal_seconds=0.01) as client:
         with failing_statements("INSERT INTO users"):
             answer = await client.post("/users", json=ALICE, headers=KEY)
@@ -125,10 +123,9 @@ async def test_a_database_that_fails_after_the_name_is_healed(
         await read_once_there(client, "/users/alice")
 
 
-async def test_a_lost_answer_is_asked_for_again_under_the_same_id(
+async def test_a_lost_answer_is_retried_with_the_same_id(
     names: FaultyNames, database_url: str, start_instance: StartInstance
 ) -> None:
-    """The name was granted and the answer lost: the second attempt hears "granted" as well."""
     names.after = [OutcomeUnknown("lost")]
     async with start_instance(database_url, names) as client:
         assert (await client.post("/users", json=ALICE)).status_code == 201
@@ -140,10 +137,8 @@ async def test_a_lost_answer_is_asked_for_again_under_the_same_id(
 async def test_an_outcome_that_stays_unknown_is_finished_later(
     names: FaultyNames, database_url: str, start_instance: StartInstance, second: Exception
 ) -> None:
-    """503 with the key to retry under; the request stays pending, and is healed without a retry.
-
-    A second attempt that certainly did nothing does not make the first one known.
-    """
+    """The answer is 503 with the key for a retry. The request stays pending and is completed
+    without a retry, even if a second attempt certainly did nothing."""
     names.before, names.after = [None, second], [OutcomeUnknown("lost")]
     async with start_instance(database_url, names) as client:
         answer = await client.post("/users", json=ALICE)
@@ -154,10 +149,9 @@ async def test_an_outcome_that_stays_unknown_is_finished_later(
         await read_once_there(client, "/users/alice")
 
 
-async def test_what_certainly_was_not_done_is_not_done_later(
+async def test_a_request_reported_as_not_done_is_never_completed_later(
     names: FaultyNames, registry: NameStore, database_url: str, start_instance: StartInstance
 ) -> None:
-    """503 says that nothing was done, and no healing makes a liar of it; a retry is served."""
     names.before = [NoQuorum("two of three are away"), Crash()]
     async with start_instance(database_url, names) as client:
         answer = await client.post("/users", json=ALICE, headers=KEY)
@@ -172,10 +166,9 @@ async def test_what_certainly_was_not_done_is_not_done_later(
         assert (await client.post("/users", json=ALICE, headers=KEY)).status_code == 201
 
 
-async def test_a_namestore_that_is_away_costs_a_request_its_timeout_and_no_more(
+async def test_an_unreachable_namestore_costs_a_request_only_its_timeout(
     database_url: str, start_instance: StartInstance
 ) -> None:
-    """No endpoint answers: 503 with Retry-After, and reading the blog goes on meanwhile."""
     async with start_instance(database_url, endpoints=closed_port(), timeout=0.3) as client:
         sign_up = asyncio.create_task(client.post("/users", json=ALICE))
         assert (await client.get("/users/alice")).status_code == 404

@@ -69,7 +69,7 @@ def registry(names: NameStore) -> dict[str, str]:
 def test_the_index_equals_the_registry(
     guide: dict[str, Any], names: NameStore, tmp_path: Path
 ) -> None:
-    """From a picture on, through every kind of change, stopped in between and begun again."""
+    """It starts from an export, follows every kind of change, and survives a restart."""
     path = tmp_path / "index.sqlite"
     names.register("user:before", "ann")
     keeper = Keeper(guide, names, path)
@@ -91,10 +91,9 @@ def test_the_index_equals_the_registry(
     keeper.stop()
 
 
-def test_an_index_that_was_away_too_long_begins_anew(
+def test_an_index_that_is_too_old_is_rebuilt(
     guide: dict[str, Any], names: NameStore, tmp_path: Path
 ) -> None:
-    """What is not kept any more is made up for by a new picture."""
     path = tmp_path / "index.sqlite"
     keeper = Keeper(guide, names, path)
     eventually(lambda: keeper.feeds, "it follows")
@@ -112,8 +111,9 @@ def test_an_index_that_was_away_too_long_begins_anew(
     keeper.stop()
 
 
-def test_the_quiet_index_moves_on(guide: dict[str, Any], tmp_path: Path) -> None:
-    """While only other names change, it notes how far it is."""
+def test_the_index_advances_while_only_other_names_change(
+    guide: dict[str, Any], tmp_path: Path
+) -> None:
 
     async def use() -> None:
         async with await embedded.open_async(tmp_path / "registry", timeout=WAIT) as names:

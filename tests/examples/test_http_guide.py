@@ -25,8 +25,7 @@ def without_times(output: str) -> Any:
     return json.loads(re.sub(r"\d{4}-\d\d-\d\dT[\d:.]+Z", "a time", output))
 
 
-def test_the_commands_print_what_is_shown(tmp_path: Path) -> None:
-    """But for the time."""
+def test_the_commands_print_what_the_guide_shows(tmp_path: Path) -> None:
     text = GUIDE.read_text()
     shown = re.findall(r"^\$ (curl .*)\n((?:\{.*\n)?)", text, re.MULTILINE)
     assert len(shown) >= 5

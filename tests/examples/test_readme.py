@@ -77,7 +77,6 @@ async def taken_by(names: namestore.aio.NameStore) -> str:
 
 @pytest.mark.slow
 def test_examples_pass_a_strict_type_checker(tmp_path: Path) -> None:
-    """Those of all documents."""
     for page in (README, *(README.parent / "docs").rglob("*.md")):
         programs: list[list[str]] = [[]]
         for code in examples(page):

@@ -53,7 +53,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def test_the_page_says_whether_a_username_is_free(site: str, browser: Any) -> None:
-    """While a person types, and why it is not."""
     page = browser.new_page(ignore_https_errors=True)
     page.goto(site)
     for username, verdict in {

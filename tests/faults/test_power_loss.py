@@ -24,7 +24,6 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Recorded:
 
 
 def test_power_loss_loses_no_acknowledged_name(recorded: Recorded, tmp_path: Path) -> None:
-    """Whether unsynced writes are lost, kept or torn, the registry starts with all of them."""
     assert lose_power(recorded, tmp_path, points=12, seed=2) > 60
 
 

@@ -130,14 +130,14 @@ def test_released_bytes_are_still_read(version: int) -> None:
         )
 
 
-def test_the_present_version_is_written_as_it_was() -> None:
+def test_the_current_version_writes_the_golden_bytes() -> None:
     """Another layout needs another version, which other members may not read yet."""
     assert ENTRY_VERSION == STATE_FORMAT == RELEASED[-1]
     assert _texts(life().log)["log"] == (FOLDER / f"log-{ENTRY_VERSION}.hex").read_text()
 
 
 def test_the_files_hold_every_command_and_every_kind_of_value() -> None:
-    """So that no format can change unseen."""
+    """Otherwise a format could change unnoticed."""
     registry = life()
     kinds = {type(decode_command(c)) for data in registry.log for c in decode_entry(data).commands}
     assert kinds == {*Command.__subclasses__(), *Change.__subclasses__()} - {Change}

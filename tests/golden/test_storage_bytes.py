@@ -61,7 +61,6 @@ def _bytes_of(name: str) -> bytes:
 
 @pytest.mark.parametrize(("name", "record"), _RECORDS.items())
 def test_log_records_keep_their_bytes(name: str, record: tuple[WalMeta, list[LogEntry]]) -> None:
-    """A released record is written the same, and read as what it was."""
     meta, entries = record
     data = _bytes_of(name)
     assert encode_record(_LOG_ID, _SEQUENCE, _PREVIOUS, meta, entries)[0] == data
@@ -74,7 +73,6 @@ def test_log_records_keep_their_bytes(name: str, record: tuple[WalMeta, list[Log
 
 
 def test_segment_head_and_mark_keep_their_bytes() -> None:
-    """What a segment begins with, and what says how far the log was durable."""
     head, mark = _bytes_of("wal-1-segment"), _bytes_of("wal-1-mark")
     assert encode_segment_head(_LOG_ID, _SEQUENCE) == head
     assert decode_segment_head(head) == (_LOG_ID, _SEQUENCE)
@@ -83,7 +81,6 @@ def test_segment_head_and_mark_keep_their_bytes() -> None:
 
 
 def test_a_released_data_directory_is_opened(tmp_path: Path) -> None:
-    """With everything in it, and it can be written to."""
     with tarfile.open(_DIRECTORY) as archive:
         if hasattr(tarfile, "data_filter"):  # not before Python 3.11.4
             archive.extraction_filter = tarfile.data_filter

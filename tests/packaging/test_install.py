@@ -81,7 +81,6 @@ def check_calls(commands: Path, directory: Path) -> None:
 
 
 def test_wheel_holds_the_package_and_the_protos(wheel: Path) -> None:
-    """All files, and nothing else."""
     files = {
         path.relative_to(base).as_posix()
         for base, directory in ((ROOT, ROOT / "namestore"), (ROOT / "protos", ROOT / "protos"))
@@ -100,12 +99,10 @@ def oldest() -> list[str]:
 
 
 def test_client_runs_on_the_oldest_packages(tmp_path: Path, wheel: Path) -> None:
-    """Without a warning."""
     check_calls(install(tmp_path / "env", wheel, *oldest()), tmp_path / "node")
 
 
 def test_client_is_small_and_runs_on_the_newest_packages(tmp_path: Path, wheel: Path) -> None:
-    """And what needs the server's packages says how to install them."""
     commands = install(tmp_path / "env", wheel)
     check_calls(commands, tmp_path / "node")
     (packages,) = (tmp_path / "env" / "lib").glob("python*/site-packages")

@@ -60,30 +60,27 @@ hostile = st.binary(max_size=60) | _values.map(msgpack.packb) | _tagged.map(msgp
 
 
 @given(commands)
-def test_command_reads_back(command: Command) -> None:
-    """Every command that can be made is encoded and decoded to itself."""
+def test_commands_round_trip(command: Command) -> None:
     assert decode_command(encode_command(command)) == command
 
 
 @given(st.lists(commands, max_size=5))
 def test_every_encodable_command_is_applied(batch: list[Command]) -> None:
-    """Applying is total: what encode_command lets through never stops a node."""
     registry = RegistryDriver()
     assert len(registry.apply(*batch)) == len(batch)
     assert registry.meta.name_count == len(registry.names())
 
 
 @given(st.integers(-(2**63) + 1, 2**63 - 1), st.lists(st.binary(max_size=9)))
-def test_entry_reads_back(time_ms: int, encoded: list[bytes]) -> None:
-    """Every entry that can be made is encoded and decoded to itself."""
+def test_entries_round_trip(time_ms: int, encoded: list[bytes]) -> None:
     read = decode_entry(encode_entry(Entry(time_ms, tuple(encoded))))
     assert (read.time_ms, list(read.commands)) == (time_ms, encoded)
 
 
 @pytest.mark.parametrize("kind", STORED)
 @given(data=st.data())
-def test_stored_value_reads_back(kind: Any, data: st.DataObject) -> None:
-    """Whole; with one more field, or without the first, it is refused."""
+def test_stored_values_round_trip(kind: Any, data: st.DataObject) -> None:
+    """A value with an extra or a missing field is refused."""
     value = data.draw(values_of(kind))
     encoded = values.encode(value)
     assert STORED[kind](encoded) == value
@@ -96,8 +93,7 @@ def test_stored_value_reads_back(kind: Any, data: st.DataObject) -> None:
 
 
 @given(values_of(values.StateMeta))
-def test_meta_reads_back(meta: values.StateMeta) -> None:
-    """Where the state stands is read back as written."""
+def test_meta_round_trips(meta: values.StateMeta) -> None:
     assert values.decode_meta(values.encode_meta(meta)) == meta
 
 
@@ -106,8 +102,7 @@ def test_meta_reads_back(meta: values.StateMeta) -> None:
 @example(b"\x91" * 3000)
 @example(b"\xdd\xff\xff\xff\xff")
 @example(b"\xc7\x0c\xff" + b"\xff" * 12)
-def test_decoders_end_in_a_value_or_in_their_own_exception(data: bytes) -> None:
-    """Damage and hostile peers meet an exception that says what was damaged, never another one."""
+def test_decoders_return_a_value_or_raise_their_own_exception(data: bytes) -> None:
     with suppress(MalformedCommand):
         command = decode_command(data)
         assert decode_command(encode_command(command)) == command
@@ -122,7 +117,6 @@ def test_decoders_end_in_a_value_or_in_their_own_exception(data: bytes) -> None:
 @example("user:\ud800")
 @example("user:\u0344")
 def test_normalized_name_is_idempotent_and_total(text: str) -> None:
-    """Any text is a name or an InvalidName; a canonical name is its own canonical form."""
     with suppress(InvalidName):
         name = normalized_name(text)
         assert normalized_name(name) == name

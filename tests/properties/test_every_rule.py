@@ -88,8 +88,7 @@ SCRIPT: tuple[Make | float | int | tuple[int, Make], ...] = (
 )
 
 
-def test_every_rule_is_as_the_model_says() -> None:
-    """Each verdict and each kind of event occurs, so no rule depends on luck to be tested."""
+def test_every_rule_matches_the_model() -> None:
     machine = RegistryMachine()
     seen: set[Verdict] = set()
     apply = machine.registry.apply

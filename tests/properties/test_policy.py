@@ -76,8 +76,7 @@ def _check_fixed_point(judge: Judge, name: str) -> None:
     assert all(key and len(key.encode()) <= SKELETON_BYTES_MAX for _, key in judged.keys)
 
 
-def test_names_kept_from_earlier_are_fixed_points() -> None:
-    """Whatever randomness finds is written down and never forgotten."""
+def test_names_from_earlier_failures_are_fixed_points() -> None:
     assert len(KEPT) > 20
     for judge in JUDGES:
         for name in KEPT:
@@ -88,8 +87,6 @@ def test_names_kept_from_earlier_are_fixed_points() -> None:
 @given(names | st.text(max_size=30))
 @example("")
 def test_canonical_forms_are_fixed_points(name: str) -> None:
-    """Under every profile: canonical once is canonical for good, and its keys with it. Any other
-    text ends in a refusal."""
     for judge in JUDGES:
         _check_fixed_point(judge, name)
 
@@ -109,7 +106,7 @@ def _as_seen(name: str) -> str:
 
 
 @pytest.mark.slow
-def test_of_ten_thousand_names_with_marks_no_two_that_look_alike_are_granted() -> None:
+def test_no_two_look_alikes_with_marks_are_granted() -> None:
     """A registry that grants by keys holds no two names with one skeleton, or one appearance."""
     judge = Judge(Policy(profile=Profile.USERNAME, look_alikes=True, reserved_shipped=True))
     marks = "".join(chr(code) for code in range(0x300, 0x370) if chr(code).isprintable())
@@ -137,16 +134,14 @@ def test_of_ten_thousand_names_with_marks_no_two_that_look_alike_are_granted() -
 @given(words)
 @example("\u0345")
 @example("\u1e9e\u0130")
-def test_folding_and_squeezing_once_is_enough(text: str) -> None:
-    """What is compared does not depend on how often it was prepared."""
+def test_folding_and_squeezing_are_idempotent(text: str) -> None:
     assert fold(fold(text)) == fold(text)
     assert squeeze(squeeze(text)) == squeeze(text)
     assert fold(text) == fold(text.upper().lower()) or not text.isascii()
 
 
 @given(words)
-def test_a_skeleton_depends_on_what_the_text_is_and_not_on_how_it_is_written(text: str) -> None:
-    """Canonically equivalent texts have one skeleton."""
+def test_canonically_equivalent_texts_have_one_skeleton(text: str) -> None:
     forms = {skeleton(unicodedata.normalize(form, text)) for form in ("NFC", "NFD")}
     assert forms == {skeleton(text)}
 
@@ -155,8 +150,7 @@ _reserved = st.lists(st.text(st.characters(exclude_categories=["Cs"]), min_size=
 
 
 @given(_reserved, names)
-def test_any_reserved_words_are_refused_or_found(reserved: list[str], name: str) -> None:
-    """A word that is no mistake keeps its own letters from being registered, and breaks nothing."""
+def test_any_reserved_word_is_invalid_or_matches_itself(reserved: list[str], name: str) -> None:
     try:
         judge = Judge(Policy(reserved=tuple(sorted(set(reserved)))))
     except InvalidRequest:

@@ -221,7 +221,6 @@ TestRegistryMachine.settings = settings(stateful_step_count=25)
 
 @given(st.lists(asks, max_size=25), st.data())
 def test_grouping_into_entries_changes_no_decision(batch: list[Ask], data: st.DataObject) -> None:
-    """However the leader cuts the stream of commands into entries, each is decided the same."""
     one_by_one, grouped, model = RegistryDriver(), RegistryDriver(), RegistryModel()
     made: list[Made] = []
     expected = []

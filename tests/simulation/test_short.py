@@ -109,7 +109,7 @@ def test_entries_of_a_term_may_differ_only_if_a_crash_undid_it(term_after_crash:
         watch.appends(host, [LogEntry(b"\x00second", 133, 7)])
 
 
-def test_a_death_between_reserve_and_confirm_burns_no_name() -> None:
+def test_a_crash_between_reserve_and_confirm_loses_no_name() -> None:
     """If an application dies between `reserve` and `confirm`, the name becomes free again.
 
     The test also kills nodes. Each name ends up free or with its holder. `run --set scene=sign-ups`
@@ -126,8 +126,7 @@ def test_a_death_between_reserve_and_confirm_burns_no_name() -> None:
     )
 
 
-def test_a_seed_is_one_run() -> None:
-    """A seed gives the same run in every process, whatever the hash seed and earlier runs."""
+def test_a_seed_always_gives_the_same_run() -> None:
     code = (
         "import sys\n"
         "from tests.simulation.attempt import attempt\n"
@@ -152,8 +151,8 @@ def test_a_seed_is_one_run() -> None:
     assert "trail" in printed[0][1]
 
 
-def test_every_scene_is_drawn() -> None:
-    """The seeds cover all scenes, and the printed arguments of a plan reproduce it."""
+def test_the_seeds_cover_every_scene() -> None:
+    """The printed arguments of a plan reproduce it."""
     assert {Plan.draw(seed).scene for seed in range(200)} == set(SCENES)
     settings = {"scene": "sign-ups", "clients": 1, "links.loss": 0.5, "every.kill": None}
     plan = Plan.draw(4).changed(settings)

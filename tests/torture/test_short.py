@@ -33,7 +33,7 @@ def _start(directory: Path, minutes: float, seed: int) -> subprocess.Popen[str]:
 
 
 def test_a_new_seed_finds_nothing(tmp_path: Path) -> None:
-    """Random faults for a while: the history of all callers is linearizable."""
+    """Under random faults, the history of all callers is linearizable."""
     seed = random.randrange(10**9)
     DRAWN.append(f"torture: seed {seed}")
     run = _start(tmp_path, 0.35, seed)
@@ -44,7 +44,6 @@ def test_a_new_seed_finds_nothing(tmp_path: Path) -> None:
 
 
 def test_an_interrupted_run_leaves_nothing(tmp_path: Path) -> None:
-    """Neither processes nor files, and its mounts were never visible outside."""
     run = _start(tmp_path, 5, 1)
     try:
         eventually(lambda: any(tmp_path.glob("*/diary")), "faults", timeout=90)

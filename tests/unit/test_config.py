@@ -53,7 +53,7 @@ def refusal(directory: Path, text: str | bytes) -> str:
     return caught.value.message
 
 
-def test_example_runs_as_it_stands_for_each_node() -> None:
+def test_the_example_configuration_is_valid_for_each_node() -> None:
     """cluster.example.toml is a cluster of three on loopback, and writes out the defaults."""
     config = load(EXAMPLE)
     assert [node.id for node in config.nodes] == ["n1", "n2", "n3"]
@@ -74,7 +74,6 @@ def test_certificates_are_followed_when_a_link_changes(tmp_path: Path) -> None:
 
 
 def test_a_node_waits_for_its_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a power failure it may start later. A supervisor restarts the node until then."""
     fail = Mock(
         side_effect=socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
     )
@@ -83,16 +82,14 @@ def test_a_node_waits_for_its_name_server(monkeypatch: pytest.MonkeyPatch) -> No
         claim("n1.example.org:7101", claims)
 
 
-def test_history_is_left_as_it_is_where_nothing_is_said(tmp_path: Path) -> None:
-    """A file without the section must not undo what another one set."""
+def test_a_missing_history_section_keeps_the_retention(tmp_path: Path) -> None:
     assert load(write(tmp_path, GOOD)).history is None
     assert load(write(tmp_path, GOOD + "[history]\ndays_max = 7\n")).history == HistoryConfig(
         days_max=7
     )
 
 
-def test_backups_have_a_place_an_interval_and_an_age(tmp_path: Path) -> None:
-    """Durations have a unit, and what could not be meant is refused."""
+def test_backups_have_a_destination_an_interval_and_a_retention(tmp_path: Path) -> None:
     backup = '[backup]\nto = "s3://bucket/names"\n'
     assert load(write(tmp_path, GOOD)).backup is None
     assert load(write(tmp_path, GOOD + backup)).backup == BackupConfig(
@@ -110,13 +107,11 @@ def test_backups_have_a_place_an_interval_and_an_age(tmp_path: Path) -> None:
 
 
 def test_load_takes_relative_paths_from_the_files_directory(tmp_path: Path) -> None:
-    """Where the process was started from changes nothing."""
     config = load(write(tmp_path, GOOD))
     assert config.node("n2").data_dir == tmp_path / "data" / "n2"
 
 
 def test_load_lets_nodes_on_two_hosts_share_ports_and_paths(tmp_path: Path) -> None:
-    """One file for machines that are set up alike."""
     text = '[cluster]\nname = "far"\n'
     for number in (1, 2):
         text += (
@@ -215,15 +210,13 @@ def test_load_lets_nodes_on_two_hosts_share_ports_and_paths(tmp_path: Path) -> N
 def test_load_refuses_with_key_value_and_remedy(
     tmp_path: Path, text: str | bytes, words: list[str]
 ) -> None:
-    """Each mistake gets a sentence that names the key, its value and what would be right."""
     message = refusal(tmp_path, text)
     assert "cluster.toml" in message
     for word in words:
         assert word in message
 
 
-def test_load_refuses_what_is_no_file(tmp_path: Path) -> None:
-    """A missing file and a directory are told apart."""
+def test_load_refuses_a_missing_file_or_a_directory(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="does not exist"):
         load(tmp_path / "none.toml")
     with pytest.raises(ConfigError, match="is a directory"):
@@ -231,10 +224,7 @@ def test_load_refuses_what_is_no_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("key", ("grpc", "raft", "http"))
-def test_check_node_refuses_to_serve_in_the_clear_on_an_open_network(
-    tmp_path: Path, key: str
-) -> None:
-    """Not loopback and no TLS: only if the operator says so."""
+def test_check_node_refuses_plain_text_on_an_open_network(tmp_path: Path, key: str) -> None:
     port = {"grpc": "7102", "raft": "7202", "http": "7302"}[key]
     text = f'{GOOD}http = "127.0.0.1:7302"\n'.replace(f"127.0.0.1:{port}", f"0.0.0.0:{port}")
     config = load(write(tmp_path, text))
@@ -271,7 +261,6 @@ def test_check_node_refuses_a_host_name_that_other_machines_cannot_reach(
 
 @pytest.mark.parametrize("text", (GOOD + TLS, CALLERS))
 def test_check_node_reads_the_pem_files(tmp_path: Path, text: str) -> None:
-    """One that is missing, or no PEM file, is found before the node starts."""
     config = load(write(tmp_path, text))
     with pytest.raises(ConfigError, match=r"certificate.*cannot be read"):
         check_node(config, "n1")
@@ -295,13 +284,11 @@ def test_check_node_reads_the_pem_files(tmp_path: Path, text: str) -> None:
 def test_needs_restart_names_the_settings(
     tmp_path: Path, old: str, new: str, changed: tuple[str, ...]
 ) -> None:
-    """What a running node does not take from its file by itself."""
     running = load(write(tmp_path, CALLERS))
     assert needs_restart(running, load(write(tmp_path, CALLERS.replace(old, new)))) == changed
 
 
-def test_addresses_are_taken_apart() -> None:
-    """IPv6 stands in brackets; only localhost and loopback literals are loopback."""
+def test_addresses_are_parsed() -> None:
     assert split_address("[::1]:7101") == ("::1", 7101)
     assert split_address("db-1.example.org:1") == ("db-1.example.org", 1)
     assert [is_loopback(h) for h in ("::1", "127.9.0.1", "localhost")] == [True] * 3

@@ -55,7 +55,7 @@ def unit() -> ConfigParser:
     return parser
 
 
-def test_systemd_does_not_restart_where_it_cannot_help() -> None:
+def test_systemd_does_not_restart_after_permanent_errors() -> None:
     """The unit, the code and the table for operators name the same exit codes."""
     codes = {int(code) for code in unit()["Service"]["RestartPreventExitStatus"].split()}
     assert codes == {EXIT_USAGE, EXIT_STORAGE, EXIT_REMOVED}
@@ -66,7 +66,6 @@ def test_systemd_does_not_restart_where_it_cannot_help() -> None:
 
 
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
-    """With a program that is there."""
     text = (DEPLOY / "systemd/namestore@.service").read_text("utf-8")
     copy = tmp_path / "namestore@.service"
     copy.write_text(text.replace("/opt/namestore/bin/namestore-server", "/bin/true"), "utf-8")
@@ -75,7 +74,6 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
 
 
 def test_containers_run_the_nodes_of_their_configuration() -> None:
-    """Each with its own address and a volume for its data."""
     config = load(DEPLOY / "compose/cluster.toml")
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text("utf-8"))["services"]
     for node in config.nodes:
@@ -89,7 +87,6 @@ def test_containers_run_the_nodes_of_their_configuration() -> None:
 
 
 def test_configuration_of_the_guide_is_accepted(tmp_path: Path) -> None:
-    """With hashes of tokens in it. Its directories are those that the systemd unit makes."""
     guide = (ROOT / "docs/guides/production.md").read_text("utf-8")
     (text,) = re.findall(r"^```toml\n(.*?)^```$", guide, re.MULTILINE | re.DOTALL)
     config = loaded(tmp_path, re.sub("…", lambda place: f"{place.start():064x}", text))
@@ -114,7 +111,6 @@ def test_chart_has_the_version_of_the_code() -> None:
 
 
 def test_chart_configures_each_pod_as_a_node(tmp_path: Path) -> None:
-    """Each pod finds the file with its name, the certificates in it, and itself among the nodes."""
     (tmp_path / "values.yaml").write_text(yaml.safe_dump({"callers": CALLERS}), "utf-8")
     rendered = run("helm", "template", "names", CHART, "--values", tmp_path / "values.yaml")
     objects = {
@@ -145,14 +141,12 @@ def test_chart_configures_each_pod_as_a_node(tmp_path: Path) -> None:
         assert uri == [f"namestore://{config.name}/{pod}"]
 
 
-def test_alerts_are_raised_when_they_should() -> None:
-    """By Prometheus's own test tool."""
+def test_alerts_pass_their_promtool_tests() -> None:
     tested = run("promtool", "test", "rules", DEPLOY / "prometheus/alerts_test.yml")
     assert "SUCCESS" in tested.stdout
 
 
 def test_prometheus_understands_the_dashboard(tmp_path: Path) -> None:
-    """Each of its expressions, as a rule."""
     panels = json.loads(DASHBOARD.read_text("utf-8"))["panels"]
     expressions = [target["expr"] for panel in panels for target in panel["targets"]]
     rules = [
@@ -165,7 +159,6 @@ def test_prometheus_understands_the_dashboard(tmp_path: Path) -> None:
 
 
 def test_metrics_in_alerts_and_dashboard_exist() -> None:
-    """A node has them, or every process with Prometheus's library."""
     exposed = {shown.partition("{")[0] for shown in METRICS}
     for path in (ALERTS, ALERTS.with_name("alerts_test.yml"), DASHBOARD):
         used = set(re.findall(r"\bnamestore_\w+", path.read_text("utf-8")))

@@ -83,7 +83,6 @@ def test_named_files_exist(path: Path) -> None:
 
 
 def test_guarantees_name_tests_that_exist() -> None:
-    """Each promise names the test that would catch its breach."""
     missing = []
     for span in _SPAN.findall(_text(ROOT / "docs" / "guarantees.md")):
         place, _, test = span.partition("::")
@@ -97,7 +96,6 @@ def test_guarantees_name_tests_that_exist() -> None:
 
 @each_document
 def test_python_examples_parse_and_import(path: Path) -> None:
-    """Python in the documents is Python, and what it imports of namestore is there."""
     missing = []
     for language, code in _FENCED.findall(_text(path)):
         for node in ast.walk(ast.parse(code if language == "python" else "")):
@@ -147,13 +145,13 @@ def test_every_command_and_http_call_is_in_its_table() -> None:
     assert missing == []
 
 
-def test_table_of_metrics_is_that_of_the_code() -> None:
+def test_table_of_metrics_matches_the_code() -> None:
     """docs/metrics.md lists every metric of a node with its labels and its meaning."""
     rows = _METRIC_ROW.findall(_text(ROOT / "docs" / "metrics.md"))
     assert dict(rows) == METRICS
 
 
-def test_table_of_errors_is_that_of_the_code() -> None:
+def test_table_of_errors_matches_the_code() -> None:
     """docs/errors.md lists every reason with its status, and whether it was applied."""
     rows = _ERROR_ROW.findall(_text(ROOT / "docs" / "errors.md"))
     assert sorted(rows) == sorted(

@@ -92,14 +92,13 @@ def test_every_field_of_a_write_is_in_its_command(
 def test_an_unknown_field_of_a_write_is_refused(
     kind: type[Message], base: dict[str, Any], command: Callable[[Any], Any]
 ) -> None:
-    """A newer client set it: to drop it would write something else than was asked."""
+    """Dropping a field that a newer client set would write something other than it asked for."""
     newer = kind.FromString(kind(**base).SerializeToString() + b"\x98\x06\x01")
     with pytest.raises(NotImplementedYet, match="field 99"):
         command(newer)
 
 
-def test_every_field_of_a_record_is_told() -> None:
-    """In the full form; and the short forms are not used for what they leave out."""
+def test_every_field_of_a_record_is_returned() -> None:
     record = Record("user:a", b"r", "ann", 7, 7, 1000)
     plain = responses.name_record(record)
     assert responses.is_as_asked(record)
@@ -125,10 +124,9 @@ _KEPT = [name for name in Wanted.__struct_fields__ if name in Record.__struct_fi
 @pytest.mark.parametrize("ttl_ms", (PERMANENT, 60_000))
 @pytest.mark.parametrize("count", (1, 3))
 @pytest.mark.parametrize("all_or_nothing", (False, True))
-def test_what_a_register_says_is_in_the_record_on_every_path(
+def test_every_field_of_a_register_is_stored_on_every_path(
     field: str, ttl_ms: int, count: int, all_or_nothing: bool
 ) -> None:
-    """Granted at once or one by one, alone or with others, also when it comes again."""
     plain = [Wanted(f"user:{n}", b"r%d" % n, "ann", ttl_ms=ttl_ms) for n in range(count)]
     value = {str: "other", bytes: b"other"}[type(getattr(plain[-1], field))]
     wanted = replace(plain[-1], **{field: value})
@@ -146,7 +144,6 @@ _CHANGED = Update.__struct_fields__[len(Change.__struct_fields__) :]
 
 @pytest.mark.parametrize("field", _CHANGED)
 def test_every_field_of_an_update_is_in_the_record(field: str) -> None:
-    """As the field of that name, or without `new_`."""
     registry, kept = RegistryDriver(), field.removeprefix("new_")
     (granted,) = registry.decide(register([Wanted("user:a", b"r", "ann")]))
     value = {str: "other", bytes: b"other"}[type(getattr(granted.record, kept))]
@@ -158,11 +155,7 @@ def test_every_field_of_an_update_is_in_the_record(field: str) -> None:
 
 
 @pytest.mark.parametrize("name", pb.Refusal.keys()[1:])
-def test_every_refusal_is_known_to_all(name: str) -> None:
-    """To nodes, HTTP, the console, the client and the example.
-
-    Slugs have their own test.
-    """
+def test_every_refusal_is_handled_everywhere(name: str) -> None:
     response = pb.RegisterResponse(refusal=pb.Refusal.Value(name), message="the policy's words")
     detail = problems.of_refusal("user:a", response)["detail"]
     assert name in LIMIT_TEXTS or f'"{name}"' in (CONSOLE / "names.js").read_text()
@@ -246,10 +239,9 @@ _ARGUMENTS = {"ttl": "expire_time", "new_owner": "owner"}
         (_update, testing.MemoryStore.update),
     ),
 )
-def test_what_a_client_is_given_is_in_the_record(
+def test_every_argument_of_the_client_is_stored_in_the_record(
     call: Callable[..., NameRecord], arguments: Callable[..., Any], name: str
 ) -> None:
-    """Each argument that is a field of a record; also for names that do not go in columns."""
     with testing.registry() as names:
         plain = call(names, name)
     for argument in signature(arguments).parameters:
@@ -262,7 +254,6 @@ def test_what_a_client_is_given_is_in_the_record(
 
 
 def test_an_exported_name_is_imported_with_every_field() -> None:
-    """Also into another registry, where it is registered anew."""
     wanted = [field.name for field in fields(NewName) if field.name != "name"]
     given: dict[str, Any] = dict.fromkeys(wanted, "other") | {"payload": b"other", "ttl": 60}
     with testing.registry() as names:
@@ -275,7 +266,6 @@ def test_an_exported_name_is_imported_with_every_field() -> None:
 
 
 def test_a_holding_has_the_fields_of_its_record() -> None:
-    """While the name is held, and afterwards."""
     shared = {field.name for field in fields(Holding)} & {
         field.name for field in fields(NameRecord)
     }

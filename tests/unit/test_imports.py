@@ -47,7 +47,6 @@ SERVER_PACKAGES = (
 
 
 def test_client_and_command_line_need_no_package_of_the_server() -> None:
-    """What does says how to install them."""
     result = run_python(WITHOUT, SERVER_PACKAGES)
     assert result.returncode == 0, result.stderr
 

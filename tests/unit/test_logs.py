@@ -16,8 +16,7 @@ from namestore import logs
 pytestmark = pytest.mark.usefixtures("logging_as_it_was")
 
 
-def test_json_is_one_object_a_line() -> None:
-    """With the event's own fields, whatever they are called; tracebacks inside the object."""
+def test_json_logs_have_one_object_per_line() -> None:
     stream = io.StringIO()
     logs.configure("info", "json", stream)
     log = logs.get_logger("namestore.test")
@@ -42,7 +41,6 @@ def test_json_is_one_object_a_line() -> None:
 
 
 def test_text_has_no_colour_unless_on_a_terminal() -> None:
-    """A log file is read with anything."""
     stream = io.StringIO()
     logs.configure("debug", "text", stream)
     logs.get_logger("namestore.test").debug("server.started", node="n1")
@@ -56,7 +54,6 @@ def test_text_has_no_colour_unless_on_a_terminal() -> None:
 def test_lines_for_the_journal_have_a_priority(
     log_format: logs.LogFormat, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each line, as the journal makes an entry of each; it knows the time itself."""
     with (tmp_path / "log").open("w+") as stream:
         about = os.fstat(stream.fileno())
         monkeypatch.setenv("JOURNAL_STREAM", f"{about.st_dev}:{about.st_ino}")
@@ -87,8 +84,8 @@ def test_a_log_that_cannot_be_written_raises_nothing(capsys: pytest.CaptureFixtu
     assert capsys.readouterr() == ("", "")
 
 
-def test_nobody_waits_for_who_reads_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node's Raft thread was held up by a pipe that was full. What is dropped is counted."""
+def test_a_blocked_log_reader_does_not_block_logging(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Dropped lines are counted."""
     monkeypatch.setattr(logs, "_WAITING_MAX", 1_000)
     reader, writer = os.pipe()
     with os.fdopen(reader) as read, ThreadPoolExecutor() as threads:
@@ -111,8 +108,7 @@ def test_nobody_waits_for_who_reads_the_log(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize("log_format", ("json", "text"))
-def test_what_is_written_aside_has_its_traceback(log_format: logs.LogFormat) -> None:
-    """It is formatted where nothing is being handled any more."""
+def test_queued_log_records_keep_their_traceback(log_format: logs.LogFormat) -> None:
     stream = io.StringIO()
     logs.configure("info", log_format, stream)
     logs.write_in_background()
@@ -126,8 +122,7 @@ def test_what_is_written_aside_has_its_traceback(log_format: logs.LogFormat) -> 
         assert f"KeyError: 'lost {number}'" in stream.getvalue()
 
 
-def test_a_library_stays_silent_until_told_otherwise(capfd: pytest.CaptureFixture[str]) -> None:
-    """In somebody else's process events go to their logging, at their level."""
+def test_the_library_logs_nothing_until_configured(capfd: pytest.CaptureFixture[str]) -> None:
     root = logging.getLogger()
     root.handlers[:] = [logging.NullHandler()]
     logs.get_logger("namestore.test").info("client.connected")

@@ -151,10 +151,9 @@ def live(store: ObservedStore) -> None:
 
 
 @pytest.mark.parametrize("case", tuple(CASES))
-def test_json_is_as_it_was_released(
+def test_json_output_matches_the_golden_files(
     case: str, store: ObservedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One object a line, nothing else on standard output, and the exit code beside it."""
     arguments, given, code = CASES[case]
     if case in LIFE:
         live(store)
@@ -172,7 +171,7 @@ def test_json_is_as_it_was_released(
         (errors.OutcomeUnknown("the answer was lost", request_id="00" * 16), "error_unknown", 4),
     ),
 )
-def test_json_errors_are_as_they_were_released(
+def test_json_errors_match_the_golden_files(
     error: errors.NamestoreError,
     case: str,
     code: int,

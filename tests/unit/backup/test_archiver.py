@@ -42,7 +42,6 @@ async def restored(archive: Archive, until: Until, directory: Path) -> tuple[Mom
 async def test_any_revision_and_any_time_can_be_restored(
     registry: Registry, tmp_path: Path
 ) -> None:
-    """With policies, redirects, hold-backs and what is remembered of requests."""
     await registry.set_policy()
     archiver = registry.archiver()
     for _ in range(3):
@@ -69,7 +68,6 @@ async def test_any_revision_and_any_time_can_be_restored(
 async def test_a_batch_is_restored_up_to_any_of_its_names(
     registry: Registry, tmp_path: Path
 ) -> None:
-    """Unless it was all or nothing."""
     archiver = await registry.begun()
     before = registry.replica.meta.revision
     for mode in (RegisterManyRequest.INDEPENDENT, RegisterManyRequest.ALL_OR_NOTHING):
@@ -122,13 +120,9 @@ class Faulty:
 
 
 @pytest.mark.parametrize("seed", range(2))
-async def test_what_was_archived_when_a_leader_died_is_restored_as_it_was(
+async def test_a_backup_stays_consistent_when_its_leader_dies(
     registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    """Each base that exists is whole, and the log between them has no gap.
-
-    Two nodes write at once: one of them has not learned yet that it no longer leads.
-    """
     url = registry.url
     store = ObjectStore.open(url, create=True)
     faulty = Faulty(objects.from_url(url), seed)
@@ -170,7 +164,7 @@ async def test_what_was_archived_when_a_leader_died_is_restored_as_it_was(
 
 
 async def test_a_state_that_was_archived_before_the_log_leaves_no_gap(registry: Registry) -> None:
-    """Its leader died, or it was made by hand: the next leader archives the log before it."""
+    """The next leader archives the log that precedes the state."""
     await registry.begun()
     await registry.use(10)
     archive = await registry.archive()
@@ -185,7 +179,7 @@ async def test_a_state_that_was_archived_before_the_log_leaves_no_gap(registry: 
 async def test_a_gap_in_the_log_is_followed_by_a_new_state(
     registry: Registry, tmp_path: Path
 ) -> None:
-    """No moment within the gap passes for one that was archived."""
+    """No point in time within the gap can be restored."""
     await registry.begun()
     archive = await registry.archive()
     (first,) = await archive.bases()
@@ -203,7 +197,7 @@ async def test_a_gap_in_the_log_is_followed_by_a_new_state(
             assert Moment.of(state.meta) == moment
 
 
-async def test_what_did_not_change_is_not_uploaded_again_and_what_is_old_is_removed(
+async def test_unchanged_pieces_are_reused_and_old_ones_are_removed(
     registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A piece stays for as long as a base needs it."""
@@ -230,7 +224,7 @@ async def test_what_did_not_change_is_not_uploaded_again_and_what_is_old_is_remo
 
 
 async def test_a_leader_whose_clock_is_ahead_removes_no_states(registry: Registry) -> None:
-    """Nor does it archive fewer states after its clock was set back."""
+    """It also keeps archiving states after its clock is set back."""
     archiver = await registry.begun()
     registry.later_s += 40 * 24 * INTERVAL_S
     for _ in range(2):
@@ -247,7 +241,6 @@ async def test_a_leader_whose_clock_is_ahead_removes_no_states(registry: Registr
 async def test_operators_are_warned_while_nothing_is_backed_up(
     registry: Registry, tmp_path: Path
 ) -> None:
-    """With the reason, and until it works again."""
     await registry.use(5)
     (tmp_path / "backups").write_bytes(b"in the way")
     archiver, status = registry.archiver(), registry.node.backup_status
@@ -268,7 +261,7 @@ async def test_operators_are_warned_while_nothing_is_backed_up(
 async def test_operators_are_warned_if_only_the_log_is_archived(
     registry: Registry, tmp_path: Path
 ) -> None:
-    """All is there, but a restore would take longer and longer."""
+    """No data is missing, but a restore would take longer and longer."""
     archiver = await registry.begun()
     (bases,) = (tmp_path / "backups").glob("*/bases")
     bases.rename(tmp_path / "elsewhere")
@@ -292,7 +285,7 @@ async def test_operators_are_warned_if_only_the_log_is_archived(
 def test_a_node_that_stops_archives_the_last_changes(
     config: ClusterConfig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever stops a cluster, and restores it elsewhere, misses nothing."""
+    """A restore after a clean shutdown then misses nothing."""
     assert config.backup is not None
     url = config.backup.to
     (tmp_path / "backups").mkdir()
@@ -312,7 +305,7 @@ def test_a_node_that_stops_archives_the_last_changes(
     assert archived() == 2
 
 
-async def test_a_damaged_base_is_passed_over(registry: Registry, tmp_path: Path) -> None:
+async def test_a_damaged_base_is_skipped(registry: Registry, tmp_path: Path) -> None:
     """The log leads to the same state from the base before; verifying reports it."""
     archiver = await registry.begun()
     await registry.use(10)
@@ -328,10 +321,10 @@ async def test_a_damaged_base_is_passed_over(registry: Registry, tmp_path: Path)
 
 
 @pytest.mark.parametrize("harm", ("damaged", "lost"))
-async def test_a_damaged_log_is_restored_up_to_there_only_if_asked(
+async def test_a_damaged_log_is_restored_only_on_request(
     registry: Registry, tmp_path: Path, harm: str
 ) -> None:
-    """What follows would be lost, so somebody has to decide that. Other files do not matter."""
+    """Later changes would be lost, so the operator must decide."""
     archiver = await registry.begun()
     for _ in range(3 if harm == "lost" else 2):  # only a later file shows that one is lost
         await registry.use(5)
@@ -353,10 +346,10 @@ async def test_a_damaged_log_is_restored_up_to_there_only_if_asked(
     assert (found, rows) == (whole.end, registry.states[whole.end.index])
 
 
-async def test_verifying_finds_a_log_that_leads_elsewhere(
+async def test_verifying_finds_a_log_that_produces_another_state(
     registry: Registry, tmp_path: Path
 ) -> None:
-    """Though all of it can be read: a release is missing."""
+    """The log is readable, but lacks a release."""
     archiver = await registry.begun()
     await registry.use(10)
     await registry.archive_state(archiver)
@@ -375,7 +368,6 @@ async def test_verifying_finds_a_log_that_leads_elsewhere(
 
 
 async def test_a_lost_piece_is_uploaded_again(registry: Registry, tmp_path: Path) -> None:
-    """With the next state, and with one of the same moment."""
     archiver = await registry.begun()
     archive = await registry.archive()
 

@@ -42,8 +42,7 @@ class _Writer:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_committed_entries_come_in_order_and_each_once(tmp_path: Path, seed: int) -> None:
-    """Whatever was replaced before, in whichever segment, and wherever the reader begins."""
+def test_committed_entries_are_read_once_and_in_order(tmp_path: Path, seed: int) -> None:
     writer = _Writer(tmp_path / "log", seed)
     while writer.log.commit_index < 5:
         writer.write()
@@ -69,7 +68,7 @@ def test_committed_entries_come_in_order_and_each_once(tmp_path: Path, seed: int
         assert list(whole) == [writer.committed[entry.index] for entry in whole]
 
 
-def test_a_log_that_does_not_continue_an_entry_says_so(tmp_path: Path) -> None:
+def test_a_log_that_does_not_continue_from_an_entry_is_reported(tmp_path: Path) -> None:
     """Its entry of that index has another term, was dropped, or gave way to a snapshot."""
     directory = tmp_path / "log"
     writer = _Writer(directory, 1)

@@ -34,10 +34,10 @@ def new_config(config: ClusterConfig, tmp_path: Path) -> ClusterConfig:
     return replace(config, nodes=(replace(config.node("dev"), data_dir=tmp_path / "new"),))
 
 
-async def test_a_restore_that_was_interrupted_is_run_again(
+async def test_an_interrupted_restore_can_be_repeated(
     registry: Registry, new_config: ClusterConfig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And one that was not is refused: the node has data then."""
+    """A finished restore cannot, because the node has data."""
     await registry.use(20)
     await registry.archive_state(registry.archiver())
     names = registry.replica.meta.name_count
@@ -87,7 +87,7 @@ async def test_a_refused_restore_leaves_the_node_as_it_was(
     check_restored(new_config.node("dev").data_dir)
 
 
-async def test_no_empty_cluster_takes_the_place_of_one_with_a_backup(
+async def test_an_empty_cluster_does_not_start_over_an_existing_backup(
     registry: Registry, new_config: ClusterConfig
 ) -> None:
     """If all nodes lose their disks and restart, they must not grant names that the backup
@@ -105,7 +105,7 @@ async def test_no_empty_cluster_takes_the_place_of_one_with_a_backup(
     assert (status.writer_id, "--restore" in " ".join(status.warnings)) == (None, True)
 
 
-def test_no_cluster_begins_until_its_backup_can_be_read(
+def test_no_cluster_starts_until_its_backup_is_readable(
     config: ClusterConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may have names."""
@@ -146,8 +146,8 @@ async def _write(url: str, cluster_id: str, *moments: tuple[int, int]) -> None:
         await archive.write_base(chunks(), {})
 
 
-async def test_the_archive_of_the_last_cluster_counts(tmp_path: Path) -> None:
-    """It was restored from the one before, which still has what was undone."""
+async def test_the_archive_of_the_newest_cluster_is_used(tmp_path: Path) -> None:
+    """It was restored from the previous cluster, whose archive still has the undone changes."""
     url = (tmp_path / "backups").as_uri()
     await _write(url, "first", (10, 1000), (90, 2000))
     await _write(url, "second", (50, 3000), (70, 4000))
@@ -163,7 +163,6 @@ async def test_the_archive_of_the_last_cluster_counts(tmp_path: Path) -> None:
 
 
 async def test_two_clusters_that_write_at_the_same_time_are_not_mixed_up(tmp_path: Path) -> None:
-    """Perhaps one of them is a test. The message has the addresses to choose from."""
     url = (tmp_path / "backups").as_uri()
     await _write(url, "first", (10, 1000), (90, 3000))
     await _write(url, "second", (50, 2000), (70, 4000))

@@ -17,7 +17,7 @@ def objects(text: str) -> list[dict[str, object]]:
     return [json.loads(line) for line in text.splitlines()]
 
 
-def test_worst_name_decides_the_code_and_stops_no_other(run: Run, store: ObservedStore) -> None:
+def test_the_worst_result_decides_the_exit_code(run: Run, store: ObservedStore) -> None:
     """Taken (1) and invalid (2) together are 2, and the last name is still granted."""
     store.holds("user:taken", "o")
     result = run("register", "user:taken", "nonsense", "user:free")
@@ -26,7 +26,7 @@ def test_worst_name_decides_the_code_and_stops_no_other(run: Run, store: Observe
     assert "nonsense" in result.stderr
 
 
-def test_request_id_makes_it_the_same_request(run: Run, store: ObservedStore) -> None:
+def test_the_same_request_id_repeats_a_request(run: Run, store: ObservedStore) -> None:
     """Callers can give it as text or as hexadecimal digits."""
     run("register", "user:a", "--request-id", "order-1")
     run("register", "user:b", "--request-id", "hex:00ff")
@@ -42,15 +42,14 @@ def test_request_id_makes_it_the_same_request(run: Run, store: ObservedStore) ->
         ("user:a", "--request-id", "hex:zz"),
     ),
 )
-def test_unusable_request_id_is_bad_usage(
+def test_an_invalid_request_id_is_a_usage_error(
     run: Run, store: ObservedStore, arguments: tuple[str, ...]
 ) -> None:
-    """Nothing is asked of the registry."""
     assert run("register", *arguments).exit_code == 2
     assert store.records == {}
 
 
-def test_unknown_outcome_says_how_to_ask_again(run: Run, store: ObservedStore) -> None:
+def test_an_unknown_outcome_says_how_to_retry(run: Run, store: ObservedStore) -> None:
     """The error shows the request id that was sent."""
     for command, advice in (
         (("register", "post:a"), "run the same command with this --request-id"),
@@ -81,8 +80,7 @@ def test_names_after_an_outage_are_not_tried(run: Run, store: ObservedStore) -> 
     assert "user:c" not in store.records
 
 
-def test_stale_is_asked_for(run: Run, store: ObservedStore) -> None:
-    """Nothing else does."""
+def test_only_the_stale_option_requests_stale_reads(run: Run, store: ObservedStore) -> None:
     run("lookup", "user:a")
     run("lookup", "--stale", "user:a")
     run("list")
@@ -90,8 +88,7 @@ def test_stale_is_asked_for(run: Run, store: ObservedStore) -> None:
     assert store.sent("stale") == [False, True, False, True]
 
 
-def test_text_from_elsewhere_cannot_command_the_terminal(run: Run, store: ObservedStore) -> None:
-    """Control sequences in an owner are shown, not obeyed."""
+def test_control_sequences_in_stored_text_are_escaped(run: Run, store: ObservedStore) -> None:
     store.holds("user:a", "\x1b[2J\nfake line")
     result = run("list")
     assert "\x1b" not in result.stdout
@@ -99,7 +96,7 @@ def test_text_from_elsewhere_cannot_command_the_terminal(run: Run, store: Observ
 
 
 def test_status_without_a_majority_is_unavailable(run: Run, store: ObservedStore) -> None:
-    """The table is printed all the same, and nobody who runs a node is told to start his first."""
+    """The table is still printed, without advice to start a node that is already running."""
     statuses = [status_of("n1", NodeRole.CANDIDATE, has_quorum=False)]
     store.answers["status"] = lambda **_: statuses
     result = run("status")

@@ -49,17 +49,17 @@ def every_error(root: type[errors.NamestoreError]) -> Iterator[type[errors.Names
 
 @pytest.mark.parametrize("kind", tuple(every_error(errors.NamestoreError)))
 def test_every_error_has_a_code_and_a_reason(kind: type[errors.NamestoreError]) -> None:
-    """A class that is added later is never mistaken for done, and never nameless."""
+    """A new error class cannot be mistaken for success."""
     error = kind("it went wrong")
     assert exit_code(error) in {1, 2, 3, 4}
     assert reason(error)
 
 
 @pytest.mark.parametrize(("kind", "code"), tuple(EXPECTED.items()))
-def test_error_ends_the_command_with_its_code(
+def test_an_error_sets_the_exit_code(
     kind: type[Exception], code: int, run: Run, store: ObservedStore
 ) -> None:
-    """1 refused, 2 bad request, 3 certainly not done, 4 may have been done."""
+    """The codes are 1 for refused, 2 for a bad request, 3 for not done, and 4 for possibly done."""
     store.before = Mock(side_effect=kind("it went wrong"))
     result = run("list")
     assert result.exit_code == code

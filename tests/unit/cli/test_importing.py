@@ -60,7 +60,6 @@ def numbered(count: int) -> str:
 
 @pytest.mark.parametrize("kind", tuple(TABLES))
 def test_a_table_gives_names_and_owners(run: Run, store: ObservedStore, kind: str) -> None:
-    """Whatever separates its columns, and by headings that are known or given."""
     table, options = TABLES[kind]
     result = run("import", "-", "--prefix", "user:", *options, stdin=table.encode())
     assert result.exit_code == 0, result.stderr
@@ -72,7 +71,6 @@ def test_a_table_gives_names_and_owners(run: Run, store: ObservedStore, kind: st
 def test_a_file_that_is_damaged_or_ambiguous_is_refused(
     run: Run, store: ObservedStore, kind: str
 ) -> None:
-    """With what to do about it. Nothing is registered, and no registry is asked."""
     data, said = REFUSED[kind]
     prefix = "" if "--prefix" in said else "user:"
     result = run("import", "-", "--prefix", prefix, stdin=data)
@@ -81,16 +79,14 @@ def test_a_file_that_is_damaged_or_ambiguous_is_refused(
     assert (store.targets, store.records) == ([], {})
 
 
-def test_each_line_is_a_name_where_that_is_said(run: Run, store: ObservedStore) -> None:
-    """Exactly as it is: commas, spaces, a heading and an object included."""
+def test_format_names_reads_each_line_as_a_name(run: Run, store: ObservedStore) -> None:
     lines = ["name,owner", " a b ", "#c", '{"name": "x"}', "julian:post"]
     data = "".join(f"{line}\n" for line in lines)
     run("import", "-", "--prefix", "word:", "--format", "names", stdin=data)
     assert sorted(store.records) == sorted(f"word:{line}" for line in lines)
 
 
-def test_importing_again_finds_all_yours(run: Run) -> None:
-    """None is granted twice, and there is nothing to complain about."""
+def test_importing_again_reports_the_names_as_yours(run: Run) -> None:
     first = run("import", "-", "--owner", "o", stdin=numbered(3))
     second = run("import", "-", "--owner", "o", stdin=numbered(3))
     assert "granted 3, already yours 0, taken 0, refused 0, invalid 0" in first.stdout
@@ -100,14 +96,14 @@ def test_importing_again_finds_all_yours(run: Run) -> None:
 
 
 def test_a_name_that_is_only_reserved_is_not_yours_yet(run: Run, store: ObservedStore) -> None:
-    """It becomes free again unless somebody confirms it."""
     store.names.register("user:n0001", owner="o", ttl=60)
     result = run("import", "-", "--owner", "o", stdin=numbered(2))
     assert (result.exit_code, "granted 1, already yours 0, taken 1" in result.stdout) == (1, True)
 
 
-def test_a_pipe_needs_room_for_its_copy(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing was registered, and the error says what to do."""
+def test_importing_from_a_pipe_reports_a_full_temporary_directory(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(
         shutil, "copyfileobj", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
     )
@@ -124,7 +120,6 @@ def test_a_pipe_needs_room_for_its_copy(monkeypatch: pytest.MonkeyPatch) -> None
 def test_names_that_are_refused_are_reported_with_their_lines(
     run: Run, store: ObservedStore
 ) -> None:
-    """With who holds them. One that looks like a name of yours is not yours."""
     store.names.put_namespace("user", Policy(look_alikes=True))
     store.holds("user:two", "somebody")
     store.holds("user:paypal", "o")
@@ -137,7 +132,6 @@ def test_names_that_are_refused_are_reported_with_their_lines(
 
 
 def test_invalid_names_do_not_stop_the_others(run: Run, store: ObservedStore) -> None:
-    """Exit code 2; what is known to be invalid is never sent, and a dry run sends nothing."""
     table = "name,owner\nuser:a,o\nnonsense,o\nuser:b,o,x\n" + f"user:c,{'o' * 3000}\nuser:d,o\n"
     dry = run("import", "-", "--dry-run", stdin=table)
     assert (dry.exit_code, store.targets) == (2, [])
@@ -160,10 +154,10 @@ def test_invalid_names_do_not_stop_the_others(run: Run, store: ObservedStore) ->
         (KeyboardInterrupt(), 130),
     ),
 )
-def test_an_import_that_breaks_off_can_be_run_again(
+def test_an_interrupted_import_can_be_repeated(
     run: Run, store: ObservedStore, error: BaseException, code: int
 ) -> None:
-    """It says up to which line all is decided."""
+    """It reports the last line that has a result."""
 
     def fail(method: str, asked: list[str]) -> None:
         if "user:n1500" in asked:
@@ -177,7 +171,7 @@ def test_an_import_that_breaks_off_can_be_run_again(
 
 
 def test_lines_of_an_export_keep_payload_and_time(run: Run, store: ObservedStore) -> None:
-    """One that is not understood stops no other, and is never registered by half."""
+    """An invalid line is skipped as a whole, and the other lines are imported."""
     store.holds("user:a", "o", b"\x00\xff")
     store.holds("user:b", "o")
     first, second = run("export", "user:", "--format", "jsonl").stdout.splitlines()

@@ -15,10 +15,9 @@ from tests.unit.cli.conftest import Run
 @pytest.mark.parametrize(
     ("ttl", "seconds"), (("90", 90), ("90s", 90), ("15m", 900), ("1.5h", 5400), ("7d", 604800))
 )
-def test_a_reservation_lasts_as_long_as_is_typed(
+def test_ttl_accepts_seconds_and_units(
     run: Run, store: ObservedStore, ttl: str, seconds: float
 ) -> None:
-    """In seconds, or with s, m, h or d; its end is told."""
     result = run("register", "user:a", "--ttl", ttl)
     assert store.records["user:a"].expire_time == EPOCH + timedelta(seconds=seconds)
     assert " until 2030-01-" in result.stdout
@@ -27,17 +26,16 @@ def test_a_reservation_lasts_as_long_as_is_typed(
 @pytest.mark.parametrize(
     "arguments", (("confirm", "user:a"), ("rename", "user:a", "user:b"), ("release", "user:a"))
 )
-def test_a_fence_keeps_a_later_holding_as_it_is(
+def test_a_fence_protects_a_later_holding(
     run: Run, store: ObservedStore, arguments: tuple[str, ...]
 ) -> None:
-    """Another holding than the one that was meant: refused, and nothing is changed."""
     held = store.holds("user:a")
     assert run(*arguments, "--create-revision", "9").exit_code == 1
     assert store.records == {"user:a": held}
     assert run(*arguments, "--create-revision", "1").exit_code == 0
 
 
-def test_namespace_set_replaces_the_policy_in_force(
+def test_namespace_set_replaces_the_current_policy(
     run: Run, store: ObservedStore, tmp_path: Path
 ) -> None:
     """The version it replaces is looked up, unless one is expected."""
@@ -56,10 +54,9 @@ def test_namespace_set_replaces_the_policy_in_force(
     assert store.names.get_namespace("user") == in_force
 
 
-def test_what_namespace_get_prints_namespace_set_reads(
+def test_namespace_set_reads_the_output_of_namespace_get(
     run: Run, store: ObservedStore, tmp_path: Path
 ) -> None:
-    """Every field comes back; one without a policy is code 1, and its file is no policy."""
     policy = Policy(
         profile=Profile.USERNAME,
         length_min=3,

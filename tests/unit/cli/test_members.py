@@ -62,9 +62,7 @@ def nodes(**of_n3: object) -> list[EndpointStatus]:
     ]
 
 
-def test_status_does_not_call_two_members_ready_for_a_restart(
-    run: Run, store: ObservedStore
-) -> None:
+def test_status_does_not_allow_a_restart_with_two_members(run: Run, store: ObservedStore) -> None:
     """Without one of them, there is no majority."""
     store.answers["status"] = lambda **_: nodes()
     assert run("status").stdout.endswith("a node can be restarted safely\n")
@@ -82,10 +80,9 @@ def test_status_of_a_follower_alone_names_the_leader(run: Run, store: ObservedSt
     assert "the leader n1 does not answer, or is not among" in run("status").stdout
 
 
-def test_nodes_are_restarted_one_by_one_the_leader_last(
+def test_rolling_restart_restarts_the_leader_last(
     run: Run, store: ObservedStore, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """It hands leadership over first. What the command prints does not mix with the result."""
     store.answers["status"] = lambda **_: nodes()
     store.answers["transfer_leadership"] = lambda **_: "n2"
     command = f"echo {{id}} | tee -a {tmp_path}/restarted"
@@ -109,7 +106,7 @@ def test_nodes_are_restarted_one_by_one_the_leader_last(
 def test_a_restart_stops_at_the_first_node_that_does_not_come_back(
     run: Run, store: ObservedStore, command: str, status: list[EndpointStatus], words: str
 ) -> None:
-    """The others go on serving. Nothing is stopped while one is missing."""
+    """The other nodes keep serving."""
     store.answers["status"] = lambda **_: status
     result = run("cluster", "rolling-restart", "--run", command, "--wait", "5")
     assert (result.exit_code, words in result.stderr) == (3, True)

@@ -32,8 +32,7 @@ def check(run: Run, stdin: str, policy: Path) -> list[tuple[object, object]]:
     return [(item["line"], item["conflict"]) for item in found]
 
 
-def test_every_kind_is_found_with_its_line(run: Run, policy: Path) -> None:
-    """One finding for a line at most; of names that exclude each other the first one stays."""
+def test_every_kind_of_conflict_is_reported_with_its_line(run: Run, policy: Path) -> None:
     names = "user:alice\nbob\nAlice\na1ice\nadmin\na b\nCarol\nzoe\n"
     found = [(3, "EQUAL"), (4, "LOOK_ALIKE"), (5, "RESERVED"), (6, "INVALID")]
     assert check(run, names, policy) == found
@@ -47,15 +46,14 @@ def test_a_policy_takes_reserved_words_from_a_file_beside_it(run: Run, policy: P
 
 
 @pytest.mark.parametrize("text", ("profile = ", 'reserved_file = "absent"', "a = 1"))
-def test_impossible_arguments_are_bad_usage(run: Run, policy: Path, text: str) -> None:
+def test_invalid_arguments_are_usage_errors(run: Run, policy: Path, text: str) -> None:
     """The policy is invalid TOML, names a missing file, or has an unknown field."""
     policy.write_text(text)
     arguments = ("namespace", "check", "user", "-", "--policy", str(policy))
     assert run(*arguments, stdin="a\n").exit_code == 2
 
 
-def test_example_is_a_policy_and_names_every_field(run: Run) -> None:
-    """What is printed can be given to --policy, and leaves no field unmentioned."""
+def test_the_example_policy_is_valid_and_names_every_field(run: Run) -> None:
     printed = run("namespace", "policy").stdout
     assert policy_from(tomllib.loads(printed)).profile is Profile.USERNAME
     for field in fields(Policy):

@@ -36,7 +36,7 @@ def test_all_nodes_of_the_local_cluster_are_used_where_there_is_one(
     assert [target.endpoints for target in others] == ["a:1", "b:2"]
 
 
-def test_options_stand_before_or_after_the_command(run: Run, store: ObservedStore) -> None:
+def test_options_work_before_and_after_the_command(run: Run, store: ObservedStore) -> None:
     """The later one prevails."""
     first = run("--json", "--owner", "o1", "register", "user:a")
     second = run("--owner", "o1", "register", "user:b", "--json", "--owner", "o2")
@@ -45,22 +45,19 @@ def test_options_stand_before_or_after_the_command(run: Run, store: ObservedStor
 
 
 def test_timeout_reaches_the_registry(run: Run, store: ObservedStore) -> None:
-    """In seconds, or with a unit."""
     run("--timeout", "2.5", "list")
     run("--timeout", "1m", "list")
     assert store.timeouts == [2.5, 60]
 
 
-def test_unknown_command_is_bad_usage(run: Run) -> None:
-    """With --json the error is an object as well."""
+def test_an_unknown_command_is_a_usage_error(run: Run) -> None:
     result = run("--json", "registr", "user:a")
     assert result.exit_code == 2
     assert json.loads(result.stdout)["error"] == "USAGE"
     assert "registr" in result.stderr
 
 
-def test_help_of_every_command_needs_no_registry(run: Run, store: ObservedStore) -> None:
-    """And says what the exit codes mean."""
+def test_help_needs_no_registry(run: Run, store: ObservedStore) -> None:
     result = run("--help")
     assert "Exit codes" in result.stdout
     for command in ("register", "lookup", "release", "slug", "list", "import", "export", "status"):
@@ -81,10 +78,9 @@ def test_help_of_every_command_needs_no_registry(run: Run, store: ObservedStore)
         *((("register", "user:a", f"--ttl={each}"), "--ttl") for each in NO_TIMES),
     ),
 )
-def test_an_unusable_option_is_bad_usage(
+def test_an_invalid_option_is_a_usage_error(
     run: Run, store: ObservedStore, arguments: tuple[str, ...], words: str
 ) -> None:
-    """The error says what is wrong, and no registry is opened."""
     result = run(*arguments)
     assert result.exit_code == 2
     assert words in result.stderr

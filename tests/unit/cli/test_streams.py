@@ -52,7 +52,9 @@ def test_full_output_is_reported(
     assert "Traceback" not in said
 
 
-def test_closed_error_changes_no_code(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_standard_error_does_not_change_the_exit_code(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The command drops its messages and keeps its exit code."""
     monkeypatch.setattr(sys, "stderr", None)
     assert ended("register", "user:a") == 0

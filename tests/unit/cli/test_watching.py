@@ -26,7 +26,6 @@ def filled(store: ObservedStore) -> ObservedStore:
 
 
 def test_each_change_is_one_line(run: Run, filled: ObservedStore) -> None:
-    """Its revision, its moment, what happened to which name of whom, and what belongs to it."""
     result = run("watch", "--from-revision", "1", "--count", "5")
     assert result.exit_code == 0
     assert result.stdout.splitlines() == [
@@ -38,8 +37,7 @@ def test_each_change_is_one_line(run: Run, filled: ObservedStore) -> None:
     ]
 
 
-def test_an_interrupt_says_where_to_go_on(run: Run, filled: ObservedStore) -> None:
-    """Behind the last change that was printed; with no change at all, where the feed began."""
+def test_an_interrupt_prints_the_revision_to_continue_from(run: Run, filled: ObservedStore) -> None:
     filled.break_off("watch", 2, KeyboardInterrupt())
     result = run("watch", "--from-revision", "2")
     assert result.exit_code == 130
@@ -58,7 +56,7 @@ def test_a_watch_continues_with_a_change_that_was_not_printed(
     assert "--from-revision 3\n" in result.stderr
 
 
-def test_a_feed_that_cannot_go_on_says_why(run: Run, store: ObservedStore) -> None:
+def test_a_feed_that_cannot_continue_reports_why(run: Run, store: ObservedStore) -> None:
     """The error names the oldest revision that is still kept."""
     store.before = Mock(side_effect=errors.RevisionCompacted("not kept", oldest_revision="77"))
     result = run("watch", "--json")

@@ -27,12 +27,10 @@ def public(flavour: type) -> dict[str, Callable[..., Any]]:
 
 
 def test_each_rpc_has_its_own_type_of_request() -> None:
-    """The client chooses the rpc by that type."""
     assert len(METHODS) == len(BY_NAME)
 
 
-def test_both_flavours_have_the_same_methods_and_parameters() -> None:
-    """Under the same names and with the same defaults."""
+def test_both_clients_have_the_same_methods_and_parameters() -> None:
     blocking, awaited = public(NameStore), public(aio.NameStore)
     assert blocking.keys() == awaited.keys()
     for name, method in blocking.items():
@@ -41,8 +39,7 @@ def test_both_flavours_have_the_same_methods_and_parameters() -> None:
 
 
 @pytest.mark.parametrize("flavour", (NameStore, aio.NameStore))
-def test_a_client_that_cannot_work_is_not_made(flavour: Any) -> None:
-    """Not at the first call, but where the mistake is."""
+def test_invalid_client_arguments_are_refused_at_once(flavour: Any) -> None:
     with pytest.raises(errors.ConfigError):
         flavour("localhost")
     with pytest.raises(errors.InvalidRequest):
@@ -60,7 +57,6 @@ def test_a_client_that_cannot_work_is_not_made(flavour: Any) -> None:
 def test_blocking_inside_an_event_loop_warns_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It works, but says where it blocks the loop, and what to use instead."""
     monkeypatch.setattr(portal, "_has_warned", False)
     with embedded.open(tmp_path) as names:
 
@@ -117,7 +113,6 @@ def test_an_invalid_argument_is_refused_with_its_field(
 
 
 def test_a_timeout_can_be_any_positive_number() -> None:
-    """Also one that no float can hold."""
     scene = Scene()
     for timeout in (10**400, float("inf"), True):
         assert scene.run(scene.names.register("user:a", timeout=timeout))
@@ -127,7 +122,6 @@ def test_a_timeout_can_be_any_positive_number() -> None:
     ("ttl", "milliseconds"), ((None, None), (0, 0), (1.5, 1500), (timedelta(seconds=2), 2000))
 )
 def test_a_ttl_is_seconds_or_a_timedelta(ttl: Any, milliseconds: int | None) -> None:
-    """None is another thing than 0, which is what the policy says."""
     scene = Scene()
     scene.run(scene.names.register("user:a", ttl=ttl))
     (request,) = scene.asked("Register")
@@ -135,8 +129,8 @@ def test_a_ttl_is_seconds_or_a_timedelta(ttl: Any, milliseconds: int | None) -> 
     assert sent == milliseconds
 
 
-def test_a_batch_fills_in_what_a_name_leaves_open() -> None:
-    """Where only the names differ it travels in the short form."""
+def test_a_batch_supplies_defaults_for_its_names() -> None:
+    """It uses the short form if only the names differ."""
     scene = Scene()
     new = namestore.client.values.NewName("user:c", payload=b"c", ttl=3)
     scene.run(scene.names.register_many(["user:a", ("user:b", "bob"), new], "ann", b"p"))

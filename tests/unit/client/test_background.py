@@ -68,7 +68,6 @@ def test_a_destructor_can_close_its_client_in_any_thread() -> None:
 
 
 async def test_a_huge_batch_does_not_hold_up_other_calls() -> None:
-    """All calls of the process share an event loop, and a huge batch takes a while to check."""
     async with aio.NameStore(closed_port()) as names:
         wanted = [*(f"user:{number}" for number in range(20_000)), "\ud800"]
         call, turns = asyncio.create_task(names.register_many(wanted)), 0
@@ -79,8 +78,7 @@ async def test_a_huge_batch_does_not_hold_up_other_calls() -> None:
     assert turns > 10
 
 
-def test_an_answer_counts_although_the_event_loop_was_blocked(store: MemoryStore) -> None:
-    """By other work, until after the timeout."""
+def test_an_answer_is_used_although_the_event_loop_was_blocked(store: MemoryStore) -> None:
 
     async def use() -> None:
         await store.aio.contains("user:a")
@@ -117,7 +115,6 @@ def test_callers_that_give_up_on_a_connection_do_not_slow_each_other_down() -> N
 
 
 def test_event_loops_of_several_threads_can_share_a_client() -> None:
-    """One can begin while another looks for loops that have ended."""
     names = aio.NameStore(closed_port(), timeout=0.1)
     others: list[threading.Thread] = []
 
@@ -142,7 +139,6 @@ def test_event_loops_of_several_threads_can_share_a_client() -> None:
 
 
 def test_an_event_loop_can_be_closed_before_its_tasks_have_ended() -> None:
-    """Only asyncio complains."""
     program = """
         import asyncio, sys
         from namestore import aio, errors
@@ -162,8 +158,7 @@ def test_an_event_loop_can_be_closed_before_its_tasks_have_ended() -> None:
     assert "Traceback" not in done.stderr
 
 
-def test_a_client_that_is_gone_takes_no_memory() -> None:
-    """Also if its calls could have taken much longer."""
+def test_a_dropped_client_frees_its_memory() -> None:
 
     def batchers() -> int:
         return sum(type(each) is Batcher for each in gc.get_objects())
@@ -179,7 +174,6 @@ def test_a_client_that_is_gone_takes_no_memory() -> None:
 
 @pytest.mark.parametrize("is_used", (True, False))
 def test_a_destructor_can_close_its_client_as_the_process_ends(is_used: bool) -> None:
-    """Silently."""
     program = """
         import sys
         from namestore import NameStore, errors
@@ -199,7 +193,6 @@ def test_a_destructor_can_close_its_client_as_the_process_ends(is_used: bool) ->
 
 
 def test_a_signal_handler_can_call_during_the_first_call() -> None:
-    """While the background thread is being started."""
     program = """
         import signal, sys, threading
         from namestore import NameStore, errors

@@ -34,7 +34,6 @@ async def keep_registering(scene: Scene) -> None:
 
 
 def test_a_grant_and_a_refusal_are_answers(scene: Scene) -> None:
-    """Each call is a request of its own, and is sent once."""
     scene.nodes["a:1"].script = [answer_plainly, taken]
     granted = scene.run(scene.names.register("user:alice", "account-17", b"x"))
     refused = scene.run(scene.names.register("user:alice"))
@@ -59,8 +58,9 @@ def test_a_grant_and_a_refusal_are_answers(scene: Scene) -> None:
     ),
     ids=str,
 )
-def test_a_failed_write_goes_elsewhere_as_the_same_request(scene: Scene, failure: Any) -> None:
-    """Under the same request_id, so that it is applied once."""
+def test_a_failed_write_is_retried_elsewhere_with_the_same_request_id(
+    scene: Scene, failure: Any
+) -> None:
     scene.nodes["a:1"].script = [failure]
     assert scene.run(scene.names.register("user:alice"))
     (first, _, request, _), (second, _, again, _) = scene.seen
@@ -79,8 +79,7 @@ def test_a_failed_write_goes_elsewhere_as_the_same_request(scene: Scene, failure
     ),
     ids=lambda error: type(error).__name__,
 )
-def test_a_decision_is_raised_at_once(scene: Scene, error: errors.NamestoreError) -> None:
-    """What another attempt cannot change is not attempted again."""
+def test_a_final_error_is_not_retried(scene: Scene, error: errors.NamestoreError) -> None:
     scene.nodes["a:1"].script = [error]
     with pytest.raises(type(error)):
         scene.run(scene.names.release("user:alice", "me"))
@@ -88,8 +87,7 @@ def test_a_decision_is_raised_at_once(scene: Scene, error: errors.NamestoreError
 
 
 @pytest.mark.parametrize("reachable", (False, None))
-def test_a_write_that_found_nobody_was_not_applied(scene: Scene, reachable: bool | None) -> None:
-    """It was never sent, and the error says what was found at each endpoint."""
+def test_a_write_that_reached_no_node_was_not_applied(scene: Scene, reachable: bool | None) -> None:
     for node in scene.nodes.values():
         node.reachable = reachable
     with pytest.raises(errors.Unreachable, match="b:1: ") as caught:
@@ -105,10 +103,9 @@ def test_a_write_that_found_nobody_was_not_applied(scene: Scene, reachable: bool
     (errors.NoQuorum("no"), errors.Overloaded("no"), errors.PermissionDenied("no")),
     ids=str,
 )
-def test_an_unknown_outcome_stays_unknown_whatever_comes_after(
+def test_an_unknown_outcome_stays_unknown_after_later_failures(
     scene: Scene, first: Any, later: Any
 ) -> None:
-    """After one attempt that may have been applied, "certainly not" would be a lie."""
     scene.nodes["a:1"].script = [first]
     scene.always(later)
     with pytest.raises(errors.OutcomeUnknown) as caught:
@@ -137,7 +134,7 @@ def test_an_unknown_outcome_stays_unknown_if_the_endpoints_turn_out_wrong(scene:
     (({}, errors.Unauthenticated), ({"proxy": "a:1"}, errors.OutcomeUnknown)),
     ids=("node", "proxy"),
 )
-def test_a_node_says_what_it_did_before_a_token_expired_and_a_proxy_does_not(
+def test_token_expiry_gives_known_outcomes_at_a_node_but_not_at_a_proxy(
     metadata: dict[str, str], outcome: type[errors.NamestoreError]
 ) -> None:
     """A node answers all calls that it began, and then ends the stream."""
@@ -157,15 +154,14 @@ def test_a_node_says_what_it_did_before_a_token_expired_and_a_proxy_does_not(
         scene.run(use())
 
 
-def test_the_registrys_decision_settles_an_unknown_outcome(scene: Scene) -> None:
-    """It was made under the request's id, so it speaks for all attempts together."""
+def test_a_decision_settles_an_unknown_outcome(scene: Scene) -> None:
     scene.nodes["a:1"].script = [LOST]
     scene.nodes["b:1"].script = [errors.NotOwner("no")]
     with pytest.raises(errors.NotOwner):
         scene.run(scene.names.release("user:alice", "me"))
 
 
-def test_an_unknown_outcome_can_be_asked_for_again(scene: Scene) -> None:
+def test_an_unknown_outcome_can_be_retried(scene: Scene) -> None:
     """The error carries the request_id, and the same call with it is the same request."""
     scene.always(LOST)
     with pytest.raises(errors.OutcomeUnknown) as caught:
@@ -188,7 +184,6 @@ def test_a_read_never_has_an_unknown_outcome(scene: Scene) -> None:
 def test_no_call_lasts_longer_than_its_timeout(
     nodes: int, timeout: float, connect_s: float
 ) -> None:
-    """Whatever the nodes do; a single one gets all of it."""
     scene = Scene(nodes)
     for node in scene.nodes.values():
         node.always, node.connect_s = SILENT, connect_s
@@ -198,8 +193,7 @@ def test_no_call_lasts_longer_than_its_timeout(
     assert nodes > 1 or len(scene.seen) == 1
 
 
-def test_a_silent_node_costs_a_second_and_a_slow_cluster_gets_more_time(scene: Scene) -> None:
-    """Patience doubles with each silence."""
+def test_the_wait_for_an_answer_doubles_with_each_silent_attempt(scene: Scene) -> None:
     scene.always(SILENT)
     with pytest.raises(errors.OutcomeUnknown):
         scene.run(scene.names.register("user:alice", timeout=30))
@@ -209,7 +203,7 @@ def test_a_silent_node_costs_a_second_and_a_slow_cluster_gets_more_time(scene: S
 
 @simulated
 async def test_a_connection_gets_its_time_although_the_event_loop_was_busy(scene: Scene) -> None:
-    """For example, because it began thousands of calls. Otherwise all of them would give up."""
+    """The loop may be busy starting thousands of calls, which would otherwise all fail."""
     call = asyncio.ensure_future(scene.names.register("user:alice"))
     await asyncio.sleep(0)
     scene.block(2)
@@ -243,8 +237,7 @@ def test_a_stream_ends_once_its_connection_was_replaced() -> None:
     scene.run(use())
 
 
-def test_a_time_that_python_cannot_hold_is_the_last_one(scene: Scene) -> None:
-    """The answer counts all the same."""
+def test_a_time_beyond_datetime_is_clamped(scene: Scene) -> None:
     record = pb.NameRecord(name="user:alice", create_time=Timestamp(seconds=10**12))
     scene.nodes["a:1"].script = [lambda _: pb.RegisterResponse(registered=True, record=record)]
     granted = scene.run(scene.names.register("user:alice"))
@@ -252,8 +245,7 @@ def test_a_time_that_python_cannot_hold_is_the_last_one(scene: Scene) -> None:
     assert granted.record.create_time.year == 9999
 
 
-def test_an_overloaded_node_is_asked_again_after_a_wait() -> None:
-    """And not at once, which would add to its load."""
+def test_an_overloaded_node_is_retried_after_a_wait() -> None:
     scene = Scene(1)
     scene.nodes["a:1"].script = [errors.Overloaded("no")] * 3
     assert scene.run(scene.names.register("user:alice"))
@@ -283,7 +275,6 @@ def test_the_client_waits_as_long_as_an_overloaded_node_asks() -> None:
 
 
 def test_a_node_that_asked_for_a_wait_is_skipped_until_then(scene: Scene) -> None:
-    """Each node counts its limits separately, so the others are tried meanwhile."""
     for node in scene.nodes.values():
         node.script = [errors.Overloaded("no", retry_after_ms="3000")]
     scene.nodes["b:1"].script = [errors.Overloaded("no", retry_after_ms="soon")] * 3
@@ -309,7 +300,6 @@ def test_a_method_that_no_node_knows_is_reported_at_once(scene: Scene) -> None:
 
 @simulated
 async def test_calls_go_to_the_leader_and_follow_it(scene: Scene) -> None:
-    """Any node takes any call, but the leader is the quickest."""
     for node in scene.nodes.values():
         node.status.leader_id = "n2"
     await keep_registering(scene)
@@ -323,14 +313,13 @@ async def test_calls_go_to_the_leader_and_follow_it(scene: Scene) -> None:
 
 
 def test_endpoints_of_two_clusters_are_refused(scene: Scene) -> None:
-    """Each would grant the same name."""
     scene.nodes["b:1"].status.cluster_name = "other"
     with pytest.raises(errors.ConfigError, match="could grant the same name"):
         scene.run(keep_registering(scene))
 
 
-def test_a_node_that_does_not_serve_is_passed_over(scene: Scene) -> None:
-    """As long as there are others. It may have been removed, and know only earlier members."""
+def test_a_node_that_is_not_ready_is_skipped(scene: Scene) -> None:
+    """It may have been removed, and know only former members."""
     old = scene.nodes["a:1"].status
     old.not_serving = True
     old.members.add(node_id="n9")
@@ -340,8 +329,8 @@ def test_a_node_that_does_not_serve_is_passed_over(scene: Scene) -> None:
 
 
 @simulated
-async def test_concurrent_calls_travel_together_and_are_answered_apart(scene: Scene) -> None:
-    """One that fails, or is given up, leaves its neighbours alone."""
+async def test_concurrent_calls_share_a_message_and_get_separate_answers(scene: Scene) -> None:
+    """A failed or cancelled call does not affect the others."""
 
     def answer(request: Any) -> Any:
         if request.name == "user:3":
@@ -357,7 +346,7 @@ async def test_concurrent_calls_travel_together_and_are_answered_apart(scene: Sc
     assert all(result.record.owner == f"o{result.name[5:]}" for result in results)
 
 
-def test_status_asks_every_endpoint_and_raises_for_none(scene: Scene) -> None:
+def test_status_reports_every_endpoint_without_raising(scene: Scene) -> None:
     """A node that is away is an entry with an error."""
     scene.nodes["b:1"].reachable = False
     a, b, c = scene.run(scene.names.status())
@@ -370,8 +359,8 @@ def test_status_asks_every_endpoint_and_raises_for_none(scene: Scene) -> None:
 
 
 @simulated
-async def test_a_closed_client_says_so(scene: Scene) -> None:
-    """Also to calls under way: what was sent is unknown."""
+async def test_a_closed_client_raises(scene: Scene) -> None:
+    """Calls that were already sent have an unknown outcome."""
     scene.nodes["a:1"].always = SILENT
     call = asyncio.ensure_future(scene.names.register("user:a"))
     await asyncio.sleep(0.1)
@@ -385,8 +374,7 @@ async def test_a_closed_client_says_so(scene: Scene) -> None:
 # -- batches --------------------------------------------------------------------------------------
 
 
-def test_a_long_batch_goes_in_parts_and_may_be_continued(scene: Scene) -> None:
-    """The error counts what was decided; the same batch again is the same requests."""
+def test_a_long_batch_is_sent_in_parts_and_can_be_resumed(scene: Scene) -> None:
     names = [f"user:{number}" for number in range(2500)]
     scene.nodes["a:1"].script = [answer_plainly, SILENT]
     scene.always(errors.NoQuorum("no"))
@@ -401,8 +389,7 @@ def test_a_long_batch_goes_in_parts_and_may_be_continued(scene: Scene) -> None:
     assert len({result.request_id for result in again}) == 2500
 
 
-def test_an_error_names_its_place_in_the_whole_batch(scene: Scene) -> None:
-    """And not in the part that was sent."""
+def test_an_error_gives_its_position_in_the_whole_batch(scene: Scene) -> None:
     scene.nodes["a:1"].script = [
         answer_plainly,
         errors.InvalidName("names[3] is bad", field="names[3]"),
@@ -412,8 +399,7 @@ def test_an_error_names_its_place_in_the_whole_batch(scene: Scene) -> None:
     assert caught.value.metadata["field"] == "names[1003]"
 
 
-def test_an_answer_that_does_not_fit_its_batch_is_unknown(scene: Scene) -> None:
-    """Nothing is guessed from it."""
+def test_a_mismatched_batch_answer_is_an_unknown_outcome(scene: Scene) -> None:
     scene.nodes["a:1"].script = [lambda _: pb.RegisterManyResponse(results=[pb.RegisterResponse()])]
     with pytest.raises(errors.OutcomeUnknown, match="does not match"):
         scene.run(scene.names.register_many(["user:a", "user:b"]))
@@ -422,8 +408,7 @@ def test_an_answer_that_does_not_fit_its_batch_is_unknown(scene: Scene) -> None:
 # -- reservations ---------------------------------------------------------------------------------
 
 
-def test_a_block_confirms_or_releases(scene: Scene) -> None:
-    """By how it ends; a block that raises raises the same."""
+def test_a_with_block_confirms_or_releases(scene: Scene) -> None:
 
     async def use(error: Exception | None) -> None:
         async with scene.names.reserve("user:alice", "me", ttl=60):
@@ -442,8 +427,8 @@ def test_a_block_confirms_or_releases(scene: Scene) -> None:
     assert scene.asked("Register")[0].ttl.seconds == 60
 
 
-def test_a_block_whose_beginning_is_unknown_can_be_repeated(scene: Scene) -> None:
-    """As the same request. A new one would be refused because of the first reservation."""
+def test_a_reservation_with_an_unknown_outcome_can_be_repeated(scene: Scene) -> None:
+    """It must reuse the request_id, because the first reservation would block a new one."""
 
     async def use(request_id: bytes | None = None) -> None:
         async with scene.names.reserve("user:alice", request_id=request_id, timeout=1):
@@ -459,15 +444,15 @@ def test_a_block_whose_beginning_is_unknown_can_be_repeated(scene: Scene) -> Non
 
 @pytest.mark.parametrize("gone", (errors.NameNotFound("no"), errors.NotOwner("no")), ids=str)
 @simulated
-async def test_a_block_that_took_too_long_says_so(scene: Scene, gone: errors.Refused) -> None:
-    """Somebody else may hold the name by then."""
+async def test_a_with_block_that_outlasts_its_reservation_raises(
+    scene: Scene, gone: errors.Refused
+) -> None:
     with pytest.raises(errors.ReservationExpired, match="ended before it was confirmed"):
         async with scene.names.reserve("user:alice"):
             scene.nodes["a:1"].script = [gone]
 
 
-def test_a_release_that_fails_is_noted_on_the_blocks_exception(scene: Scene) -> None:
-    """And does not replace it."""
+def test_a_failed_release_is_added_as_a_note_to_the_exception(scene: Scene) -> None:
 
     async def use() -> None:
         async with scene.names.reserve("user:alice", timeout=1):

@@ -102,8 +102,7 @@ def framed(message: Any) -> bytes:
 
 
 @given(st.integers(1, 4000))
-def test_answers_are_whole_however_the_bytes_are_cut(pieces: int) -> None:
-    """Several messages, and how the call ended."""
+def test_answers_are_reassembled_from_any_split_of_the_bytes(pieces: int) -> None:
     scene = Scene()
     _, heard = scene.begin(LIST)
     sent = [pb.ListResponse(next_page_token="x" * size) for size in (0, 3, 5000)]
@@ -116,8 +115,7 @@ def test_answers_are_whole_however_the_bytes_are_cut(pieces: int) -> None:
     assert heard.ends == [None]
 
 
-def test_a_stated_error_arrives_and_another_status_is_no_answer() -> None:
-    """Only the details of a namestore server count."""
+def test_only_errors_with_namestore_details_count_as_answers() -> None:
     scene = Scene()
     ends = []
     error = errors.NotOwner("not yours", create_revision="5")
@@ -135,7 +133,7 @@ def test_a_stated_error_arrives_and_another_status_is_no_answer() -> None:
     assert (ends[1].silence, ends[1].detail) == (Silence.LOST, "off line")
 
 
-def test_the_page_of_a_proxy_ends_its_call_only() -> None:
+def test_an_error_page_of_a_proxy_ends_only_its_call() -> None:
     """The status explains it; its text is no message."""
     scene = Scene()
     _, refused = scene.begin(LIST)
@@ -147,8 +145,7 @@ def test_the_page_of_a_proxy_ends_its_call_only() -> None:
     assert (other.ends, scene.aborted) == ([], False)
 
 
-def test_a_status_that_does_not_exist_is_no_answer() -> None:
-    """The call ends all the same."""
+def test_an_unknown_status_ends_the_call_without_an_answer() -> None:
     scene = Scene()
     _, heard = scene.begin(LIST)
     scene.server.send_headers(1, [*HEADERS, ("grpc-status", "9" * 5000)], end_stream=True)
@@ -156,7 +153,7 @@ def test_a_status_that_does_not_exist_is_no_answer() -> None:
     assert isinstance(heard.ends[0], NoAnswer)
 
 
-def test_interim_answers_without_end_end_the_connection() -> None:
+def test_endless_interim_answers_close_the_connection() -> None:
     """They would keep the client busy."""
     scene = Scene()
     scene.begin(LIST)
@@ -166,7 +163,7 @@ def test_interim_answers_without_end_end_the_connection() -> None:
     assert scene.aborted
 
 
-def test_a_connection_without_numbers_for_more_calls_is_replaced(
+def test_a_connection_is_replaced_when_its_stream_ids_run_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """HTTP/2 has them for a billion calls. Those in progress are answered."""
@@ -179,8 +176,7 @@ def test_a_connection_without_numbers_for_more_calls_is_replaced(
     assert not scene.aborted
 
 
-def test_no_more_is_sent_than_the_server_has_room_for() -> None:
-    """The rest follows as room is made, and arrives whole."""
+def test_sending_respects_the_flow_control_window() -> None:
     scene = Scene()
     call, _ = scene.begin(SESSION)
     message = pb.SessionRequest()
@@ -197,8 +193,7 @@ def test_no_more_is_sent_than_the_server_has_room_for() -> None:
     assert received == framed(message)
 
 
-def test_room_is_made_for_answers_unless_the_call_is_paused() -> None:
-    """Else a long stream would come to a stop; and a paused one would fill the memory."""
+def test_the_receive_window_grows_unless_the_call_is_paused() -> None:
     scene = Scene()
     call, heard = scene.begin(LIST)
     scene.server.send_headers(1, HEADERS)
@@ -222,7 +217,7 @@ def test_room_is_made_for_answers_unless_the_call_is_paused() -> None:
     assert len(heard.messages) > 4000
 
 
-def test_a_server_that_is_about_to_end_answers_what_it_has() -> None:
+def test_calls_covered_by_goaway_are_answered() -> None:
     """GOAWAY without an error ends the calls that it does not cover; with one it ends all."""
     scene = Scene()
     _, first = scene.begin(LIST)
@@ -243,7 +238,6 @@ def test_a_server_that_is_about_to_end_answers_what_it_has() -> None:
 
 
 def test_a_lost_connection_ends_its_calls(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With TLS, its transport has no socket any more by then."""
     scene = Scene()
     _, heard = scene.begin()
     monkeypatch.setattr(scene, "get_extra_info", lambda _: None)
@@ -252,8 +246,7 @@ def test_a_lost_connection_ends_its_calls(monkeypatch: pytest.MonkeyPatch) -> No
     assert failure.silence is Silence.LOST
 
 
-def test_a_connection_ends_with_its_last_call_if_it_takes_no_more() -> None:
-    """Not every server closes it."""
+def test_a_draining_connection_closes_after_its_last_call() -> None:
     scene = Scene()
     _, heard = scene.begin(LIST)
     goaway = struct.pack(">HBBBLLL", 0, 8, 7, 0, 0, 1, ErrorCodes.NO_ERROR)
@@ -267,8 +260,7 @@ def test_a_connection_ends_with_its_last_call_if_it_takes_no_more() -> None:
     assert scene.aborted
 
 
-def test_a_silent_connection_is_pinged_and_given_up() -> None:
-    """One that swallows bytes would keep its callers waiting for ever."""
+def test_a_silent_connection_is_pinged_and_then_closed() -> None:
     scene = Scene()
     _, heard = scene.begin(LIST)
     scene.world.run(scene.world.now + 6)
@@ -282,8 +274,7 @@ def test_a_silent_connection_is_pinged_and_given_up() -> None:
 
 
 @given(st.binary(min_size=1, max_size=200))
-def test_whatever_a_stranger_says_ends_in_an_answer_or_not_at_all(said: bytes) -> None:
-    """No bytes raise anything, and a call ends once at most."""
+def test_arbitrary_bytes_raise_nothing_and_end_a_call_at_most_once(said: bytes) -> None:
     scene = Scene()
     _, heard = scene.begin()
     scene.on_loop(lambda: scene.client.data_received(said))

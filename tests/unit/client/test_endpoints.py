@@ -47,15 +47,13 @@ def test_parse_endpoints_takes_text_or_sequence() -> None:
         ("[::1]", "has no port"),
     ),
 )
-def test_parse_endpoints_names_what_is_wrong(endpoints: Any, says: str) -> None:
-    """Every endpoint that is none is refused with what would be right."""
+def test_parse_endpoints_explains_invalid_endpoints(endpoints: Any, says: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_endpoints(endpoints)
     assert says in caught.value.message
 
 
 def test_pick_avoids_failed_endpoints_for_a_while() -> None:
-    """A failed endpoint is passed over, longer each time, and then gets another chance."""
     endpoints = three()
     endpoints.note_failure("a:1", 0)
     assert endpoints.pick(0.5) == "b:1"
@@ -65,8 +63,7 @@ def test_pick_avoids_failed_endpoints_for_a_while() -> None:
     assert endpoints.pick(3.0) == "a:1"
 
 
-def test_callers_who_fail_together_are_one_failure() -> None:
-    """A stream that ends is met by all who shared it: its node is not avoided the longer for it."""
+def test_simultaneous_failures_count_once() -> None:
     endpoints = three()
     for number in range(100):
         endpoints.note_failure("a:1", number / 1000)
@@ -75,7 +72,7 @@ def test_callers_who_fail_together_are_one_failure() -> None:
 
 
 def test_pick_always_finds_one() -> None:
-    """If all failed, or all are to be avoided, the one least lately failed is picked."""
+    """If all endpoints have failed, it picks the one that failed longest ago."""
     endpoints = three()
     for now, address in enumerate(("b:1", "a:1", "c:1")):
         endpoints.note_failure(address, now)
@@ -83,7 +80,6 @@ def test_pick_always_finds_one() -> None:
 
 
 def test_pick_prefers_the_leader_by_its_node_id() -> None:
-    """The leader is found by asking endpoints who they are, never by a reported address."""
     endpoints = three()
     seen = status("n1", "n2")
     seen.leader_grpc_address = "10.0.0.2:1"
@@ -112,7 +108,7 @@ def test_a_restored_cluster_and_the_old_one_are_not_used_together() -> None:
     assert endpoints.pick(1) == "a:1"
 
 
-def test_a_cluster_may_take_the_place_of_another() -> None:
+def test_a_restored_cluster_can_replace_the_old_one() -> None:
     """A client accepts the restored cluster once its connections to the old nodes have ended."""
     endpoints = three()
     for address, node_id in (("a:1", "n1"), ("b:1", "n2")):

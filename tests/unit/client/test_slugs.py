@@ -47,11 +47,10 @@ def refuse(scene: Scene, times: int) -> None:
     ),
 )
 def test_looks_like_sha_is_7_to_40_lower_case_hex_digits(slug: str, expected: bool) -> None:
-    """Exactly what git writes, in full or abbreviated."""
     assert looks_like_sha(slug) is expected
 
 
-def test_a_refused_sha_is_regenerated_under_a_request_of_its_own(scene: Scene) -> None:
+def test_a_refused_sha_is_regenerated_with_a_new_request_id(scene: Scene) -> None:
     """Without a slug, the client tries whole generated SHAs, each as another request."""
     refuse(scene, 2)
     record = register_slug(scene, "post:", owner="anonymous")
@@ -62,7 +61,6 @@ def test_a_refused_sha_is_regenerated_under_a_request_of_its_own(scene: Scene) -
 
 
 def test_attempts_bound_the_search(scene: Scene) -> None:
-    """After `attempts` refusals the search ends in an error."""
     refuse(scene, 99)
     with pytest.raises(errors.SlugsExhausted, match="all 16 slugs"):
         register_slug(scene, "post:")
@@ -72,14 +70,12 @@ def test_attempts_bound_the_search(scene: Scene) -> None:
 
 
 def test_short_takes_the_shortest_free_abbreviation(scene: Scene) -> None:
-    """With `short`, digits are added until the abbreviation is free."""
     refuse(scene, 2)
     assert register_slug(scene, "post:", short=True).name == "post:" + "0" * 9
     assert tried(scene) == ["post:" + "0" * digits for digits in (7, 8, 9)]
 
 
 def test_a_chosen_slug_is_tried_once_and_never_replaced(scene: Scene) -> None:
-    """An author's own slug is granted or refused; the refusal carries the record in the way."""
     refuse(scene, 1)
     with pytest.raises(errors.NameTaken) as caught:
         register_slug(scene, "post:", slug="hello", owner="account-17")
@@ -104,8 +100,7 @@ def test_a_lost_answer_does_not_start_another_slug(scene: Scene) -> None:
     assert first == second
 
 
-def test_an_unknown_outcome_says_which_slug_it_was(scene: Scene) -> None:
-    """With the name and request_id in the error, `register` continues the request."""
+def test_an_unknown_outcome_names_its_slug(scene: Scene) -> None:
     scene.nodes["a:1"].script = [errors.OutcomeUnknown("?")] * 1000
     with pytest.raises(errors.OutcomeUnknown) as caught:
         register_slug(scene, "post:")
@@ -128,7 +123,7 @@ _TRIED = {
 
 @pytest.mark.parametrize("refusal", registry.Refusal.values()[1:])
 @pytest.mark.parametrize("short", (False, True))
-def test_what_no_other_slug_would_change_ends_the_search(
+def test_an_error_that_another_slug_cannot_fix_ends_the_search(
     scene: Scene, refusal: registry.Refusal.ValueType, short: bool
 ) -> None:
     """It is raised as it is; a longer abbreviation may be long enough."""

@@ -48,7 +48,7 @@ async def taken(feed: Any, count: int) -> list[int]:
     "failure", (LOST, SILENT, errors.ShuttingDown("no"), errors.Overloaded("no"), None), ids=str
 )
 @simulated
-async def test_a_feed_goes_on_from_where_it_was(scene: Scene, failure: Any) -> None:
+async def test_a_feed_resumes_where_it_stopped(scene: Scene, failure: Any) -> None:
     """Events are handed out once and in order, whichever nodes they came from."""
     script(scene, [progress(4), event(5, 7), failure], [event(8), progress(20), LOST], [event(21)])
     async with scene.names.watch("user:") as feed:
@@ -57,8 +57,7 @@ async def test_a_feed_goes_on_from_where_it_was(scene: Scene, failure: Any) -> N
 
 
 @simulated
-async def test_a_feed_that_repeats_is_refused(scene: Scene) -> None:
-    """A node that sends what was handed out before is broken."""
+async def test_a_repeated_event_is_an_error(scene: Scene) -> None:
     script(scene, [event(5, 5)])
     with pytest.raises(errors.InvariantViolation, match="a feed that expected revision 6"):
         async for _ in scene.names.watch(from_revision=5):
@@ -66,8 +65,7 @@ async def test_a_feed_that_repeats_is_refused(scene: Scene) -> None:
 
 
 @simulated
-async def test_a_feed_that_cannot_go_on_says_so(scene: Scene) -> None:
-    """What no other node would change is raised, at the beginning and later."""
+async def test_a_feed_raises_errors_that_another_node_cannot_fix(scene: Scene) -> None:
     gone = errors.RevisionCompacted("no", oldest_revision="9")
     script(scene, [gone], [event(5), gone])
     feed = scene.names.watch(from_revision=5)
@@ -79,8 +77,7 @@ async def test_a_feed_that_cannot_go_on_says_so(scene: Scene) -> None:
 
 
 @simulated
-async def test_squashing_is_asked_for_until_it_has_caught_up(scene: Scene) -> None:
-    """From then on every change is wanted."""
+async def test_squashing_is_requested_until_the_feed_has_caught_up(scene: Scene) -> None:
     script(scene, [event(5), LOST], [event(9), progress(9, caught_up=True), LOST], [event(10)])
     feed = scene.names.watch(from_revision=1, squash=True)
     assert [(await taken(feed, 1), feed.caught_up)[1] for _ in range(3)] == [False, False, True]
@@ -88,8 +85,7 @@ async def test_squashing_is_asked_for_until_it_has_caught_up(scene: Scene) -> No
 
 
 @simulated
-async def test_giving_up_waiting_loses_no_event(scene: Scene) -> None:
-    """As `asyncio.wait_for` does."""
+async def test_cancelling_a_wait_loses_no_event(scene: Scene) -> None:
     script(scene, [progress(4), SILENT], [event(5)])
     async with scene.names.watch() as feed:
         with pytest.raises(TimeoutError):
@@ -98,7 +94,7 @@ async def test_giving_up_waiting_loses_no_event(scene: Scene) -> None:
 
 
 @simulated
-async def test_an_export_is_all_its_pages(scene: Scene) -> None:
+async def test_an_export_returns_all_pages(scene: Scene) -> None:
     """It begins at another node if the first one cannot."""
     script(scene, [errors.Overloaded("no")], [page(7, "a:1", "a:2"), page(7, "a:3", count=3), None])
     async with await scene.names.export() as export:
@@ -119,10 +115,9 @@ async def test_an_export_is_all_its_pages(scene: Scene) -> None:
     ids=str,
 )
 @simulated
-async def test_a_part_does_not_pass_for_the_whole(
+async def test_an_incomplete_export_always_raises(
     scene: Scene, rest: list[Any], error: type[Exception]
 ) -> None:
-    """An export that broke off says so, however often it is asked."""
     script(scene, [page(7, "a:1"), *rest])
     export = await scene.names.export()
     assert (await anext(export)).name == "a:1"

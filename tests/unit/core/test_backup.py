@@ -53,7 +53,6 @@ def restored(chunks: list[bytes]) -> RegistryDriver:
 def test_a_restored_registry_has_the_same_state_to_the_byte(
     life: Life, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """But for the log's own index; so whatever it is asked, now or later, it answers the same."""
     monkeypatch.setattr(backup, "CHUNK_ROWS_MAX", 5)
     chunks = chunks_of(life)
     assert len(chunks) > 3
@@ -65,8 +64,7 @@ def test_a_restored_registry_has_the_same_state_to_the_byte(
     assert registry.meta == life.registry.meta._replace(applied_index=index)
 
 
-def test_a_chunk_may_come_twice_and_nothing_is_done_to_a_registry_that_is_used(life: Life) -> None:
-    """Only one in which nothing was ever changed is restored."""
+def test_chunks_are_idempotent_and_a_used_registry_is_not_restored(life: Life) -> None:
     chunks = chunks_of(life)
     registry = restored([*chunks, chunks[-1]])
     (outcome,) = life.registry.decide(backup.restore_command(chunks[-1]))
@@ -84,7 +82,6 @@ def test_a_chunk_may_come_twice_and_nothing_is_done_to_a_registry_that_is_used(l
 def test_until_a_restore_is_complete_nothing_else_changes_the_registry(
     life: Life, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Neither callers, who are told to wait, nor another backup, whose names would be mixed in."""
     monkeypatch.setattr(backup, "CHUNK_ROWS_MAX", 5)
     chunks = chunks_of(life)
     life.take("post:2")
@@ -108,10 +105,10 @@ def test_until_a_restore_is_complete_nothing_else_changes_the_registry(
     assert registry.meta.revision == whole.meta.revision
 
 
-def test_a_reservation_that_ended_meanwhile_disturbs_no_restore(
+def test_an_expired_reservation_does_not_disturb_a_restore(
     life: Life, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The leader ends it once the state is whole, and not in the middle."""
+    """The leader frees it only after the state is complete."""
     monkeypatch.setattr(backup, "CHUNK_ROWS_MAX", 5)
     registry = RegistryDriver()
     registry.clock_ms = life.registry.clock_ms + 10 * MINUTE_MS
@@ -127,6 +124,5 @@ def test_a_reservation_that_ended_meanwhile_disturbs_no_restore(
 
 @pytest.mark.parametrize("damage", (b"", b"\x92\x91\x92\xc4\x01z\xc4\x00\xc4\x00"))
 def test_a_damaged_chunk_is_refused_before_the_log(life: Life, damage: bytes) -> None:
-    """Cut off, or with a row that no registry has. Found later, it would stop every node."""
     with pytest.raises(InvalidRequest, match="damaged"):
         backup.restore_command(damage or chunks_of(life)[0][:-1])

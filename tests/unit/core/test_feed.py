@@ -18,7 +18,6 @@ def _kinds(registry: RegistryDriver, first: int = 1) -> list[str]:
 
 
 def test_the_feed_is_read_in_parts() -> None:
-    """From any revision on, as many as asked for, across chunks and entries."""
     registry = RegistryDriver()
     count = 2 * CHUNK_EVENTS_MAX + 10
     registry.apply(*(register(f"r{n}", f"user:{n}") for n in range(count)))
@@ -30,8 +29,7 @@ def test_the_feed_is_read_in_parts() -> None:
     assert queries.events(view, count + 2, 3).events == []
 
 
-def test_old_events_are_forgotten_by_number_with_the_holdings_they_ended() -> None:
-    """At least as many as promised are kept, at most a chunk more, and the oldest is said."""
+def test_old_events_and_their_holdings_are_trimmed_by_count() -> None:
     registry = RegistryDriver()
     registry.apply(KeepEvents(b"keep", 10, 1000 * HOUR_MS))
     for number in range(400):
@@ -46,7 +44,7 @@ def test_old_events_are_forgotten_by_number_with_the_holdings_they_ended() -> No
     assert len(queries.history(view, "user:a")) == kept // 2
 
 
-def test_old_events_are_forgotten_by_age_a_few_at_a_time() -> None:
+def test_old_events_are_trimmed_by_age_in_small_steps() -> None:
     """A long silence does not make the next entry expensive."""
     registry = RegistryDriver()
     registry.apply(KeepEvents(b"keep", 10**6, HOUR_MS))
@@ -63,7 +61,6 @@ def test_old_events_are_forgotten_by_age_a_few_at_a_time() -> None:
 
 
 def test_a_feed_whose_events_are_all_too_old_is_empty() -> None:
-    """And goes on with the next change."""
     registry = RegistryDriver()
     registry.apply(KeepEvents(b"keep", 10**6, HOUR_MS), register("r", "user:a"))
     registry.pass_hours(2)
@@ -73,8 +70,7 @@ def test_a_feed_whose_events_are_all_too_old_is_empty() -> None:
     assert _kinds(registry, 2) == ["REGISTERED"]
 
 
-def test_a_page_of_names_leaves_out_what_is_over() -> None:
-    """In byte order, behind the last one of the page before."""
+def test_a_page_of_names_omits_expired_reservations() -> None:
     life = Life()
     for name in ("user:a", "user:c", "post:a"):
         life.take(name)

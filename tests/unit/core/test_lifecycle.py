@@ -15,7 +15,7 @@ MINUTE_MS = 60_000
 
 
 def test_due_reservations_are_listed_in_order_and_freed_once() -> None:
-    """The leader asks what is due by its clock, proposes that, and twice is as good as once."""
+    """Proposing the same expiry twice has no further effect."""
     life = Life()
     for number, ttl_ms in enumerate((3000, 1000, 2000, 9000)):
         life.take(f"user:{number}", ttl_ms=ttl_ms)
@@ -32,8 +32,8 @@ def test_due_reservations_are_listed_in_order_and_freed_once() -> None:
     assert life.registry.names() == {"user:3"}
 
 
-def test_a_place_before_which_nothing_ends_stays_one() -> None:
-    """Also for a reservation that is made later and ends sooner than all there are."""
+def test_the_expiry_cursor_stays_valid() -> None:
+    """This also holds for a later reservation that expires before all others."""
     life = Life()
     place = b""
     for number in range(20):
@@ -48,8 +48,7 @@ def test_a_place_before_which_nothing_ends_stays_one() -> None:
         life.registry.clock_ms += 700
 
 
-def test_a_reservation_is_free_again_at_its_end_and_not_before() -> None:
-    """Until its last millisecond it is held; from its end on it is anybody's."""
+def test_a_reservation_expires_exactly_at_its_end() -> None:
     life = Life()
     assert life.take("user:a", "ann", MINUTE_MS) == "GRANTED"
     life.pass_seconds(59.999)
@@ -70,10 +69,9 @@ def test_a_reservation_is_free_again_at_its_end_and_not_before() -> None:
         ("user:0", "ann", "RENAMED"),
     ),
 )
-def test_rename_does_both_or_neither(to_name: str, owner: str, verdict: str) -> None:
-    """What is in the way of the new name leaves the old one where it is; a name's own look-alike
-    is not in its way.
-    """
+def test_rename_is_atomic(to_name: str, owner: str, verdict: str) -> None:
+    """A conflict leaves the old name unchanged. A name does not conflict with its own
+    look-alike."""
     life = Life(Policy(look_alikes=True, hold_back=HoldBack.fixed(HOUR_S)))
     life.take("user:o" if to_name == "user:0" else "user:a")
     life.take("user:held", "eve")
@@ -85,8 +83,7 @@ def test_rename_does_both_or_neither(to_name: str, owner: str, verdict: str) -> 
     assert life.registry.names() == moved
 
 
-def test_hold_backs_that_are_over_leave_nothing_behind() -> None:
-    """They are forgotten a few at a time, with their keys, also when nobody asks for the name."""
+def test_expired_hold_backs_leave_no_keys() -> None:
     life = Life(Policy(look_alikes=True, hold_back=HoldBack.fixed(60)))
     for number in range(10):
         life.take(f"user:{number}x")
@@ -100,7 +97,7 @@ def test_hold_backs_that_are_over_leave_nothing_behind() -> None:
     assert life.registry.meta.next_hold_end_ms == 0
 
 
-def test_the_newest_hold_back_of_look_alikes_decides_and_then_the_one_before() -> None:
+def test_the_newest_hold_back_of_look_alikes_applies_first() -> None:
     """A renamed name and its look-alike are held back for different owners and periods."""
     life = Life(Policy(look_alikes=True, hold_back=HoldBack(100, 0, 10 * HOUR_S)))
     life.take("user:lo")
@@ -132,7 +129,6 @@ def test_of_many_look_alikes_the_longest_hold_back_is_remembered() -> None:
 
 @pytest.mark.parametrize("change", (Release, Confirm, Update, Rename))
 def test_only_its_owner_changes_a_holding(change: type[Change]) -> None:
-    """Whatever the change is, somebody else is told that the name is not his."""
     life = Life()
     life.take("user:a", "ann")
     to_name = {"to_name": "user:b"} if change is Rename else {}
@@ -142,8 +138,7 @@ def test_only_its_owner_changes_a_holding(change: type[Change]) -> None:
 
 
 @pytest.mark.parametrize("ttl_ms", (1000, PERMANENT))
-def test_a_hold_back_goes_on_after_its_owner_had_the_name_again(ttl_ms: int) -> None:
-    """For a moment, as by a sign-up that fails. Links to the name are as old as before."""
+def test_a_hold_back_continues_after_its_owner_briefly_held_the_name_again(ttl_ms: int) -> None:
     life = Life(Policy(hold_back=HoldBack(100, 0, 10 * HOUR_S)))
     life.take("user:ann", "ann")
     life.pass_seconds(HOUR_S)
@@ -158,7 +153,6 @@ def test_a_hold_back_goes_on_after_its_owner_had_the_name_again(ttl_ms: int) -> 
 
 
 def test_a_redirect_never_leads_to_a_later_holder() -> None:
-    """It follows the renames of one holding. Otherwise old links would lead to a stranger."""
     life = Life(Policy(redirect_after_rename=True))
     life.take("user:a", "ann")
     life.rename("user:a", "user:b")

@@ -23,18 +23,16 @@ from namestore.errors import InvalidName
         "user:日本",
     ),
 )
-def test_normalized_name_keeps_what_is_canonical(text: str) -> None:
+def test_normalized_name_keeps_normalized_text(text: str) -> None:
     """Case, further colons and spaces stay; NFC text stays."""
     assert normalized_name(text) == text
 
 
 def test_normalized_name_composes() -> None:
-    """Two spellings of one text are one name: NFC."""
     assert normalized_name("user:e\u0301") == normalized_name("user:\u00e9") == "user:\u00e9"
 
 
 def test_normalized_name_measures_the_canonical_form() -> None:
-    """The limit holds for what is stored, not for how it was spelt."""
     spelt = "user:" + "e\u0301" * (LABEL_BYTES_MAX // 2)
     assert len(normalized_name(spelt).encode()) == len("user:") + LABEL_BYTES_MAX
 
@@ -62,15 +60,14 @@ def test_normalized_name_measures_the_canonical_form() -> None:
         ("user:\u0378", "an unassigned code point, U+0378"),
     ),
 )
-def test_normalized_name_refuses(text: str, words: str) -> None:
-    """What is refused is told apart, in words that say what to change; the field is `name`."""
+def test_normalized_name_explains_each_refusal(text: str, words: str) -> None:
     with pytest.raises(InvalidName) as caught:
         normalized_name(text)
     assert words in caught.value.message
     assert caught.value.metadata == {"field": "name"}
 
 
-def test_refusal_fits_a_line_and_holds_no_raw_text() -> None:
+def test_a_refusal_is_one_line_without_raw_input() -> None:
     """A hostile name cannot flood or colour a log through the message about it."""
     with pytest.raises(InvalidName) as caught:
         normalized_name("\x1b[31m" * 10_000)

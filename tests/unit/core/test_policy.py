@@ -46,10 +46,9 @@ DAY_MS = DAY_S * 1000
         (HoldBack(50, 0, DAY_S), -5, 0),
     ),
 )
-def test_hold_back_is_a_share_of_the_time_held_within_bounds(
+def test_a_hold_back_is_a_bounded_share_of_the_time_held(
     hold_back: HoldBack, held_ms: int, period_ms: int
 ) -> None:
-    """Never, fixed and proportional are one rule; whole milliseconds, rounded down."""
     assert hold_back.period_ms(held_ms) == period_ms
 
 
@@ -101,8 +100,7 @@ def test_hold_back_is_a_share_of_the_time_held_within_bounds(
         ),
     ),
 )
-def test_a_field_out_of_range_is_refused_by_its_name(field: str, values: dict[str, Any]) -> None:
-    """No policy exists that is not valid; the error says which field of it cannot be right."""
+def test_a_field_out_of_range_is_named_in_the_error(field: str, values: dict[str, Any]) -> None:
     with pytest.raises(InvalidRequest) as refused:
         Policy(**values)
     assert refused.value.metadata["field"] == f"policy.{field}"
@@ -120,14 +118,13 @@ def test_a_field_out_of_range_is_refused_by_its_name(field: str, values: dict[st
         ("maximum_s", (0, 0, SECONDS_MAX + 1)),
     ),
 )
-def test_a_hold_back_out_of_range_is_refused_by_its_name(field: str, values: Any) -> None:
-    """As for the policy that holds it."""
+def test_a_hold_back_out_of_range_is_named_in_the_error(field: str, values: Any) -> None:
     with pytest.raises(InvalidRequest) as refused:
         HoldBack(*values)
     assert refused.value.metadata["field"] == f"policy.hold_back.{field}"
 
 
-def test_a_policy_as_large_as_it_may_be_fits_into_one_entry() -> None:
+def test_the_largest_policy_fits_into_one_entry() -> None:
     """Its bytes stay below the smallest size to which an entry may be configured, 64 KiB."""
     count = RESERVED_WORDS_MAX
     words = tuple(f"{n:0{RESERVED_BYTES_MAX // count}d}" for n in range(count))
@@ -140,7 +137,6 @@ def test_a_policy_as_large_as_it_may_be_fits_into_one_entry() -> None:
 
 
 def test_a_policy_is_stored_without_its_defaults() -> None:
-    """Then a setting that a later release adds does not make existing policies unreadable."""
     policy = Policy(length_min=3, hold_back=HoldBack(maximum_s=60))
     stored = encode_policy(policy)
     assert msgpack.decode(stored) == {"length_min": 3, "hold_back": {"maximum_s": 60}}
@@ -150,8 +146,7 @@ def test_a_policy_is_stored_without_its_defaults() -> None:
 @pytest.mark.parametrize(
     "policy", (Policy(), EVERYTHING, NAME, Policy(hold_back=HoldBack.fixed(9)))
 )
-def test_a_policy_comes_back_from_its_plain_values_and_from_its_bytes(policy: Policy) -> None:
-    """Every field of it."""
+def test_a_policy_round_trips_through_values_and_bytes(policy: Policy) -> None:
     values = policy_to(policy)
     assert list(values) == [field.name for field in fields(Policy)]
     assert policy_from(json.loads(json.dumps(values))) == policy
@@ -168,12 +163,10 @@ def test_a_policy_comes_back_from_its_plain_values_and_from_its_bytes(policy: Po
     ),
 )
 def test_hold_back_is_never_or_seconds_or_a_share(value: Any, hold_back: HoldBack) -> None:
-    """The plain cases are plain to write."""
     assert policy_from({"hold_back": value}).hold_back == hold_back
 
 
 def test_words_are_sorted_and_kept_once() -> None:
-    """Two lists of the same words are the same policy."""
     one = policy_from({"reserved": ["b", "a", "b"]})
     assert one == policy_from({"reserved": ["a", "b"]})
     assert one.reserved == ("a", "b")
@@ -199,7 +192,7 @@ def test_words_are_sorted_and_kept_once() -> None:
         ({"length_max": "9"}, "policy.length_max", "whole number"),
     ),
 )
-def test_what_cannot_be_is_refused_by_its_key(
+def test_an_invalid_setting_is_named_in_the_error(
     values: dict[str, Any], field: str, said: str
 ) -> None:
     """A misspelt rule is never silently left out."""

@@ -22,8 +22,8 @@ def _named(life: Life) -> list[str] | None:
     return None if records is None else [record.name for record in records]
 
 
-def test_a_policy_is_carried_over_the_names_that_exist() -> None:
-    """Pending until the last name is indexed; from then on each name excludes its look-alikes."""
+def test_a_policy_is_applied_to_existing_names() -> None:
+    """It is pending until the last name is indexed."""
     life = Life()
     for name in ("user:a", "user:lo", "user:x", "post:a"):
         life.take(name)
@@ -38,8 +38,7 @@ def test_a_policy_is_carried_over_the_names_that_exist() -> None:
     assert life.take("user:10", "bob") == "CONFUSABLE"
 
 
-def test_keys_left_by_an_abandoned_policy_exclude_nobody() -> None:
-    """They go with their names, and a later policy finds its way."""
+def test_keys_left_by_an_abandoned_policy_block_no_name() -> None:
     life = Life()
     for name in ("user:10", "user:lo"):
         life.take(name)
@@ -52,8 +51,7 @@ def test_keys_left_by_an_abandoned_policy_exclude_nobody() -> None:
     assert life.take("user:10", "bob") == "CONFUSABLE"
 
 
-def test_a_namespace_of_thousands_is_walked_in_bounded_steps() -> None:
-    """Names judged at birth count as walked over, so a command does not walk for ever."""
+def test_a_large_namespace_is_indexed_in_bounded_steps() -> None:
     life = Life()
     life.take("user:a")
     life.put(LOOKS)

@@ -39,8 +39,7 @@ def _live_on(life: Life, rng: Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_each_name_is_told_as_it_was_left(seed: int) -> None:
-    """Read in parts of any length, while more happens: the last change of every name is told."""
+def test_squashing_sends_the_last_change_of_each_name(seed: int) -> None:
     rng, life = Random(seed), Life()
     for _ in range(60):
         _live_on(life, rng)
@@ -62,8 +61,7 @@ def test_each_name_is_told_as_it_was_left(seed: int) -> None:
     assert [event.revision for event in at_once] == sorted(told.values()), "each name once"
 
 
-def test_a_policy_is_no_state_of_a_name() -> None:
-    """Its events stay, and those of names are none the worse for it."""
+def test_squashing_keeps_policy_events() -> None:
     life = Life(Policy(length_max=9))
     life.take("user:a")
     life.let_go("user:a")
@@ -72,8 +70,7 @@ def test_a_policy_is_no_state_of_a_name() -> None:
     assert kinds[:-1] == [event.kind for event in _events(life) if event.record is None] != []
 
 
-def test_a_reservation_that_is_over_is_told_until_its_end_is() -> None:
-    """Nobody holds it, but no change says so yet: the next one will."""
+def test_an_expired_reservation_is_sent_until_it_is_freed() -> None:
     life = Life()
     life.take("user:a", ttl_ms=1000)
     life.pass_seconds(2)

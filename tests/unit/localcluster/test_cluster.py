@@ -31,7 +31,7 @@ def _serving(*voters: str) -> cluster_pb2.StatusResponse:
     return cluster_pb2.StatusResponse(members=members)
 
 
-def test_up_starts_what_does_not_run(cluster: LocalCluster) -> None:
+def test_up_starts_only_stopped_nodes(cluster: LocalCluster) -> None:
     """It does not restart running nodes."""
     _answer(cluster, dict.fromkeys(ALL, _serving(*ALL)))
     assert cluster.bring_up(10) == ALL
@@ -44,7 +44,6 @@ def test_up_starts_what_does_not_run(cluster: LocalCluster) -> None:
 
 
 def test_up_does_not_wait_for_a_node_that_is_not_a_member(cluster: LocalCluster) -> None:
-    """Only an operator can add it. A member that does not serve is an error."""
     waiting = cluster_pb2.StatusResponse(not_serving=True)
     _answer(cluster, {"n1": _serving("n1", "n2"), "n2": _serving("n1", "n2"), "n3": waiting})
     assert cluster.bring_up(10) == ALL
@@ -55,7 +54,7 @@ def test_up_does_not_wait_for_a_node_that_is_not_a_member(cluster: LocalCluster)
     assert cluster.running() == []
 
 
-def test_a_failed_up_ends_what_it_started(
+def test_a_failed_up_stops_the_nodes_that_it_started(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It fails because a node ends at once, or because of an interrupt."""
@@ -75,7 +74,9 @@ def test_a_failed_up_ends_what_it_started(
     assert cluster.running() == ["n1"]
 
 
-def test_stop_asks_and_end_insists(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_sends_sigterm_and_end_kills(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A node that ignores SIGTERM is left running by `stop` and killed by `end`."""
     cluster.start("n1")
     monkeypatch.setenv("STAND_IN", "deaf")

@@ -24,8 +24,7 @@ def _created(path: Path) -> LocalCluster:
     return cluster
 
 
-def test_ports_of_a_new_cluster() -> None:
-    """The first port determines the others."""
+def test_the_first_port_determines_the_ports_of_a_new_cluster() -> None:
     assert choose_addresses(2, 7101) == {
         "n1": ("127.0.0.1:7101", "127.0.0.1:7201", "127.0.0.1:7301"),
         "n2": ("127.0.0.1:7102", "127.0.0.1:7202", "127.0.0.1:7302"),
@@ -59,7 +58,7 @@ def test_a_directory_with_other_files_is_refused(tmp_path: Path) -> None:
     assert LocalCluster.create(tmp_path, base_port=0).wipe() == ["dev"]
 
 
-def test_wipe_removes_what_was_created(tmp_path: Path) -> None:
+def test_wipe_removes_only_its_own_files(tmp_path: Path) -> None:
     """`wipe` keeps other files and returns their names. It does not follow links, because users may
     have moved data."""
     assert _created(tmp_path / "c").wipe() == []
@@ -87,9 +86,8 @@ def test_wipe_refuses_while_data_is_in_use(tmp_path: Path) -> None:
     assert (cluster.path / "n1" / "data").exists()
 
 
-def test_nodes_with_tls(tmp_path: Path) -> None:
-    """Each node has its own certificate. `start` replaces a missing one, and applies changes of
-    cluster.toml."""
+def test_each_node_gets_its_own_certificate(tmp_path: Path) -> None:
+    """`start` replaces a missing one, and applies changes of cluster.toml."""
     path = tmp_path / "c"
     with LocalCluster.create(path, base_port=0, tls=True, command=COMMAND) as cluster:
         cluster.start()

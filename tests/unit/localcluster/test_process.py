@@ -20,8 +20,9 @@ def n1(cluster: LocalCluster) -> NodeProcess:
     return cluster.process("n1")
 
 
-def test_a_node_is_found_and_ended_by_another_invocation(n1: NodeProcess) -> None:
-    """The pid file is all it needs. The node has a session of its own, for the sake of Ctrl-C."""
+def test_another_invocation_can_find_and_stop_a_node(n1: NodeProcess) -> None:
+    """It needs only the pid file. The node has its own session, so that Ctrl-C does not reach
+    it."""
     n1.start()
     wait_ready(n1)
     assert n1.pid is not None
@@ -54,8 +55,7 @@ def test_a_process_that_reused_the_pid_is_not_signalled(n1: NodeProcess) -> None
     assert stranger.returncode == 0
 
 
-def test_ports() -> None:
-    """Free ports are distinct, and below the range for outgoing connections."""
+def test_free_ports_are_distinct_and_not_ephemeral() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         assert is_taken(port)

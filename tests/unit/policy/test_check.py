@@ -17,7 +17,6 @@ def _found_held(policy: Policy, names: list[tuple[str, str]]) -> list[tuple[Conf
 
 
 def test_each_kind_of_conflict_is_found_once_and_with_the_other_name() -> None:
-    """Of names that exclude each other the first stays; each later one is reported."""
     names = ["alice", "a b", "Admin", "Alice", "a1ice", "bob", "xavier", "ALICE", "c"]
     assert _found(USERS, names) == [
         (Conflict.INVALID, "a b", ""),
@@ -31,7 +30,6 @@ def test_each_kind_of_conflict_is_found_once_and_with_the_other_name() -> None:
 
 
 def test_squeezed_names_are_equal() -> None:
-    """Differing in punctuation or case alone."""
     names = ["foo-bar", "foo_bar", "fo.obar", "baz", "f\u043eobar"]
     squeezed = [
         (Conflict.EQUAL, "foo_bar", "foo-bar"),
@@ -45,14 +43,13 @@ def test_squeezed_names_are_equal() -> None:
 
 
 def test_a_held_name_that_would_be_stored_as_another_is_found() -> None:
-    """It could not be reached any more; names that are only read from a file simply change."""
+    """Such a name would become unreachable."""
     assert _found(USERS, ["Alice", "bob"]) == []
     held = [("Alice", "Alice"), ("bob", "Bob"), ("zo\u00e9", "zoe\u0301")]
     assert _found_held(USERS, held) == [(Conflict.MOVED, "Alice", "alice")]
 
 
-def test_held_names_are_judged_as_they_are_shown() -> None:
-    """The look of a display name counts, and conflicts are told in canonical names."""
+def test_held_names_are_judged_by_their_display_names() -> None:
     held = [("alice", "Alice"), ("bob", "BOB"), ("admin", "ADMIN")]
     assert _found_held(USERS, held) == [(Conflict.RESERVED, "admin", "admin")]
     held = [("paypal", "paypal"), ("paypai", "paypaI"), ("foo", "foo")]
@@ -61,7 +58,6 @@ def test_held_names_are_judged_as_they_are_shown() -> None:
 
 
 def test_names_that_share_a_key_of_the_group_are_found() -> None:
-    """Addresses with and without a tag, as the state machine would refuse them."""
     policy = Policy(
         profile=Profile.USERNAME, exclusion_group="login", email_tag_domains=("*",), length_max=99
     )

@@ -35,7 +35,6 @@ def _confusable_lines() -> list[tuple[str, str]]:
 
 
 def test_every_line_of_the_confusables_makes_look_alikes() -> None:
-    """All pairs that UTS #39's data call confusable have one skeleton, which is a fixed point."""
     lines = _confusable_lines()
     assert len(lines) == 6355
     for source, target in lines:
@@ -61,7 +60,6 @@ def test_every_line_of_the_confusables_makes_look_alikes() -> None:
     ),
 )
 def test_look_alikes_have_one_skeleton(labels: str) -> None:
-    """Within a script, between scripts, and of whole words; what is invisible does not count."""
     assert len({skeleton(label) for label in labels.split()}) == 1
 
 
@@ -73,13 +71,11 @@ def test_a_skeleton_grows_within_its_stated_bound() -> None:
 
 
 def test_invisible_characters_have_an_empty_skeleton() -> None:
-    """Every Default_Ignorable_Code_Point, at both ends of each run."""
     for first, last in properties().ignorable_runs:
         assert skeleton(chr(first)) == skeleton(chr(last)) == ""
 
 
 def test_the_packaged_tables_are_the_pinned_ones() -> None:
-    """Version and checksum of both, and their licence beside them."""
     text = packaged_table("confusables.txt", packed=True)
     assert "# Version: 16.0.0" in text
     assert f"# total: {len(prototypes())}" in text
@@ -89,15 +85,14 @@ def test_the_packaged_tables_are_the_pinned_ones() -> None:
     assert "SPDX-License-Identifier: Unicode-3.0" in licence.read_text(encoding="utf-8")
 
 
-def test_a_table_of_other_bytes_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node with a damaged or exchanged table stops rather than give look-alikes away."""
+def test_a_modified_table_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node stops instead of granting look-alikes."""
     monkeypatch.setattr(confusables, "packaged", lambda name: b"0061 ;\t0062 ;\tMA\n")
     with pytest.raises(InvariantViolation, match=r"properties\.txt"):
         packaged_table("properties.txt")
 
 
 def test_every_character_that_python_knows_has_a_script() -> None:
-    """The table of scripts covers what can reach it, while Python's is not the newer one."""
     if tuple(map(int, unicodedata.unidata_version.split("."))) > (16, 0, 0):
         pytest.skip("this Python knows characters that the table does not")
     without = [

@@ -93,10 +93,9 @@ SPACES = ["foo bar", " a", "a\u00a0b"]
     + [(canonical_username, label, Reason.FORBIDDEN_CHARACTER) for label in SPACES]
     + [(PLAIN, label + "@x.org", Reason.FORBIDDEN_CHARACTER) for label in SPACES[:2]],
 )
-def test_a_label_that_cannot_be_is_refused_with_a_reason(
+def test_an_invalid_label_is_refused_with_a_reason(
     form: Callable[[str], str], label: str, reason: Reason
 ) -> None:
-    """One for programs, and a sentence in plain ASCII for people."""
     with pytest.raises(InvalidName) as refused:
         form(label)
     assert _reason(refused) == reason
@@ -107,7 +106,7 @@ def test_a_label_that_cannot_be_is_refused_with_a_reason(
 
 
 @pytest.mark.parametrize("label", ("Alice", "a b", "zoe\u0301", "\u212b", "a:b", "~", "\U0001f600"))
-def test_exact_is_the_form_of_a_name_without_policy(label: str) -> None:
+def test_the_profile_exact_matches_having_no_policy(label: str) -> None:
     """A namespace with the profile `exact` has the names it had without a policy."""
     assert f"x:{canonical_exact(label)}" == normalized_name(f"x:{label}")
 
@@ -115,7 +114,7 @@ def test_exact_is_the_form_of_a_name_without_policy(label: str) -> None:
 # -- slug ----------------------------------------------------------------------------------------
 
 
-def test_slug_makes_capital_letters_small() -> None:
+def test_slug_lowercases_letters() -> None:
     """Nothing else of a slug is changed."""
     for label in ["hello", "Hello-World", "a-1-b", "7", "2026-11-20"]:
         assert canonical_slug(label) == label.lower()
@@ -137,11 +136,11 @@ def test_slug_makes_capital_letters_small() -> None:
         ("\u0130", Reason.FORBIDDEN_CHARACTER, "DOT ABOVE"),
     ),
 )
-def test_slug_refuses_the_rest_and_says_where(label: str, reason: Reason, said: str) -> None:
-    """No accent is dropped and no space replaced: nobody gets a slug that they did not write.
-
-    Letters that only become ASCII when they are made small are refused too.
-    """
+def test_slug_refuses_other_characters_and_gives_their_position(
+    label: str, reason: Reason, said: str
+) -> None:
+    """It never drops accents or replaces spaces. Letters that lowercase to ASCII are refused
+    too."""
     with pytest.raises(InvalidName) as refused:
         canonical_slug(label)
     assert _reason(refused) == reason
@@ -167,12 +166,10 @@ def test_slug_refuses_the_rest_and_says_where(label: str, reason: Reason, said: 
     ),
 )
 def test_username_has_the_canonical_form_of_rfc_8265(labels: str, canonical: str) -> None:
-    """UsernameCaseMapped: width, then case, then NFC."""
     assert {canonical_username(label) for label in labels.split()} == {canonical}
 
 
-def test_the_short_way_for_ascii_agrees_with_the_precis_library() -> None:
-    """Each ASCII character, alone and in words."""
+def test_the_ascii_fast_path_agrees_with_the_precis_library() -> None:
     precis = precis_i18n.get_profile("UsernameCaseMapped")
     for char in map(chr, range(128)):
         for label in (char, f"a{char}", f"{char}B", f"1{char}{char}z"):
@@ -186,7 +183,6 @@ def test_the_short_way_for_ascii_agrees_with_the_precis_library() -> None:
 
 
 def test_username_agrees_with_the_vectors_of_the_precis_library() -> None:
-    """Each vector gives its output or is refused; what readers cannot tell is refused besides."""
     count = 0
     for entry in _username_vectors():
         label = entry["input"]
@@ -206,8 +202,8 @@ def test_username_agrees_with_the_vectors_of_the_precis_library() -> None:
     assert count > 250
 
 
-def test_username_may_be_of_one_script_or_of_latin_with_east_asian_ones() -> None:
-    """UTS #39, highly restrictive: what people write together may stand together."""
+def test_username_allows_one_script_or_latin_with_east_asian_scripts() -> None:
+    """This is the level "highly restrictive" of UTS #39."""
     # Latin, Cyrillic with digits, Hebrew, Arabic.
     alone = "paypal \u0437\u043e\u044f-17 \u05d0\u05d1 \u0627\u0644\u06cc"
     # Han, Japanese, Korean and Bopomofo.
@@ -256,8 +252,9 @@ def test_username_does_not_mix_other_scripts(label: str, said: str) -> None:
         ("\u0edd\u0ead\u0e99", "\u0eab\u0ea1\u0ead\u0e99"),  # Lao
     ),
 )
-def test_a_letter_becomes_the_one_that_its_writer_means(label: str, canonical: str) -> None:
-    """So nobody is refused, and nobody else can take the name in lower case."""
+def test_special_capital_letters_map_to_their_expected_lower_case(
+    label: str, canonical: str
+) -> None:
     assert canonical_username(label) == canonical
 
 
@@ -280,8 +277,8 @@ def test_a_letter_becomes_the_one_that_its_writer_means(label: str, canonical: s
         ("\u09151\u0968", "digits of two scripts"),
     ),
 )
-def test_username_has_no_marks_that_cannot_be_seen(label: str, said: str) -> None:
-    """UTS #39, 5.3 and 5.4: each is another name that looks like the one without it."""
+def test_username_refuses_invisible_marks(label: str, said: str) -> None:
+    """See UTS #39, sections 5.3 and 5.4."""
     with pytest.raises(InvalidName) as refused:
         canonical_username(label)
     assert said in refused.value.message
@@ -305,8 +302,7 @@ def test_username_has_no_marks_that_cannot_be_seen(label: str, said: str) -> Non
         "\u0967\u0968",  # two Hindi digits
     ),
 )
-def test_marks_that_languages_write_are_welcome(label: str) -> None:
-    """The rules against unseen marks take no name from anybody."""
+def test_marks_of_real_languages_are_accepted(label: str) -> None:
     assert canonical_username(label) == unicodedata.normalize("NFC", label)
 
 
@@ -337,8 +333,7 @@ def test_marks_that_languages_write_are_welcome(label: str) -> None:
         (f"{'a' * 64}@x.org", f"{'a' * 64}@x.org"),
     ),
 )
-def test_an_address_is_small_and_its_domain_readable(label: str, canonical: str) -> None:
-    """Case means nothing; tags and dots mean what the provider makes of them, so they stay."""
+def test_an_address_is_lowercased_and_its_domain_is_decoded(label: str, canonical: str) -> None:
     assert PLAIN(label) == canonical
     assert PLAIN(canonical) == canonical
 
@@ -368,10 +363,9 @@ def test_an_address_is_small_and_its_domain_readable(label: str, canonical: str)
         ),
     ),
 )
-def test_what_means_nothing_at_a_domain_is_dropped_only_where_asked_for(
+def test_tags_and_dots_are_dropped_only_at_configured_domains(
     rules: dict[str, tuple[str, ...]], label: str, canonical: str | None
 ) -> None:
-    """Tags, dots, other domains of one provider; and dots that RFC 5321 forbids, where allowed."""
     fields = {
         "email_domain_aliases" if name == "aliases" else f"email_{name}_domains": domains
         for name, domains in rules.items()
@@ -386,8 +380,7 @@ def test_what_means_nothing_at_a_domain_is_dropped_only_where_asked_for(
 
 @pytest.mark.parametrize("field", EMAIL_FIELDS)
 @pytest.mark.parametrize("domain", ("no domain", "no=domain"))
-def test_a_domain_in_a_policy_that_is_none_is_refused_by_its_field(field: str, domain: str) -> None:
-    """It could never be met."""
+def test_an_invalid_domain_in_a_policy_is_named_in_the_error(field: str, domain: str) -> None:
     with pytest.raises(InvalidRequest, match=f"^policy.{field}: ") as refused:
         email_form(Policy(Profile.EMAIL, **{field: (domain,)}))  # type: ignore[arg-type]
     assert refused.value.metadata["field"] == f"policy.{field}"
@@ -399,8 +392,7 @@ def test_an_alias_of_an_alias_is_refused() -> None:
         email_form(Policy(Profile.EMAIL, email_domain_aliases=("a.org=b.org", "b.org=a.org")))
 
 
-def test_domains_agree_with_unicodes_tests_of_uts_46() -> None:
-    """What must be refused is refused; what is accepted has the form that the tests demand."""
+def test_domains_agree_with_the_uts_46_test_vectors() -> None:
     accepted = 0
     for source, readable, is_valid in _idna_tests():
         try:

@@ -53,8 +53,8 @@ MET = {
 
 
 @pytest.mark.parametrize("word", tuple(MET))
-def test_a_word_is_met_by_what_it_stands_for_and_by_what_looks_like_it(word: str) -> None:
-    """Whatever the case; `*` is any characters or none, `?` is one, nothing else has a meaning."""
+def test_a_word_matches_its_wildcards_and_look_alikes(word: str) -> None:
+    """Case is ignored. `*` matches any characters, and `?` matches one."""
     same, alike, others = (labels.split() for labels in MET[word])
     assert {_find(word, label) for label in same} == {Hit(word, looks_only=False)}
     assert {_find(word, label) for label in alike} <= {Hit(word, looks_only=True)}
@@ -65,7 +65,7 @@ def test_a_word_is_met_by_what_it_stands_for_and_by_what_looks_like_it(word: str
     ("word", "label"),
     (("*n", "adam"), ("r*", "mike"), ("??", "m"), ("?n", "m"), ("a?n", "am"), ("*r?", "am")),
 )
-def test_a_wildcard_ends_where_a_character_ends(word: str, label: str) -> None:
+def test_a_wildcard_matches_whole_characters(word: str, label: str) -> None:
     """An m looks like rn as a whole: no part of it looks like n."""
     assert _find(word, label) is None
 
@@ -85,21 +85,18 @@ def test_a_wildcard_ends_where_a_character_ends(word: str, label: str) -> None:
     ),
 )
 def test_words_are_squeezed_where_labels_are(word: str, label: str, hit: bool) -> None:
-    """Except a word with wildcards and punctuation, which would come to mean something else."""
     assert bool(_find(word, label, squeezes=True)) == hit
     assert _find("admin", "ad-min", squeezes=False) is None
 
 
 @pytest.mark.parametrize("word", ("*", "**", "?*", "\u200b", "*\u200b*", "a\0"))
-def test_a_word_that_would_refuse_every_label_or_none_is_refused(word: str) -> None:
-    """`?` is a wish, labels of one character; a word of stars is a mistake."""
+def test_a_word_of_only_stars_is_refused(word: str) -> None:
     with pytest.raises(InvalidRequest, match=r"policy\.reserved"):
         Reserved([word], squeezes=False)
 
 
 @pytest.mark.parametrize("squeezes", (False, True))
 def test_many_wildcards_take_no_exponential_time(squeezes: bool) -> None:
-    """A word made to hurt is told apart at once; by trying every way it would take for ever."""
     word = "*a" * 30 + "*x*b"
     reserved = Reserved([word], squeezes)
     assert _meet(reserved, "a" * 500 + "b") is None
@@ -108,8 +105,7 @@ def test_many_wildcards_take_no_exponential_time(squeezes: bool) -> None:
     assert _meet(reserved, "\u0430" * 150 + "xb") == Hit(word, looks_only=True)
 
 
-def test_words_have_no_meaning_as_regular_expressions() -> None:
-    """Every ASCII punctuation character stands for itself, in every form that is compared."""
+def test_words_are_not_regular_expressions() -> None:
     for char in map(chr, range(0x21, 0x7F)):
         if re.match(r"\w|[*?]", char):
             continue
@@ -132,20 +128,17 @@ def test_words_have_no_meaning_as_regular_expressions() -> None:
         (squeeze, "- ... _"),
     ),
 )
-def test_case_and_where_asked_for_punctuation_mean_nothing(
+def test_folding_ignores_case_and_squeezing_ignores_punctuation(
     form: Callable[[str], str], labels: str
 ) -> None:
-    """Unicode's canonical caseless matching; with npm's and PyPI's rule for new names."""
     assert len({form(label) for label in labels.split()}) == 1
 
 
-def test_words_are_read_one_on_a_line() -> None:
-    """Comments and empty lines do not count; each word once, sorted."""
+def test_words_are_read_one_per_line() -> None:
     assert read_words("b # so\n\n# no\n  a*\r\nb\n") == ("a*", "b")
 
 
-def test_the_shipped_words_are_there() -> None:
-    """Those of RFC 2142 and the paths and roles that every site has."""
+def test_the_built_in_words_cover_common_roles_and_paths() -> None:
     words = set(shipped_words())
     rfc_2142 = "info marketing sales support abuse noc security postmaster hostmaster usenet news"
     assert words >= {*rfc_2142.split(), "webmaster", "www", "uucp", "ftp"}

@@ -32,8 +32,7 @@ def read(error: errors.NamestoreError, code: int | None = None) -> errors.Namest
     return error_from_details(details, code or status_code(error), "the channel's text")
 
 
-def test_codes_are_those_of_grpc() -> None:
-    """By name and number."""
+def test_status_codes_match_grpc() -> None:
     assert {code.name: code.value for code in Code} == {
         code.name: code.value[0] for code in grpc.StatusCode
     }
@@ -41,7 +40,6 @@ def test_codes_are_those_of_grpc() -> None:
 
 @pytest.mark.parametrize("kind", tree(errors.NamestoreError))
 def test_every_error_survives_the_wire(kind: type[errors.NamestoreError]) -> None:
-    """What has a reason arrives as itself; what has none was a fault, and its outcome unknown."""
     error = kind("words", field="x")
     item = pb.CallError.FromString(call_error(error).SerializeToString())
     for received in (read(error), error_from_call_error(item)):
@@ -59,8 +57,7 @@ def test_every_reason_is_in_the_table_and_in_the_contract() -> None:
     assert {kind.REASON for kind in with_reason} == declared - {"UNSPECIFIED"}
 
 
-def test_details_that_are_not_ours_are_not_believed() -> None:
-    """Damaged details, and another domain's: the server may have acted, whatever the status."""
+def test_foreign_or_damaged_error_details_are_ignored() -> None:
     foreign = rich_status(errors.NoQuorum("x"))
     foreign.details[0].value = foreign.details[0].value.replace(b"namestore", b"elsewhere")
     for details in (b"\xff\xff", foreign.SerializeToString()):
@@ -81,7 +78,7 @@ def test_details_that_are_not_ours_are_not_believed() -> None:
         (99, errors.OutcomeUnknown),
     ),
 )
-def test_a_newer_servers_reason_is_read_by_its_status(
+def test_an_unknown_reason_is_classified_by_its_status(
     code: int, kind: type[errors.NamestoreError]
 ) -> None:
     """An unknown reason of our domain still answers whether it happened."""
@@ -90,7 +87,7 @@ def test_a_newer_servers_reason_is_read_by_its_status(
 
 
 def test_a_long_text_is_cut() -> None:
-    """Trailing metadata is small; an error that does not fit would arrive as nothing."""
+    """Trailing metadata is limited, and an oversized error would be lost."""
     status = rich_status(errors.InvalidName("x" * 100_000))
     assert len(status.SerializeToString()) < 2_000
 

@@ -20,7 +20,6 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 def test_every_field_of_a_policy_is_on_the_wire() -> None:
-    """Under the name that it has in the core; a field that is added later is not forgotten."""
     on_wire = {field.name for field in pb.Policy.DESCRIPTOR.fields}
     assert on_wire == {field.name for field in fields(Policy)}
     default = Policy()
@@ -43,8 +42,7 @@ def test_every_field_of_a_policy_is_in_the_console_and_in_the_documents() -> Non
         assert f"`{field.name}`" in document or field.name == "profile", field.name
 
 
-def test_what_is_left_away_has_its_default() -> None:
-    """Lists are sorted, each word once; a short longest time shortens the default."""
+def test_omitted_settings_have_their_defaults() -> None:
     assert policies.policy_of(pb.Policy()) == Policy()
     words = policies.policy_of(pb.Policy(reserved=["b", "a", "b"]))
     assert words == Policy(reserved=("a", "b"))
@@ -70,8 +68,7 @@ def put(policy: pb.Policy, name: str = "a", **others: Any) -> pb.PutNamespaceReq
         ),
     ),
 )
-def test_a_put_is_refused_with_its_field(request_: pb.PutNamespaceRequest, field: str) -> None:
-    """Before anything is looked at."""
+def test_an_invalid_put_names_its_field(request_: pb.PutNamespaceRequest, field: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
         requests.put_command(request_)
     assert caught.value.metadata == {"field": field}
@@ -91,21 +88,18 @@ def _newer(message: Message) -> Any:
     ),
 )
 def test_a_field_of_a_later_version_is_refused(request_: pb.PutNamespaceRequest) -> None:
-    """Without it, the policy would allow what it was meant to refuse."""
     with pytest.raises(NotImplementedYet, match="field 99"):
         requests.put_command(request_)
 
 
 def test_a_profile_of_a_later_version_is_refused() -> None:
-    """Not taken for another one."""
     message = pb.Policy.FromString(b"\x08\x09")
     with pytest.raises(InvalidRequest) as caught:
         policies.policy_of(message)
     assert caught.value.metadata == {"field": "policy.profile"}
 
 
-def test_a_namespace_says_what_is_in_force_and_what_is_pending() -> None:
-    """A policy that there is none of is absent."""
+def test_a_namespace_shows_its_current_and_pending_policies() -> None:
     message = pb.Namespace()
     responses.fill_namespace(message, "user", NamespaceState())
     assert message == pb.Namespace(name="user")
@@ -118,7 +112,7 @@ def test_a_namespace_says_what_is_in_force_and_what_is_pending() -> None:
 
 
 def test_words_are_counted_before_anything_is_done_with_them() -> None:
-    """A message holds millions of them; each with a wildcard costs every name some microseconds."""
+    """A message can hold millions of words, and each wildcard slows down every name."""
     for field in ("reserved", "email_tag_domains", "email_dotless_domains"):
         with pytest.raises(InvalidRequest, match="at most") as caught:
             policies.policy_of(pb.Policy(**{field: ["same"] * 5000}))  # type: ignore[arg-type]

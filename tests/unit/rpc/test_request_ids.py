@@ -12,8 +12,7 @@ import pytest
 from namestore.rpc import request_ids
 
 
-def test_no_identity_is_drawn_twice() -> None:
-    """By whichever thread, and across the seams of what is drawn at once."""
+def test_no_request_id_is_generated_twice() -> None:
     with ThreadPoolExecutor(8) as threads:
         drawn = list(threads.map(lambda _: request_ids.draw_request_id(), range(5000)))
     assert len(set(drawn)) == 5000
@@ -21,8 +20,8 @@ def test_no_identity_is_drawn_twice() -> None:
 
 
 @pytest.mark.parametrize("fork", (os.fork, ctypes.PyDLL(None).fork), ids=("python", "system"))
-def test_a_forked_child_draws_its_own(fork: Callable[[], int]) -> None:
-    """Also where the fork runs none of Python's hooks, as in uWSGI."""
+def test_a_forked_child_generates_its_own_request_ids(fork: Callable[[], int]) -> None:
+    """This also holds without Python's fork hooks, as in uWSGI."""
     request_ids.draw_request_id()
     reader, writer = os.pipe()
     child = fork()

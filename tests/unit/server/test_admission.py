@@ -16,8 +16,7 @@ def admission(clock: Clock) -> Admission:
     return Admission(LimitsConfig(pending_commands_max=20_000, pending_bytes_max=10_000), clock)
 
 
-def test_a_burst_is_taken_in_whole(admission: Admission) -> None:
-    """As much as may wait, at one moment: whether it takes too long is seen when it does."""
+def test_a_burst_up_to_the_limit_is_admitted(admission: Admission) -> None:
     tickets = [admission.admit(1000, 0) for _ in range(20)]
     with pytest.raises(Overloaded, match="20000 names are waiting"):
         admission.admit(1, 0)
@@ -26,7 +25,7 @@ def test_a_burst_is_taken_in_whole(admission: Admission) -> None:
     admission.admit(20_000, 0)
 
 
-def test_nobody_joins_a_queue_that_does_not_move(admission: Admission, clock: Clock) -> None:
+def test_a_stalled_queue_refuses_new_calls(admission: Admission, clock: Clock) -> None:
     """The oldest has waited too long: the next is refused at once, until it is answered."""
     oldest = admission.admit(NAMES_ALWAYS, 0)
     clock.now += WAIT_S_MAX
@@ -43,8 +42,7 @@ def test_nobody_joins_a_queue_that_does_not_move(admission: Admission, clock: Cl
     admission.release(newer)
 
 
-def test_little_is_never_too_much(admission: Admission, clock: Clock) -> None:
-    """A slow disk with few callers: they wait as long as they like."""
+def test_a_short_queue_is_never_refused(admission: Admission, clock: Clock) -> None:
     admission.admit(NAMES_ALWAYS - 1, 0)
     clock.now += 100 * WAIT_S_MAX
     admission.admit(1, 0)
@@ -52,8 +50,7 @@ def test_little_is_never_too_much(admission: Admission, clock: Clock) -> None:
         admission.admit(1, 0)
 
 
-def test_who_was_answered_out_of_turn_is_forgotten(admission: Admission, clock: Clock) -> None:
-    """The age of the queue is that of the oldest who still waits, and memory stays flat."""
+def test_tickets_can_be_released_out_of_order(admission: Admission, clock: Clock) -> None:
     oldest = admission.admit(1, 0)
     clock.now += WAIT_S_MAX + 1
     newer = admission.admit(NAMES_ALWAYS, 0)
@@ -68,8 +65,8 @@ def test_who_was_answered_out_of_turn_is_forgotten(admission: Admission, clock: 
     assert not admission._tickets
 
 
-def test_a_second_s_worth_at_once_and_then_as_time_goes_by() -> None:
-    """A large batch is not refused for ever: the names after it wait."""
+def test_the_rate_limit_allows_a_burst_of_one_second() -> None:
+    """A larger batch is admitted too, and later names wait for it."""
     now = 100.0
     quota = RateLimit(lambda: now)
     for _ in range(4):

@@ -88,8 +88,7 @@ def house() -> House:
     return House()
 
 
-async def test_an_idle_registry_frees_what_is_over(house: House) -> None:
-    """At its end and not before; watchers would see it go although nobody asks for the name."""
+async def test_an_idle_registry_frees_expired_reservations(house: House) -> None:
     house.reserve("a", "b")
     house.reserve("later", seconds=100)
     house.pass_seconds(59.9)
@@ -107,7 +106,7 @@ async def test_an_idle_registry_frees_what_is_over(house: House) -> None:
 
 
 async def test_reservations_that_a_restore_adds_are_freed(house: House) -> None:
-    """They may have ended long ago, before the time up to which an empty registry has none."""
+    """They may have expired long before the restore."""
     house.pass_seconds(1000)
     await house.keeping.round()
     ended_ms = house.replica.registry.clock_ms - 500_000
@@ -117,8 +116,7 @@ async def test_reservations_that_a_restore_adds_are_freed(house: House) -> None:
     assert [item.name for item in expire.items] == ["user:old"]
 
 
-async def test_a_round_is_bounded(house: House) -> None:
-    """Many at once go in several rounds, one soon after the other."""
+async def test_an_expiry_round_is_bounded(house: House) -> None:
     house.reserve(*(f"{n:04}" for n in range(EXPIRED_AT_ONCE + 5)))
     house.pass_seconds(60)
     assert await house.keeping.round() < 0.1
@@ -128,10 +126,10 @@ async def test_a_round_is_bounded(house: House) -> None:
     assert [len(expire.items) for expire in house.proposed()] == [EXPIRED_AT_ONCE, 5]
 
 
-async def test_what_was_freed_is_not_looked_at_again(
+async def test_freed_reservations_are_not_scanned_again(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Removed keys are in the way until files are merged: a million of them hold up everybody."""
+    """Deleted keys slow down scans until they are compacted."""
     starts: list[bytes] = []
     scan = DictView.scan
 
@@ -152,8 +150,7 @@ async def test_what_was_freed_is_not_looked_at_again(
     assert min(starts) >= expiry_key(ends_ms, "")
 
 
-async def test_it_sleeps_until_something_is_due(house: House) -> None:
-    """Not longer than a while, since nobody wakes it."""
+async def test_expiry_sleeps_until_a_reservation_is_due(house: House) -> None:
     assert await house.keeping.round() == PAUSE_S
     house.reserve("a", seconds=0.4)
     assert await house.keeping.round() == pytest.approx(0.4)
@@ -191,8 +188,7 @@ async def test_only_a_leader_that_knows_the_time_frees_reservations(
     assert house.replica.registry.names() == set()
 
 
-async def test_a_policy_that_nobody_carries_is_carried_on(house: House) -> None:
-    """To its end, in bounded steps, whoever began it."""
+async def test_an_orphaned_policy_rollout_is_resumed(house: House) -> None:
     count = 2 * policy_rollout.STEP_NAMES_MAX
     house.replica.registry.apply(*(register(f"r{n}", f"user:n{n:04}") for n in range(count)))
     version = house.put()
@@ -207,8 +203,7 @@ async def test_a_policy_that_nobody_carries_is_carried_on(house: House) -> None:
     assert sum(len(command.names) for command in house.proposed()) == count
 
 
-async def test_a_policy_that_somebody_carries_is_left_to_them(house: House) -> None:
-    """As long as it gets further."""
+async def test_an_active_policy_rollout_is_left_alone(house: House) -> None:
     house.replica.registry.apply(*(register(f"r{n}", f"user:n{n:04}") for n in range(9)))
     version = house.put()
     for n in range(4):
@@ -223,8 +218,7 @@ async def test_a_policy_that_somebody_carries_is_left_to_them(house: House) -> N
     assert house.space().version == version
 
 
-async def test_a_policy_that_a_name_cannot_stay_under_is_dropped(house: House) -> None:
-    """The name came after the look of whoever put it."""
+async def test_a_pending_policy_is_dropped_if_a_name_conflicts(house: House) -> None:
     house.replica.registry.apply(register("r", "user:Big"))
     house.put()
     for _ in range(3):
@@ -234,10 +228,9 @@ async def test_a_policy_that_a_name_cannot_stay_under_is_dropped(house: House) -
     assert house.replica.registry.names() == {"user:Big"}
 
 
-async def test_what_goes_wrong_is_tried_again(
+async def test_failed_background_work_is_retried(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without a quorum, or after a fault nobody foresaw, it goes on later, and never ends."""
     house.reserve("a")
     house.pass_seconds(60)
     house.replica.switches.quorum = False
@@ -253,8 +246,7 @@ async def test_what_goes_wrong_is_tried_again(
     assert house.replica.registry.names() == set()
 
 
-async def test_a_leader_sets_how_far_back_history_reaches(house: House) -> None:
-    """Once, where it differs from what the file says; a file that says nothing changes nothing."""
+async def test_a_leader_sets_the_history_retention(house: House) -> None:
     await house.keeping.round()
     assert house.proposed() == []
     history = HistoryConfig(events_max=5000, days_max=7)
@@ -267,8 +259,7 @@ async def test_a_leader_sets_how_far_back_history_reaches(house: House) -> None:
     assert (meta.events_kept_max, meta.events_kept_ms) == (5000, 7 * 24 * 3600 * 1000)
 
 
-async def test_a_drain_waits_for_a_chore(house: House) -> None:
-    """What was handed on is answered before the node stops; nothing is begun then."""
+async def test_a_drain_waits_for_background_work(house: House) -> None:
     drained = asyncio.create_task(house.node.drained())
     with house.node.unmeasured():
         house.node.begin_drain()
@@ -296,10 +287,9 @@ GIB = 1 << 30
         (GIB, GIB // 30, True, True),
     ),
 )
-async def test_what_little_room_means(
+async def test_low_disk_space_warns_and_then_refuses_new_names(
     total: int, free: int, little: bool, closed: bool, node: Node
 ) -> None:
-    """First a warning, in the status and the log; then new names are refused, and looked up."""
     node.disk.update(total, free)
     status = await node.status(cluster_pb2.StatusRequest(), 1.0)
     assert [("free some space" in each) for each in status.warnings] == [True] * little
@@ -313,10 +303,9 @@ async def test_what_little_room_means(
     assert (await node.register(ask, 1.0)).registered
 
 
-async def test_the_disk_is_looked_at_again_and_again(
+async def test_the_disk_check_continues_after_an_error(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also after it could not be looked at for once."""
     usages = [OSError("gone"), SimpleNamespace(total=GIB, free=0)]
 
     def disk_usage(_: object) -> SimpleNamespace:
@@ -336,11 +325,10 @@ async def test_the_disk_is_looked_at_again_and_again(
 
 
 @pytest.mark.parametrize("trouble", ("room", "slow"))
-async def test_a_node_with_a_bad_disk_does_not_keep_the_lead_it_gets(
+async def test_a_node_with_a_bad_disk_transfers_leadership(
     trouble: str, node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It hands over at once, and had waited if it had not led before. Each time the lead comes back
-    it keeps it for longer: there may be no better node."""
+    """It waits longer each time that leadership returns, because there may be no better node."""
     pauses: list[float] = []
     real = asyncio.sleep
 

@@ -69,8 +69,7 @@ def export(node: Node, prefix: str = "user:") -> Pages:
     return node.export(pb.ExportRequest(prefix=prefix), WAIT)
 
 
-async def test_the_last_page_says_how_many_names_there_were(node: Node) -> None:
-    """And no other does: whoever misses a page knows it."""
+async def test_only_the_last_page_has_the_name_count(node: Node) -> None:
     pages = [page async for page in export(node)]
     assert [page.HasField("name_count") for page in pages] == [False, False, True]
     assert pages[-1].name_count == 5
@@ -79,14 +78,12 @@ async def test_the_last_page_says_how_many_names_there_were(node: Node) -> None:
 async def test_pages_are_bounded_in_bytes(
     node: Node, replica: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However much their names hold: a page is over when it has outgrown its size."""
     monkeypatch.setattr(exports, "_PAGE_NAMES_MAX", 1000)
     monkeypatch.setattr(exports, "_PAGE_BYTES_MAX", 50)
     assert [len(page.records) async for page in export(node)] == [2, 2, 1]
 
 
 async def test_the_prefix_is_canonical(node: Node, replica: Watched) -> None:
-    """As in List; one that is longer than any name is refused."""
     replica.registry.decide(register("user:\u00e9a", "user:\u00e9a"))
     (page,) = [page async for page in export(node, "user:e\u0301")]
     assert [record.name for record in page.records] == ["user:\u00e9a"]
@@ -94,7 +91,7 @@ async def test_the_prefix_is_canonical(node: Node, replica: Watched) -> None:
         await anext(export(node, "x" * 600))
 
 
-async def test_it_begins_after_a_barrier(node: Node, replica: Watched) -> None:
+async def test_an_export_starts_after_a_read_barrier(node: Node, replica: Watched) -> None:
     """It is linearizable: without a majority nothing is exported."""
     await anext(export(node))
     assert replica.calls.barriers == 1
@@ -114,7 +111,6 @@ async def test_exports_that_begin_together_are_limited_too(node: Node, replica: 
 
 
 async def test_a_cancelled_export_closes_its_view(node: Node, replica: Watched) -> None:
-    """But not while a thread reads from it."""
     replica.may_read.clear()
     first = asyncio.ensure_future(anext(export(node)))
     await asyncio.to_thread(replica.is_read.wait, WAIT)
@@ -129,7 +125,6 @@ async def test_a_cancelled_export_closes_its_view(node: Node, replica: Watched) 
 async def test_exports_leave_half_of_the_time_to_others(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many there are: one page is read at a time, and then none for as long as it took."""
     reads: list[tuple[float, float]] = []
     next_page = exports._PagedView.next_page
 

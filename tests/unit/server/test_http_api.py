@@ -130,7 +130,6 @@ async def client(node: Node) -> AsyncIterator[httpx.AsyncClient]:
 async def test_every_operation_answers(
     operation: str, client: httpx.AsyncClient, replica: FakeReplica
 ) -> None:
-    """As the table says; nothing is cached; without a majority, a caller knows when to retry."""
     verb, path = operation.partition("{")[0].split(" ")
     for rest, body, status, expected in reversed(EXAMPLES[operation]):  # a yes changes something
         answer = await client.request(verb, path + rest, json=body)
@@ -148,7 +147,6 @@ async def test_every_operation_answers(
 
 
 def test_a_caller_with_a_quota_knows_how_long_to_wait() -> None:
-    """In whole seconds, rounded up."""
     waits = problems.of_error(errors.Overloaded("too many names", retry_after_ms="9001"))
     assert problems.response(waits).headers["Retry-After"] == "10"
 
@@ -167,18 +165,16 @@ def test_every_other_rpc_has_a_path() -> None:
 
 
 def test_every_error_has_a_status() -> None:
-    """Those that travel over gRPC also travel over HTTP."""
     assert set(problems.ANSWERS) == set(STATUS_OF_ERROR)
 
 
 def test_callers_pause_before_they_repeat_a_request() -> None:
-    """Whatever the status: some follow `retry` in a loop."""
     for kind, (_, retry) in problems.ANSWERS.items():
         answer = problems.response(problems.of_error(kind("")))
         assert ("Retry-After" in answer.headers) is (retry == problems.SAFE), kind
 
 
-async def test_a_lost_answer_is_found_with_its_key(
+async def test_a_lost_answer_is_recovered_with_its_idempotency_key(
     client: httpx.AsyncClient, replica: FakeReplica
 ) -> None:
     """The problem names the key, also if the node made it. Another request cannot use it."""
@@ -196,7 +192,6 @@ async def test_a_lost_answer_is_found_with_its_key(
 
 
 async def test_a_repeated_call_finds_its_generated_slug(client: httpx.AsyncClient) -> None:
-    """Taken slugs are passed over, and the key of the call leads to the same one again."""
     key = {"Idempotency-Key": "draft-1"}
     first = await client.post("/v1/names?prefix=post:&short=true", json=ANN, headers=key)
     name = first.json()["name"]
@@ -208,7 +203,7 @@ async def test_a_repeated_call_finds_its_generated_slug(client: httpx.AsyncClien
     assert again.json() == first.json()
 
 
-async def test_a_search_for_a_slug_waits_for_its_caller_s_limit(node: Node) -> None:
+async def test_a_slug_search_waits_for_the_rate_limit(node: Node) -> None:
     """A retry would begin with the slug that is taken, and reach the limit again."""
     quota = RateLimit()
     quota.take("page", 5, per_second=5)
@@ -220,13 +215,13 @@ async def test_a_search_for_a_slug_waits_for_its_caller_s_limit(node: Node) -> N
         assert answer.status_code == 201
 
 
-async def test_a_body_that_nobody_reads_is_refused(client: httpx.AsyncClient) -> None:
-    """Its owner would be ignored, and a name without owner released."""
+async def test_an_unexpected_body_is_refused(client: httpx.AsyncClient) -> None:
+    """Otherwise its owner field would be ignored."""
     answer = await client.request("DELETE", "/v1/names/user:a?owner=ann", json=ANN)
     assert (answer.status_code, answer.json()["reason"]) == (400, "INVALID_ARGUMENT")
 
 
-async def test_a_browser_connects_again_to_a_node_that_cannot_serve_it_yet() -> None:
+async def test_a_browser_reconnects_to_a_node_that_is_not_ready() -> None:
     """An `EventSource` gives up after any status but 200. Others get the status."""
 
     async def watch(*_: object) -> AsyncIterator[None]:
@@ -240,7 +235,6 @@ async def test_a_browser_connects_again_to_a_node_that_cannot_serve_it_yet() -> 
 
 
 async def test_a_batch_has_one_key_and_one_form_of_answer(client: httpx.AsyncClient) -> None:
-    """Whether its names come alone or with requests of their own."""
     short = {"names": ["user:1", "user:2"], "owner": "ann"}
     long = {"requests": [{"name": "user:3", **ANN}, {"name": "user:a"}]}
     for batch, granted in ((short, [True, True]), (long, [True, False])):
@@ -255,7 +249,6 @@ async def test_a_batch_has_one_key_and_one_form_of_answer(client: httpx.AsyncCli
 
 
 async def test_any_name_fits_into_a_path(client: httpx.AsyncClient) -> None:
-    """One that ends as an action does, has a slash, or looks like another path."""
     for name in ("user:x:rename", "user:a/history", "user:x:rename:confirm", "user:%2F é?#"):
         path = f"/v1/names/{quote(name, safe='')}"
         assert (await client.put(path, json=ANN)).json()["name"] == name
@@ -291,7 +284,7 @@ async def test_pages_of_other_sites_call_only_if_they_are_allowed(node: Node) ->
     ),
     ids=lambda value: ascii(value)[:20],
 )
-async def test_what_is_not_understood_is_refused(
+async def test_invalid_requests_are_refused(
     body: bytes, kind: str, status: int, client: httpx.AsyncClient
 ) -> None:
     """Nothing is guessed, and nothing is registered."""

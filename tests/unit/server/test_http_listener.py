@@ -84,7 +84,6 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("sent", (b"", b"GET / HT", get("/")))
 async def test_idle_connections_are_closed(sent: bytes) -> None:
-    """Also those that never finish their first request; not while the node works on one."""
     async with serving() as served:
         slow = await served.connect(get("/slow"))
         idle = await served.connect(sent)
@@ -93,7 +92,7 @@ async def test_idle_connections_are_closed(sent: bytes) -> None:
 
 
 @pytest.mark.usefixtures("impatient")
-async def test_a_handshake_must_end(authority: Authority) -> None:
+async def test_an_incomplete_tls_handshake_is_closed(authority: Authority) -> None:
     """A connection without one is closed like any idle one."""
     files = authority.issue("server")
     async with serving(CertificateFiles(CallersConfig(files.certificate, files.key))) as served:
@@ -101,8 +100,7 @@ async def test_a_handshake_must_end(authority: Authority) -> None:
 
 
 @pytest.mark.usefixtures("impatient")
-async def test_a_caller_that_does_not_read_is_left() -> None:
-    """What was not sent yet takes memory."""
+async def test_a_caller_that_does_not_read_is_disconnected() -> None:
     async with serving() as served:
         deaf = await served.connect(get("/large"))
         await asyncio.sleep(1)
@@ -113,8 +111,7 @@ async def test_a_caller_that_does_not_read_is_left() -> None:
         assert received < MEGABYTES * 1_000_000
 
 
-async def test_an_answer_is_sent_when_the_caller_has_read_it() -> None:
-    """Until then, the node keeps it in memory, and must know whose it is."""
+async def test_an_answer_counts_as_sent_once_the_caller_has_read_it() -> None:
     sent = asyncio.Event()
 
     async def large(scope: Scope, receive: Receive, send: Send) -> None:
@@ -130,8 +127,9 @@ async def test_an_answer_is_sent_when_the_caller_has_read_it() -> None:
         await sent.wait()
 
 
-async def test_idle_connections_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Strangers who open many keep no caller out, and end no request."""
+async def test_idle_connections_are_closed_to_admit_new_ones(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(listener, "HTTP_CONNECTIONS_MAX", 3)
     async with serving() as served:
         slow = await served.connect(get("/slow"))
@@ -141,7 +139,9 @@ async def test_idle_connections_make_room(monkeypatch: pytest.MonkeyPatch) -> No
             assert (await reader.readuntil(b"done")).startswith(b"HTTP/1.1 200"), path
 
 
-async def test_unfinished_bodies_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unfinished_bodies_are_dropped_to_admit_new_requests(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Some calls need no token, and probes must get through."""
     monkeypatch.setattr(listener, "HTTP_CONNECTIONS_MAX", 3)
 
@@ -165,7 +165,6 @@ async def test_headers_are_bounded() -> None:
 
 
 async def test_nothing_is_read_after_a_body_with_two_lengths() -> None:
-    """A proxy could take what follows for a part of the body, and not check it."""
     lengths = "Content-Length: 99\r\nTransfer-Encoding: chunked\r\n"
     async with serving() as served:
         connection = await served.connect(get("/", lengths) + b"0\r\n\r\n" + get("/"))
@@ -173,13 +172,12 @@ async def test_nothing_is_read_after_a_body_with_two_lengths() -> None:
 
 
 async def test_a_port_in_use_is_refused() -> None:
-    """Before anything else is opened."""
     async with serving() as served:
         with pytest.raises(ConfigError, match=f"cannot listen on {served.address}.*http address"):
             HttpServer().bind(served.address)
 
 
-async def test_requests_are_finished_before_the_end() -> None:
+async def test_requests_are_finished_before_shutdown() -> None:
     """New connections are refused meanwhile."""
     async with serving() as served:
         slow = await served.connect(get("/slow"))
@@ -193,7 +191,6 @@ async def test_requests_are_finished_before_the_end() -> None:
 
 
 async def test_a_renewed_certificate_is_used(authority: Authority, tmp_path: Path) -> None:
-    """By the next connection."""
     files, other = authority.issue("server"), Authority(tmp_path)
     async with serving(CertificateFiles(CallersConfig(files.certificate, files.key))) as served:
         for mine in (authority, other):

@@ -119,7 +119,6 @@ async def test_only_configured_claims_and_rules_grant_rights(
 
 
 async def test_a_token_names_an_owner_only_if_configured() -> None:
-    """Then a token without that claim is refused."""
     assert (await Provider().caller()).owner is None
     assert (await Provider(owner_claim="sub").caller()).owner == "page"
     with pytest.raises(Unauthenticated, match="no claim account"):
@@ -201,10 +200,9 @@ def _with_header(provider: Provider, header: bytes) -> str:
         lambda p: _with_header(p, b'{"alg":"RS256","kid":"\\ud800"}'),
     ),
 )
-async def test_other_tokens_are_refused(
+async def test_invalid_tokens_are_refused(
     provider: Provider, forge: Callable[[Provider], str]
 ) -> None:
-    """Whatever they claim about how they are signed."""
     with pytest.raises(Unauthenticated) as refused:
         await provider.issuers.identify(forge(provider))
     assert refused.value.message.encode()
@@ -218,7 +216,7 @@ async def test_clocks_may_differ_a_little() -> None:
 
 
 async def test_known_keys_stay_valid_while_the_provider_is_down(provider: Provider) -> None:
-    """A day later as well; without any keys, callers are told to try again."""
+    """Without any keys, the node asks callers to retry."""
     provider.is_down = True
     provider.now += 86_400
     assert await provider.caller()
@@ -237,7 +235,6 @@ async def test_other_settings_keep_the_keys_of_a_provider_that_is_down(provider:
 
 
 async def test_an_unknown_key_causes_one_fetch_in_30_seconds(provider: Provider) -> None:
-    """However many tokens name it."""
     provider.asked.clear()
     for _ in range(int(FETCH_EVERY_S) - 5):
         provider.now += 1
@@ -250,7 +247,7 @@ async def test_an_unknown_key_causes_one_fetch_in_30_seconds(provider: Provider)
 
 
 async def test_a_new_key_is_accepted_at_once(provider: Provider) -> None:
-    """Even if somebody has just made up a key, for which the node asked the provider."""
+    """This holds even just after a forged key id caused a fetch."""
     made_up = ECKey.generate_key("P-256", {"kid": "made up"})
     provider.now += 1
     with pytest.raises(Unauthenticated, match="made up"):
@@ -263,7 +260,7 @@ async def test_a_new_key_is_accepted_at_once(provider: Provider) -> None:
 
 
 async def test_few_calls_wait_for_new_keys(provider: Provider) -> None:
-    """Strangers can make up tokens, and must not take the places of other callers."""
+    """Forged tokens must not use up the slots of other callers."""
     provider.now += 1
     made_up = ECKey.generate_key("P-256", {"kid": "made up"})
     calls = (provider.caller(key=made_up, algorithm="ES256", sub=str(n)) for n in range(150))
@@ -285,8 +282,6 @@ async def test_unknown_fields_of_a_header_are_ignored() -> None:
 
 @pytest.mark.parametrize("keys", (None, Path("keys.json")))
 async def test_a_withdrawn_key_is_forgotten(keys: Path | None) -> None:
-    """With the tokens that were checked with it. A changed file counts within seconds, already for
-    the first call after the change."""
     provider = Provider(keys=keys)
     token = provider.token(exp=int(provider.now) + 9999)
     await provider.issuers.identify(token)
@@ -331,7 +326,6 @@ async def test_a_new_key_is_not_refused_while_the_provider_is_down(provider: Pro
 
 
 def test_keys_are_read_from_files_and_safe_addresses(tmp_path: Path) -> None:
-    """Never over a network that could change them."""
     (tmp_path / "jwks").write_text("{}")
     assert fetch(tmp_path / "jwks") == b"{}"
     with pytest.raises(ValueError, match="not an https address"):
@@ -341,7 +335,7 @@ def test_keys_are_read_from_files_and_safe_addresses(tmp_path: Path) -> None:
         fetch(f"http://{endpoint}/jwks")
 
 
-def test_an_answer_that_ends_too_early_is_an_error_of_the_network() -> None:
+def test_a_truncated_answer_is_a_network_error() -> None:
     """Otherwise the node would report it as its own, and not ask again."""
     with plain_tcp_server(
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\n{}"

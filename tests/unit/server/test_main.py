@@ -56,8 +56,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Run:
     return invoke
 
 
-def test_main_starts_the_node_it_is_told_to(run: Run, tmp_path: Path) -> None:
-    """A node of a file, or one for development."""
+def test_main_starts_the_requested_node(run: Run, tmp_path: Path) -> None:
     code, output = run("--config", EXAMPLE, "--node", "n2")
     assert (code, "serving n2 of example" in output) == (0, True)
     code, output = run("--dev", "--data-dir", tmp_path / "d")
@@ -67,8 +66,7 @@ def test_main_starts_the_node_it_is_told_to(run: Run, tmp_path: Path) -> None:
     assert run("--version")[1] == f"namestore-server, version {__version__}\n"
 
 
-def test_a_check_finds_what_would_keep_a_node_from_starting(run: Run, tmp_path: Path) -> None:
-    """A port that is taken, a directory of another node. A node that runs is no mistake."""
+def test_check_reports_obstacles_to_starting(run: Run, tmp_path: Path) -> None:
     file, data = tmp_path / "cluster.toml", tmp_path / "data"
 
     def check() -> tuple[int, str]:
@@ -104,7 +102,6 @@ def test_a_check_finds_what_would_keep_a_node_from_starting(run: Run, tmp_path: 
 def test_main_refuses_with_exit_code_two(
     run: Run, arguments: tuple[object, ...], words: str
 ) -> None:
-    """Bad usage and bad configuration: one sentence, no traceback."""
     code, output = run(*arguments)
     assert code == 2
     assert words in output
@@ -121,10 +118,9 @@ def test_main_refuses_with_exit_code_two(
         (unusable(Path("n1"), "open the log", OSError(errno.ENOSPC, "no room")), 70),
     ),
 )
-def test_main_tells_why_a_node_does_not_start(
+def test_main_reports_why_a_node_does_not_start(
     run: Run, monkeypatch: pytest.MonkeyPatch, error: Exception, code: int
 ) -> None:
-    """A sentence for people; one JSON object for machines."""
     monkeypatch.setattr(server_main, "serve", Mock(side_effect=error))
     assert run("--dev") == (code, f"namestore-server: {error}\n")
     exit_code, output = run("--dev", "--log-format", "json")
@@ -142,19 +138,17 @@ def test_main_tells_why_a_node_does_not_start(
         (("--restore", "file:///none", "--until", "2026-12-24T18:30:00"), "its zone"),
     ),
 )
-def test_what_cannot_be_restored_is_refused_before_the_node_starts(
+def test_invalid_restore_options_are_refused_before_the_node_starts(
     run: Run, tmp_path: Path, options: tuple[str, ...], words: str
 ) -> None:
-    """And nothing is created."""
     code, output = run("--dev", "--data-dir", tmp_path / "new", *options)
     assert (code, words in output) == (2, True)
     assert not (tmp_path / "new").exists()
 
 
-def test_serve_logs_what_nobody_foresaw(
+def test_serve_logs_unexpected_errors(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Exit code 1, and the traceback in the log; storage errors are the caller's to tell."""
     config = server_main.dev_config("unused", "127.0.0.1:0")
     monkeypatch.setattr(server_main.sys, "setswitchinterval", lambda _: None)
     monkeypatch.setattr(ServerProcess, "run", Mock(side_effect=InvariantViolation("surprise")))
@@ -165,8 +159,8 @@ def test_serve_logs_what_nobody_foresaw(
         server_main.serve(config, "dev")
 
 
-def test_a_node_may_open_as_many_files_as_the_system_lets_it() -> None:
-    """Most systems begin with 1024: a few hundred callers, and then no file could be written."""
+def test_a_node_raises_its_limit_of_open_files() -> None:
+    """The usual default of 1024 is too low for a few hundred callers."""
     code = (
         "import resource as r; most = r.getrlimit(r.RLIMIT_NOFILE)[1];"
         "r.setrlimit(r.RLIMIT_NOFILE, (100, most));"
@@ -176,9 +170,9 @@ def test_a_node_may_open_as_many_files_as_the_system_lets_it() -> None:
     assert run_python(code).stdout == "True\n"
 
 
-def test_grpc_is_told_how_to_wait_before_it_is_loaded() -> None:
-    """It looks once. What it does not know it says at every start: then that was taken away, and
-    what is there instead has to be measured."""
+def test_grpc_is_configured_before_it_is_imported() -> None:
+    """gRPC reads the setting once. If it warns of an unknown setting, a release has removed it, and
+    the replacement must be measured."""
     program = (
         "import os, sys; from namestore.server import main; assert 'grpc' not in sys.modules;"
         "os.environ['GRPC_EXPERIMENTS'] = main._GRPC_EXPERIMENTS;"

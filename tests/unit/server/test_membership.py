@@ -20,7 +20,6 @@ def adding(**fields: str) -> pb.AddMemberRequest:
 
 
 async def test_a_member_is_added_and_removed(node: Node, replica: FakeReplica) -> None:
-    """The answer is the members afterwards; a newcomer is meant to become a voter."""
     added = await node.add_member(adding(), WAIT)
     assert [member.node_id for member in added.members] == ["dev", "n4"]
     assert replica.calls.added == [MemberInfo("n4", "h:7204", "h:7104", voter=True)]
@@ -40,10 +39,9 @@ async def test_a_member_is_added_and_removed(node: Node, replica: FakeReplica) -
         ({"grpc_address": "127.0.0.1:7101"}, "member.grpc_address"),
     ),
 )
-async def test_a_member_that_cannot_be_reaches_no_replica(
+async def test_an_invalid_member_never_reaches_the_replica(
     node: Node, replica: FakeReplica, fields: dict[str, str], field: str
 ) -> None:
-    """An id that is none, an address that is none, or another member's."""
     with pytest.raises(errors.InvalidRequest) as caught:
         await node.add_member(adding(**fields), WAIT)
     assert caught.value.metadata == {"field": field}
@@ -61,16 +59,12 @@ async def test_a_member_that_cannot_be_reaches_no_replica(
 async def test_a_field_of_a_later_version_is_refused(
     node: Node, call: str, kind: type[Message]
 ) -> None:
-    """It may say when not to do it."""
     newer = kind.FromString(b"\x98\x06\x01")
     with pytest.raises(errors.NotImplementedYet, match="field 99"):
         await getattr(node, call)(newer, WAIT)
 
 
-async def test_what_the_replica_says_is_what_the_caller_hears(
-    node: Node, replica: FakeReplica
-) -> None:
-    """Refusals pass as they are; silence is an unknown outcome."""
+async def test_errors_of_the_replica_reach_the_caller(node: Node, replica: FakeReplica) -> None:
     replica.order_error = errors.ChangeUnderWay("n5 is being added")
     with pytest.raises(errors.ChangeUnderWay):
         await node.add_member(adding(), WAIT)
@@ -79,8 +73,9 @@ async def test_what_the_replica_says_is_what_the_caller_hears(
         await node.remove_member(pb.RemoveMemberRequest(node_id="n4"), 0.01)
 
 
-async def test_a_draining_node_only_hands_over(node: Node, replica: FakeReplica) -> None:
-    """Its own leadership still has to go somewhere."""
+async def test_a_draining_node_accepts_only_leadership_transfers(
+    node: Node, replica: FakeReplica
+) -> None:
     node.begin_drain()
     for order in (
         node.add_member(adding(), WAIT),

@@ -46,7 +46,6 @@ async def test_a_connection_is_found_by_its_caller(host: str, peer: str) -> None
 
 
 async def test_the_worst_connection_is_closed_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Then the next ones: connections that are closed no longer count."""
     monkeypatch.setattr(memory, "_WAITED_S_MAX", inf)  # on a slow machine, it may close two at once
     guard = MemoryGuard(0, lambda _: None)
 
@@ -72,7 +71,7 @@ async def test_the_worst_connection_is_closed_first(monkeypatch: pytest.MonkeyPa
     assert first < second < third
 
 
-async def test_an_operation_ends_though_its_caller_is_cancelled() -> None:
+async def test_an_operation_finishes_although_its_caller_is_cancelled() -> None:
     """Otherwise, gRPC would never free its memory. A late error is not logged."""
     answer = asyncio.get_running_loop().create_future()
     unheard: list[object] = []

@@ -24,8 +24,7 @@ def wish(name: str, **fields: Any) -> pb.RegisterRequest:
     return pb.RegisterRequest(name=name, **fields)
 
 
-async def test_register_grants_once_and_knows_the_retry(node: Node) -> None:
-    """The same request hears true again; any other hears who holds the name."""
+async def test_register_grants_once_and_recognizes_a_retry(node: Node) -> None:
     request = wish("user:a", owner="one", request_id=b"r1", payload=b"p")
     first = await node.register(request, WAIT)
     assert first.registered
@@ -36,7 +35,6 @@ async def test_register_grants_once_and_knows_the_retry(node: Node) -> None:
 
 
 async def test_register_refuses_a_reused_request_id(node: Node) -> None:
-    """Another request under an old id is neither the old one nor a new one."""
     await node.register(wish("user:a"), WAIT)
     await node.register(wish("user:a", request_id=b"r"), WAIT)
     with pytest.raises(errors.InvalidRequest, match="different request") as caught:
@@ -51,14 +49,13 @@ async def test_register_refuses_a_reused_request_id(node: Node) -> None:
 
 
 async def test_an_invalid_request_reaches_no_replica(node: Node, replica: FakeReplica) -> None:
-    """One invalid request refuses its whole batch before any of it is proposed."""
     batch = pb.RegisterManyRequest(requests=[wish("user:a"), wish("bad")])
     with pytest.raises(errors.InvalidName):
         await node.register_many(batch, WAIT)
     assert replica.calls.proposals == []
 
 
-async def test_lookups_say_who_holds_a_name(node: Node, replica: FakeReplica) -> None:
+async def test_lookups_return_the_holder(node: Node, replica: FakeReplica) -> None:
     """Linearizable ones wait for a barrier, stale ones do not."""
     await node.register(wish("user:a", owner="o"), WAIT)
     found = await node.lookup(pb.LookupRequest(name="user:a"), WAIT)
@@ -73,8 +70,7 @@ async def test_lookups_say_who_holds_a_name(node: Node, replica: FakeReplica) ->
         await node.lookup(pb.LookupRequest(name="user:a"), WAIT)
 
 
-async def test_list_turns_every_page_once(node: Node) -> None:
-    """Names that begin with the prefix, in byte order, each exactly once."""
+async def test_list_returns_each_name_once(node: Node) -> None:
     names = [f"user:{n:03}" for n in range(25)]
     for name in ("post:x", *reversed(names), "userx:y", "user:é"):
         await node.register(wish(name), WAIT)
@@ -96,7 +92,6 @@ async def test_list_turns_every_page_once(node: Node) -> None:
 
 
 async def test_a_page_fits_into_a_message(node: Node) -> None:
-    """A page of the largest records ends early rather than outgrow what callers take."""
     for start in range(0, 1000, 250):
         wishes = [
             wish(f"user:{n:04}" + "e\u0301" * 250, owner="o" * 256, payload=b"p" * 1024)
@@ -126,9 +121,9 @@ READS: tuple[Ask, ...] = (
 
 
 @pytest.mark.parametrize("ask", WRITES + READS)
-async def test_a_call_that_is_never_answered(node: Node, replica: FakeReplica, ask: Ask) -> None:
-    """The outcome of a write is unknown, because only the replica knows whether it was applied. A
-    read changes nothing, so the caller can retry it at any node."""
+async def test_an_unanswered_write_is_unknown_and_an_unanswered_read_is_unavailable(
+    node: Node, replica: FakeReplica, ask: Ask
+) -> None:
     replica.switches.drop_answers = True
     with pytest.raises(errors.OutcomeUnknown if ask in WRITES else errors.NoLeader):
         await ask(node, 0.01)
@@ -139,35 +134,29 @@ async def test_a_call_that_is_never_answered(node: Node, replica: FakeReplica, a
     ("switch", "kind"),
     (("quorum", errors.NoQuorum), ("leader", errors.NoLeader), ("overloaded", errors.Overloaded)),
 )
-async def test_what_the_replica_says_is_what_the_caller_hears(
+async def test_errors_of_the_replica_reach_the_caller(
     node: Node, replica: FakeReplica, ask: Ask, switch: str, kind: type[Exception]
 ) -> None:
-    """The replica's certainty is passed on, and counts as an error of the server's."""
     setattr(replica.switches, switch, not getattr(replica.switches, switch))
     with pytest.raises(kind):
         await ask(node, WAIT)
     assert (await node.status(cluster_pb2.StatusRequest(), WAIT)).error_rate == 1.0
 
 
-async def test_the_replica_answers_before_the_gateway_gives_up(
+async def test_the_replica_gets_a_shorter_deadline_than_the_call(
     node: Node, replica: FakeReplica
 ) -> None:
-    """It gets a little less time, because it alone knows whether anything was done."""
     await node.register(wish("user:a"), 10.0)
     assert replica.calls.timeouts == [9.0]
 
 
-async def test_a_call_without_time_left_is_not_handed_over(
-    node: Node, replica: FakeReplica
-) -> None:
-    """So that it can be said with certainty that nothing was done."""
+async def test_a_call_without_time_left_is_not_proposed(node: Node, replica: FakeReplica) -> None:
     with pytest.raises(errors.Overloaded, match="deadline"):
         await node.register(wish("user:a"), 0.0)
     assert replica.calls.proposals == []
 
 
-async def test_admission_bounds_what_waits(replica: FakeReplica) -> None:
-    """Names are counted, also those of callers who gave up, until the replica is done with them."""
+async def test_admission_limits_waiting_names(replica: FakeReplica) -> None:
     node = node_with(replica, pending_commands_max=3)
     replica.switches.hold = True
     gone = asyncio.create_task(node.register(wish("user:a"), WAIT))
@@ -199,8 +188,8 @@ async def test_a_full_node_does_not_read_batches(replica: FakeReplica) -> None:
         await node.register_many(bad, WAIT)
 
 
-async def test_a_batch_that_is_never_taken_is_not_called_overload(node: Node) -> None:
-    """More names than may ever wait: its caller must not be told to try again."""
+async def test_an_oversized_batch_is_not_reported_as_overload(node: Node) -> None:
+    """A retry could never succeed."""
     too_many = [f"user:{n}" for n in range(LimitsConfig().pending_commands_max + 1)]
     with pytest.raises(errors.InvalidRequest, match="1 to 1000 go into one call"):
         await node.register_many(pb.RegisterManyRequest(names=too_many, owner="me"), WAIT)
@@ -218,7 +207,7 @@ async def test_admission_counts_bytes(replica: FakeReplica) -> None:
     await first
 
 
-async def test_draining_finishes_what_is_under_way(node: Node, replica: FakeReplica) -> None:
+async def test_draining_finishes_calls_in_progress(node: Node, replica: FakeReplica) -> None:
     """New calls are refused as not applied; status still answers."""
     replica.switches.hold = True
     under_way = asyncio.create_task(node.register(wish("user:a"), WAIT))
@@ -237,7 +226,7 @@ async def test_draining_finishes_what_is_under_way(node: Node, replica: FakeRepl
     await drained
 
 
-async def test_refusals_are_no_errors_of_the_servers(node: Node) -> None:
+async def test_refusals_do_not_count_as_server_errors(node: Node) -> None:
     """A caller's mistake and a name that is not found leave the error rate alone."""
     with pytest.raises(errors.InvalidName):
         await node.register(wish("bad"), WAIT)
@@ -248,8 +237,7 @@ async def test_refusals_are_no_errors_of_the_servers(node: Node) -> None:
     assert status.response_time_ms_mean > 0.0
 
 
-async def test_status_tells_this_nodes_view(replica: FakeReplica) -> None:
-    """Clocks are injected: uptime from one, the last heartbeat from the other."""
+async def test_status_reports_the_view_of_this_node(replica: FakeReplica) -> None:
     now = [100.0]
     node = Node(
         replica, dev_config("unused"), "dev", clock=lambda: now[0], wall_clock=lambda: 5000.0
@@ -268,7 +256,6 @@ async def test_status_tells_this_nodes_view(replica: FakeReplica) -> None:
 
 
 async def test_transfer_leadership_names_the_new_leader(node: Node, replica: FakeReplica) -> None:
-    """Empty: whichever follower is furthest."""
     request = cluster_pb2.TransferLeadershipRequest()
     assert (await node.transfer_leadership(request, WAIT)).leader_id == "n2"
     request.node_id = "n3"

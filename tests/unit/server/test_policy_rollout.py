@@ -43,7 +43,6 @@ async def stands(node: Node) -> ns.Namespace:
 
 
 async def test_an_empty_namespace_has_its_policy_at_once(node: Node) -> None:
-    """What was put is what is read, every default with its value; a retry hears the same."""
     assert await stands(node) == ns.Namespace(name="user")
     request = put(request_id=b"p")
     answer = await node.put_namespace(request, WAIT)
@@ -55,10 +54,9 @@ async def test_an_empty_namespace_has_its_policy_at_once(node: Node) -> None:
     assert await node.put_namespace(request, WAIT) == answer
 
 
-async def test_a_policy_that_was_taken_is_never_called_certainly_not_done(
+async def test_an_accepted_policy_is_never_reported_as_not_applied(
     node: Node, replica: FakeReplica
 ) -> None:
-    """When it is in force, and how it stands cannot be read any more, the outcome is unknown."""
 
     def lose_quorum() -> None:
         replica.switches.quorum = False
@@ -72,10 +70,7 @@ async def test_a_policy_that_was_taken_is_never_called_certainly_not_done(
     assert (await node.put_namespace(put(request_id=b"p"), WAIT)).accepted
 
 
-async def test_names_that_could_not_stay_refuse_the_policy(
-    node: Node, replica: FakeReplica
-) -> None:
-    """Each is listed with its kind, and nothing is changed."""
+async def test_conflicting_names_refuse_the_policy(node: Node, replica: FakeReplica) -> None:
     fill(replica, ["paypal", "paypa1", "Big", "two words"])
     answer = await node.put_namespace(put(), WAIT)
     assert not answer.accepted
@@ -89,8 +84,7 @@ async def test_names_that_could_not_stay_refuse_the_policy(
     assert await stands(node) == ns.Namespace(name="user")
 
 
-async def test_conflicts_are_listed_within_bounds(node: Node, replica: FakeReplica) -> None:
-    """Beyond, they are counted."""
+async def test_the_list_of_conflicts_is_bounded(node: Node, replica: FakeReplica) -> None:
     fill(replica, [f"Big{n}" for n in range(CONFLICTS_LISTED_MAX + 20)])
     answer = await node.put_namespace(put(), WAIT)
     assert len(answer.conflicts) == CONFLICTS_LISTED_MAX
@@ -98,7 +92,6 @@ async def test_conflicts_are_listed_within_bounds(node: Node, replica: FakeRepli
 
 
 async def test_words_reserved_later_take_no_name_away(node: Node, replica: FakeReplica) -> None:
-    """Its holder keeps it, and nobody registers it anew."""
     fill(replica, ["admin", "ann"])
     policy = ns.Policy(profile=ns.Policy.USERNAME, look_alikes=True, reserved=["admin"])
     answer = await node.put_namespace(put(policy), WAIT)
@@ -108,8 +101,7 @@ async def test_words_reserved_later_take_no_name_away(node: Node, replica: FakeR
     assert alike.refusal == pb.RESERVED_WORD
 
 
-async def test_a_policy_is_carried_over_every_name(node: Node, replica: FakeReplica) -> None:
-    """In bounded commands; afterwards their look-alikes are refused, the first and the last."""
+async def test_a_policy_is_applied_to_every_name(node: Node, replica: FakeReplica) -> None:
     count = 2 * policy_rollout.STEP_NAMES_MAX + 7
     fill(replica, [f"n{number:04}l" for number in range(count)])
     answer = await node.put_namespace(put(), WAIT)
@@ -128,10 +120,9 @@ async def test_a_policy_is_carried_over_every_name(node: Node, replica: FakeRepl
         assert refused.refusal == pb.CONFUSABLE
 
 
-async def test_a_policy_that_only_changes_lives_looks_at_no_name(
+async def test_a_policy_that_only_changes_durations_reads_no_name(
     node: Node, replica: FakeReplica
 ) -> None:
-    """It is in force in the same step, whatever names there are."""
     fill(replica, ["Big", "two words"])
     life = ns.Policy(hold_back=ns.HoldBack(maximum_s=60, minimum_s=60))
     answer = await node.put_namespace(put(life), WAIT)
@@ -139,9 +130,8 @@ async def test_a_policy_that_only_changes_lives_looks_at_no_name(
     assert len(replica.calls.proposals) == 1
 
 
-async def test_a_policy_that_is_pending_is_said_to_be(node: Node, replica: FakeReplica) -> None:
-    """It was taken, so that is the answer, whatever stopped it; the same put goes on with it, and
-    another one has to wait."""
+async def test_a_pending_policy_is_reported_as_pending(node: Node, replica: FakeReplica) -> None:
+    """Repeating the request resumes it. Another policy must wait."""
     fill(replica, ["ann", "bea"])
     replica.after = lambda: replica.refuse_proposals("full")
     answer = await node.put_namespace(put(), WAIT)
@@ -165,10 +155,9 @@ async def test_a_policy_that_is_pending_is_said_to_be(node: Node, replica: FakeR
         (ns.Policy(look_alikes=True), GROWS, (f"user:{GROWS}", ""), ns.PolicyConflict.INVALID),
     ),
 )
-async def test_a_name_that_came_between_the_look_and_the_policy_drops_it(
+async def test_a_conflicting_name_registered_after_the_check_drops_the_policy(
     node: Node, replica: FakeReplica, policy: ns.Policy, label: str, names: Any, kind: int
 ) -> None:
-    """It was registered under the old rules and cannot stay: the policy goes, and it is named."""
     fill(replica, ["paypal"])
     replica.before = lambda: fill(replica, [label])
     answer = await node.put_namespace(put(policy), WAIT)
@@ -178,10 +167,9 @@ async def test_a_name_that_came_between_the_look_and_the_policy_drops_it(
     assert not namespace_state(replica.registry.view(), "user").pending_version
 
 
-async def test_a_name_that_is_held_back_drops_the_policy(node: Node, replica: FakeReplica) -> None:
-    """It was taken while the policy was on its way, and given back: nobody but its last owner may
-    have anything that looks like it, so a name that does cannot come under the policy. Both are
-    named, and that one of them only waits."""
+async def test_a_conflicting_hold_back_drops_the_policy(node: Node, replica: FakeReplica) -> None:
+    """A look-alike of an existing name is registered and released during the rollout. The conflict
+    lists both names."""
     held_back = ns.HoldBack(minimum_s=3600, maximum_s=3600)
     lives = ns.Policy(hold_back=held_back)
     in_force = (await node.put_namespace(put(lives), WAIT)).namespace.policy_version
@@ -201,10 +189,9 @@ async def test_a_name_that_is_held_back_drops_the_policy(node: Node, replica: Fa
     assert not answer.namespace.pending_version
 
 
-async def test_a_node_that_drains_leaves_a_policy_to_the_others(
+async def test_a_draining_node_leaves_a_pending_policy_to_the_others(
     node: Node, replica: FakeReplica
 ) -> None:
-    """It answers that the policy is pending, and keeps its end waiting no longer."""
     fill(replica, [f"n{number:04}" for number in range(3 * policy_rollout.STEP_NAMES_MAX)])
     replica.after = lambda: len(replica.calls.proposals) == 2 and node.begin_drain()
     answer = await node.put_namespace(put(), WAIT)
@@ -213,10 +200,9 @@ async def test_a_node_that_drains_leaves_a_policy_to_the_others(
     await asyncio.wait_for(node.drained(), 10)
 
 
-async def test_a_policy_that_somebody_else_dropped_was_not_accepted(
+async def test_a_policy_dropped_by_another_node_is_not_accepted(
     node: Node, replica: FakeReplica
 ) -> None:
-    """Whatever the reason was, and although it is gone by now."""
     fill(replica, ["ann"])
 
     def drop() -> None:
@@ -231,7 +217,6 @@ async def test_a_policy_that_somebody_else_dropped_was_not_accepted(
 
 
 async def test_a_late_put_reports_its_progress(replica: FakeReplica, clock: Clock) -> None:
-    """At the caller's deadline, the policy is pending, and not lost."""
     node, late = node_with(replica, clock), clock.now + 29.0
     fill(replica, [f"n{number:04}" for number in range(2 * policy_rollout.STEP_NAMES_MAX)])
     replica.after = lambda: len(replica.calls.proposals) == 2 and setattr(clock, "now", late)
@@ -241,8 +226,7 @@ async def test_a_late_put_reports_its_progress(replica: FakeReplica, clock: Cloc
     assert answer.namespace.pending_through == f"user:n{policy_rollout.STEP_NAMES_MAX - 1:04}"
 
 
-async def test_a_policy_that_cannot_be_is_refused(node: Node, replica: FakeReplica) -> None:
-    """Also for what only its own judge knows."""
+async def test_an_invalid_policy_is_refused(node: Node, replica: FakeReplica) -> None:
     with pytest.raises(errors.InvalidRequest) as caught:
         await node.put_namespace(put(ns.Policy(profile=ns.Policy.EMAIL, squeeze=True)), WAIT)
     assert caught.value.metadata == {"field": "policy.squeeze"}
@@ -252,10 +236,9 @@ async def test_a_policy_that_cannot_be_is_refused(node: Node, replica: FakeRepli
     assert replica.calls.proposals == []
 
 
-async def test_without_a_majority_no_policy_is_put_or_told(
+async def test_policies_cannot_be_set_or_read_without_a_majority(
     node: Node, replica: FakeReplica
 ) -> None:
-    """Certainly not applied; a draining node takes none either."""
     replica.switches.quorum = False
     for call in (
         node.put_namespace(put(), WAIT),

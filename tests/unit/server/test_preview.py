@@ -50,10 +50,9 @@ async def node(replica: FakeReplica) -> Node:
         ("post:a b c", "", pb.REFUSAL_UNSPECIFIED),
     ),
 )
-async def test_a_preview_is_the_answer_of_the_registration(
+async def test_a_preview_matches_the_registration(
     node: Node, replica: FakeReplica, name: str, owner: str, refusal: pb.Refusal.ValueType
 ) -> None:
-    """And nothing is proposed for it."""
     request = pb.RegisterRequest(name=name, owner=owner)
     proposed = len(replica.calls.proposals)
     preview = await node.preview_register(request, 5.0)
@@ -68,10 +67,9 @@ async def test_a_preview_is_the_answer_of_the_registration(
     )
 
 
-async def test_without_an_owner_a_preview_is_for_somebody_new(
+async def test_a_preview_without_an_owner_assumes_a_new_one(
     node: Node, replica: FakeReplica
 ) -> None:
-    """A page does not know the owner yet: what an owner without name has does not matter."""
     policy = Policy(names_per_owner_max=1, hold_back=HoldBack.fixed(3600))
     replica.registry.decide(PutNamespace(b"q", "post", encode_policy(policy), 0))
     assert (await node.register(pb.RegisterRequest(name="post:gone"), 5.0)).registered

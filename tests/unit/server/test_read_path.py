@@ -34,15 +34,13 @@ def hold(replica: FakeReplica, count: int) -> None:
         replica.registry.state.content[st.holding_key("user:a", number)] = encode(ended)
 
 
-def test_a_long_history_is_told_by_its_newest_holdings(replica: FakeReplica) -> None:
-    """Of a name that came and went all day the last ones matter."""
+def test_a_long_history_returns_its_newest_holdings(replica: FakeReplica) -> None:
     hold(replica, 50)
     told = history(replica.registry.view(), "user:a", 10)
     assert [holding.owner for holding in told] == [f"o{number}" for number in range(41, 51)]
 
 
 async def test_a_waiting_list_blocks_no_lookup(replica: FakeReplica, clock: Clock) -> None:
-    """While it waits for a leader, a page of 1,000 names does not count as 1,000 reads."""
     node = node_with(replica, clock)
     await node.register(pb.RegisterRequest(name="user:a"), WAIT)
     replica.switches.hold = True
@@ -55,10 +53,9 @@ async def test_a_waiting_list_blocks_no_lookup(replica: FakeReplica, clock: Cloc
     assert len((await listing).records) == 1
 
 
-async def test_a_judge_that_takes_long_is_not_waited_for(
+async def test_a_slow_judge_does_not_block_a_read_past_its_deadline(
     node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The caller hears in time that he is to ask again."""
     policy = encode_policy(Policy(squeeze=True, reserved=("never-asked-before",)))
     replica.registry.decide(PutNamespace(b"p", "user", policy, 0))
     going_on = threading.Event()
@@ -73,7 +70,6 @@ async def test_a_judge_that_takes_long_is_not_waited_for(
 async def test_namespaces_are_listed_page_by_page_in_a_thread(
     node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A page ends early rather than outgrow a message; none is left out, none is told twice."""
     for name in "abcde":
         replica.registry.decide(PutNamespace(name.encode(), name, encode_policy(Policy()), 0))
     threads: list[Any] = []
@@ -99,10 +95,9 @@ async def test_namespaces_are_listed_page_by_page_in_a_thread(
         await node.list_namespaces(ns.ListNamespacesRequest(page_token="x"), WAIT)
 
 
-async def test_only_one_policy_is_looked_at_at_a_time(
+async def test_only_one_policy_is_checked_at_a_time(
     node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Many at once would take every thread there is; the others hear in time that they wait."""
     busy, going_on = threading.Event(), threading.Event()
 
     def records(*_: Any) -> Any:
@@ -123,10 +118,9 @@ async def test_only_one_policy_is_looked_at_at_a_time(
     assert (await first).accepted
 
 
-async def test_pages_keep_no_write_waiting(
+async def test_page_reads_do_not_delay_writes(
     node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Many names are judged in threads of their own; and so many pages wait, and no more."""
     policy = encode_policy(Policy(squeeze=True))
     replica.registry.decide(PutNamespace(b"p", "user", policy, 0))
     going_on = threading.Event()
@@ -143,7 +137,7 @@ async def test_pages_keep_no_write_waiting(
     await asyncio.gather(*listing)
 
 
-async def test_a_read_that_is_given_up_ends(
+async def test_an_abandoned_read_stops(
     node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its thread is needed for others; the deadline may be an hour away."""
@@ -218,7 +212,6 @@ async def test_a_refused_barrier_fails_its_reads(
 async def test_a_read_ends_at_its_own_deadline(
     quorum: bool, kind: type[Exception], replica: FakeReplica, barriers: ReadBarriers
 ) -> None:
-    """Although the replica never calls back, and another read of the barrier has more time."""
     replica.switches.quorum = quorum
     timeouts: list[float] = []
     replica.read_barrier = lambda timeout, done: timeouts.append(timeout)
@@ -233,7 +226,6 @@ async def test_a_read_ends_at_its_own_deadline(
 async def test_a_cancelled_read_affects_no_other(
     replica: FakeReplica, barriers: ReadBarriers
 ) -> None:
-    """Although they share a barrier."""
     replica.switches.hold = True
     gone, stays = (asyncio.create_task(barriers.wait(30)) for _ in range(2))
     await turns()

@@ -77,7 +77,7 @@ def leave(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Leave:
 @pytest.mark.parametrize(
     "before", ((CANDIDATE, CANDIDATE), (leads(),)), ids=("election", "restart")
 )
-def test_a_majority_is_waited_for(leave: Leave, before: tuple[EndpointStatus, ...]) -> None:
+def test_rejoin_waits_for_a_majority(leave: Leave, before: tuple[EndpointStatus, ...]) -> None:
     """The others may need a moment to elect a leader, or to connect after a restart."""
     others = Others(*before, leads("n3"))
     assert leave(others)
@@ -86,7 +86,6 @@ def test_a_majority_is_waited_for(leave: Leave, before: tuple[EndpointStatus, ..
 
 @pytest.mark.parametrize("look", (CANDIDATE, leads("n2")), ids=("no leader", "one is left"))
 def test_without_a_majority_nothing_is_removed(leave: Leave, look: EndpointStatus) -> None:
-    """It is not waited for longer than an election takes."""
     others = Others(look)
     with pytest.raises(NoQuorum, match="run this command again"):
         leave(others)
@@ -94,7 +93,7 @@ def test_without_a_majority_nothing_is_removed(leave: Leave, look: EndpointStatu
     assert others.now > 0
 
 
-def test_another_cluster_is_not_waited_for(leave: Leave) -> None:
+def test_rejoin_fails_at_once_for_another_cluster(leave: Leave) -> None:
     """Waiting does not correct wrong addresses."""
     others = Others(leads("n3"))
     with pytest.raises(ConfigError, match="correct the grpc addresses"):

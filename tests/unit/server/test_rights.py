@@ -163,7 +163,6 @@ def requests(method: str, namespace: str) -> Iterator[Message]:
 
 @pytest.mark.parametrize("method", BY_NAME)
 async def test_every_call_needs_its_right(method: str) -> None:
-    """For exactly the names that it concerns, whoever calls. A new rpc needs a line in `NEEDS`."""
     if method == "Session":
         return  # see below
     for kind in KINDS:
@@ -181,7 +180,6 @@ async def test_every_call_needs_its_right(method: str) -> None:
 
 
 async def test_every_rpc_is_a_method_of_the_node(node: Node) -> None:
-    """If it only reads, the proto says so, and clients retry it whatever became of it."""
     for name, verbs in NEEDS.items():
         assert hasattr(node, BY_NAME[name].call), name
         if {"read", "list", "watch"}.intersection(verbs.split()):
@@ -191,7 +189,6 @@ async def test_every_rpc_is_a_method_of_the_node(node: Node) -> None:
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("verb", VERBS)
 async def test_every_call_of_a_session_needs_its_right(kind: str, verb: str) -> None:
-    """Each for itself, whether it came as an item or in columns."""
     message, needs = pb.SessionRequest(), {}
     kinds = [field.name for field in pb.SessionRequest.Item.DESCRIPTOR.oneofs[0].fields]
     for number, call in enumerate([*kinds, "register", "lookup"]):
@@ -223,8 +220,7 @@ async def test_every_call_of_a_session_needs_its_right(kind: str, verb: str) -> 
 
 
 @pytest.mark.parametrize("method", BY_NAME)
-async def test_strangers_are_refused(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Before their request is read: without a token, and with a certificate of another name."""
+async def test_unknown_callers_are_refused(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(Call, "read")
     request = BY_NAME[method].request_type()
     for known, caller in (("token", "anonymous"), ("certificate", "token")):
@@ -258,7 +254,6 @@ def over_http(right: str) -> httpx.AsyncClient:
 
 @pytest.mark.parametrize("operation", OPERATIONS, ids=lambda each: f"{each.verb} {each.path}")
 async def test_every_call_over_http_needs_the_right_of_its_rpc(operation: Operation) -> None:
-    """For exactly the names that it concerns."""
     needed, token = NEEDS[operation.rpc], {"Authorization": "Bearer secret"}
     for verb, scope in product(VERBS, ("", ":user:")):
         if unusable_right(verb + scope):
@@ -280,8 +275,8 @@ async def test_every_call_over_http_needs_the_right_of_its_rpc(operation: Operat
             assert answer.status_code == (404 if allowed else 403), (verb + scope, answer.text)
 
 
-async def test_to_check_a_name_over_http_is_less_than_to_register_it() -> None:
-    """A page that everybody can read may hold a token for it."""
+async def test_checking_a_name_over_http_needs_less_than_registering() -> None:
+    """A public page can then hold a token for checks."""
     for verb in VERBS:
         answer = await over_http(f"{verb}:user:").put(
             "/v1/names/user:a?check_only=true", json={}, headers={"Authorization": "Bearer secret"}
@@ -290,8 +285,7 @@ async def test_to_check_a_name_over_http_is_less_than_to_register_it() -> None:
         assert answer.status_code == (404 if allowed else 403), verb
 
 
-async def test_no_path_of_http_serves_strangers() -> None:
-    """Unless it is in `PUBLIC`. A route that reached the node by another way would answer here."""
+async def test_no_http_path_serves_unknown_callers() -> None:
     client = over_http("*")
     application: Any = client._transport.app  # type: ignore[attr-defined]
     for route in application.routes:
@@ -309,8 +303,7 @@ def guarded(node: Node, *rights: str, owner: str | None = None) -> Any:
     return GuardedNode(node, Caller("page", Rights(rights), owner))
 
 
-async def test_what_is_taken_is_told_without_whose_it_is(node: Node) -> None:
-    """To callers that may check or register, and not read."""
+async def test_holders_are_hidden_from_callers_without_read(node: Node) -> None:
     await node.register(pb.RegisterRequest(name="user:a", owner="ann", payload=b"x"), 5)
     page = guarded(node, "check:user:", "register")
     only = pb.NameRecord(name="user:a")
@@ -325,8 +318,8 @@ async def test_what_is_taken_is_told_without_whose_it_is(node: Node) -> None:
     assert (await reader.lookup(pb.LookupRequest(name="user:a"), 5)).record.owner == "ann"
 
 
-async def test_a_name_of_another_namespace_is_not_told() -> None:
-    """In an exclusion group, it may be somebody's address."""
+async def test_a_conflicting_name_in_another_namespace_is_hidden() -> None:
+    """It may be an e-mail address."""
     answers = {
         "email:ann@example.org": (pb.HELD_BACK, ""),
         "user:ann": (pb.HELD_BACK, "user:ann"),
@@ -339,7 +332,7 @@ async def test_a_name_of_another_namespace_is_not_told() -> None:
         assert found.in_way == told
 
 
-async def test_who_has_rights_for_one_namespace_does_not_take_it_out_of_a_group() -> None:
+async def test_rights_for_one_namespace_cannot_remove_it_from_a_group() -> None:
     """Its names could then equal those of the others."""
     policy = namespaces_pb2.Policy(exclusion_group="people")
     request = namespaces_pb2.PutNamespaceRequest(namespace=namespaces_pb2.Namespace(name="user"))
@@ -355,7 +348,7 @@ async def test_who_has_rights_for_one_namespace_does_not_take_it_out_of_a_group(
         assert await guarded(node, "policy").put_namespace(request, 5) is not None
 
 
-async def test_registers_of_known_callers_are_answered_in_one(node: Node) -> None:
+async def test_registers_of_known_callers_share_one_answer(node: Node) -> None:
     """The records name the caller, but the answers do not, so the node can combine them."""
     wanted = [Wanted(f"user:{letter}", letter.encode(), "ann") for letter in "ab"]
     response = await guarded(node, "register:user:").register_columns([7, 8], register(wanted), 5)
@@ -373,8 +366,7 @@ async def test_a_feed_hides_names_outside_the_rights_of_its_caller(node: Node) -
         assert events[-1].more[-1].other_name == other
 
 
-async def test_a_right_holds_for_names_as_they_are_stored(node: Node, replica: FakeReplica) -> None:
-    """Another spelling is no way around a prefix."""
+async def test_rights_apply_to_canonical_names(node: Node, replica: FakeReplica) -> None:
     policy = encode_policy(Policy(profile=Profile.SLUG))
     replica.registry.decide(PutNamespace(b"policy", "post", policy, 0))
     await node.register(pb.RegisterRequest(name="post:team", owner="ann"), 5)
@@ -383,8 +375,7 @@ async def test_a_right_holds_for_names_as_they_are_stored(node: Node, replica: F
         await team.release(pb.ReleaseRequest(name="post:Team", owner="ann"), 5)
 
 
-async def test_names_beyond_the_limit_are_not_looked_at(node: Node) -> None:
-    """Not even to refuse each of them."""
+async def test_an_oversized_batch_is_refused_before_rights_are_checked(node: Node) -> None:
     request = pb.LookupManyRequest(names=["user:a"] * 1001)
     with pytest.raises(InvalidRequest, match="at most 1000"):
         await guarded(node, "read:post:t").lookup_many(request, 5)
@@ -404,8 +395,7 @@ async def test_a_caller_may_be_bound_to_one_owner(node: Node) -> None:
             await getattr(ann, call)(request, 5)
 
 
-async def test_the_log_says_who_did_what(caplog: pytest.LogCaptureFixture) -> None:
-    """Administrative calls with their target and result; changes of names only for `debug`."""
+async def test_the_log_records_callers_and_their_actions(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("DEBUG", "namestore.server.access.rights")
     node: Any = Reached()
     with pytest.raises(NameNotFound):
@@ -419,8 +409,8 @@ async def test_the_log_says_who_did_what(caplog: pytest.LogCaptureFixture) -> No
     assert released["level"] == "debug"
 
 
-def test_changes_of_the_file_count_or_are_warned_of(tmp_path: Path) -> None:
-    """Operators must not believe that they have locked someone out."""
+def test_changes_of_the_file_apply_or_cause_a_warning(tmp_path: Path) -> None:
+    """Operators must not wrongly believe that they have revoked access."""
     path = tmp_path / "cluster.toml"
 
     def write(settings: str) -> None:

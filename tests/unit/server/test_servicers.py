@@ -39,7 +39,6 @@ class SlowCall(Call):
 async def test_a_slow_caller_gets_time_for_a_large_answer(
     method: str, request_: Message, ending: Code, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One that does not read loses it. A write was applied all the same, so it is not refused."""
     monkeypatch.setattr(servicers, "STALLED_S_MAX", 0.0)
     path: Any = SimpleNamespace(method=f"/namestore.v1.NameRegistry/{method}")
     found = (generic.service(path) for generic in Servicers(node, 5.0, 100, 500).handlers())

@@ -43,7 +43,7 @@ def warnings_of(replica: FakeReplica) -> tuple[str, ...]:
     return StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(replica.status())
 
 
-def test_differences_between_file_and_members_are_warned_of(replica: FakeReplica) -> None:
+def test_differences_between_file_and_members_cause_warnings(replica: FakeReplica) -> None:
     """A member is missing from the file, and a node in the file is no member."""
     replica.members = (member("n1"), member("n2"), member("n4"))
     replica.warnings = ("said by the replica",)
@@ -63,24 +63,22 @@ def test_a_warning_names_both_addresses_of_an_unreachable_member(replica: FakeRe
 
 
 def test_a_lost_majority_is_explained(replica: FakeReplica) -> None:
-    """By the nodes that are missing."""
     replica.peers = (PeerInfo("n2", False, None, None), PeerInfo("n3", False, None, None))
     replica.switches.quorum = False
     alone, *_ = warnings_of(replica)
     assert alone.endswith("it cannot reach n2, n3")
 
 
-def test_clocks_that_differ_are_warned_of(replica: FakeReplica) -> None:
+def test_clock_skew_causes_a_warning(replica: FakeReplica) -> None:
     """Reservations end by them. Messages take time, so a little is normal."""
     replica.peers = (PeerInfo("n2", True, 1, 0, -500), PeerInfo("n3", True, 1, 0, -42_000))
     (wrong,) = warnings_of(replica)
     assert "the clock of n3 is 42 s behind that of n1" in wrong
 
 
-def test_certificates_are_warned_of_before_they_expire(
+def test_expiring_certificates_cause_a_warning(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both that for callers and that for other nodes, until they are replaced."""
     monkeypatch.setattr(certificates, "_AUTHORITY_LIFE", timedelta(days=365 * 25))
     make_authority(tmp_path)
     # From 2050 on, certificates write the year with four digits.
@@ -109,10 +107,9 @@ def test_certificates_are_warned_of_before_they_expire(
     assert "authority of the nodes, expires" in last
 
 
-def test_attention_is_asked_for_once_and_not_for_what_passes(
+def test_lasting_problems_are_logged_once_and_brief_ones_are_not(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """What stood for a second is logged, once; that all is well again, too."""
     attention = WarningLog("n1")
     attention.update(["passing", "lasting"], 0.0)
     assert caplog.records == []
@@ -125,7 +122,6 @@ def test_attention_is_asked_for_once_and_not_for_what_passes(
 
 
 def test_figures_are_means_over_the_window(clock: Clock) -> None:
-    """Mean time in milliseconds, share of errors; nothing when nothing was called."""
     metrics = CallMetrics(clock)
     assert metrics.figures() == CallFigures(0, 0.0, 0.0)
     for duration, error in ((0.1, None), (0.2, None), (0.3, NoLeader("")), (0.4, None)):
@@ -133,8 +129,7 @@ def test_figures_are_means_over_the_window(clock: Clock) -> None:
     assert metrics.figures() == CallFigures(4, 250.0, 0.25)
 
 
-def test_figures_forget_what_is_older_than_the_window(clock: Clock) -> None:
-    """All calls of a second leave the window together, and their bucket is reused."""
+def test_figures_drop_calls_older_than_the_window(clock: Clock) -> None:
     metrics = CallMetrics(clock)
     metrics.record("Register", 1.0, NoLeader(""))
     clock.now += WINDOW_SECONDS - 1

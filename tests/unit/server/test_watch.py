@@ -81,8 +81,7 @@ async def idle(watch: AsyncGenerator[pb.Event | None, None]) -> asyncio.Task[Any
     return task
 
 
-async def test_from_now_on_begins_after_what_was_answered(stage: Stage) -> None:
-    """Without a revision nothing is sent that was answered before, and nothing missed after."""
+async def test_a_new_feed_starts_after_the_last_acknowledged_change(stage: Stage) -> None:
     await stage.register("user:before")
     watch = stage.watch()
     beginning = asyncio.ensure_future(anext(watch))
@@ -93,7 +92,7 @@ async def test_from_now_on_begins_after_what_was_answered(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("leads", (False, True))
-async def test_a_node_that_may_lag_begins_where_the_barrier_says(
+async def test_a_lagging_node_starts_a_feed_at_the_read_barrier(
     stage: Stage, monkeypatch: pytest.MonkeyPatch, leads: bool
 ) -> None:
     """A change that another node has acknowledged is not new, even if this node has not applied it
@@ -116,8 +115,7 @@ async def test_a_node_that_may_lag_begins_where_the_barrier_says(
     assert told(await take(watch, 1)) == [(2, "REGISTERED", "user:new")]
 
 
-async def test_only_what_begins_with_the_prefix_is_sent(stage: Stage) -> None:
-    """The prefix is of the canonical name; a policy concerns who watches its whole namespace."""
+async def test_a_feed_sends_only_names_with_its_prefix(stage: Stage) -> None:
     whole, part, other = [
         await stage.begun(prefix=prefix, from_revision=1) for prefix in ("user:", "user:a", "post:")
     ]
@@ -132,9 +130,9 @@ async def test_only_what_begins_with_the_prefix_is_sent(stage: Stage) -> None:
         (await idle(watch)).cancel()
 
 
-async def test_squashed_a_node_that_lags_catches_up_before_it_begins(stage: Stage) -> None:
-    """A feed that goes on here missed at the node before it what was replaced by changes that are
-    still to come: it hears that it has caught up when these are told, not before."""
+async def test_a_lagging_node_catches_up_before_a_squashed_feed_starts(stage: Stage) -> None:
+    """Otherwise the feed would report that it has caught up before it has sent the changes that
+    replaced skipped ones."""
     await stage.register("user:a", "user:b")
     lagging = stage.replica
     lagging.switches.leads = False
@@ -157,7 +155,6 @@ async def test_squashed_a_node_that_lags_catches_up_before_it_begins(stage: Stag
 
 
 async def test_long_feeds_are_read_in_steps(stage: Stage) -> None:
-    """Across steps, chunks and the tail that all share, nothing is missing or repeated."""
     count = module.RECENT_EVENTS_MAX + 2 * module.STEP_EVENTS_MAX
     near = await stage.begun(from_revision=1)
     await stage.register("user:0")
@@ -188,8 +185,7 @@ async def test_a_watcher_that_is_behind_gets_large_payloads_in_small_steps(stage
         sent += 1 + len(message.more)
 
 
-async def test_many_events_go_into_one_message_for_who_asks(stage: Stage) -> None:
-    """In order, nothing left out; what others are sent of the same changes is none the worse."""
+async def test_events_are_batched_on_request(stage: Stage) -> None:
     together = await stage.begun(from_revision=1, events_max=10_000)
     single = await stage.begun(from_revision=1)
     await stage.register("user:first")
@@ -207,9 +203,8 @@ async def test_many_events_go_into_one_message_for_who_asks(stage: Stage) -> Non
     assert not any(event.more for event in alone)
 
 
-async def test_changes_gather_where_many_watch(stage: Stage) -> None:
-    """The more watchers, the rarer each looks: what came meanwhile goes out together. One alone
-    waits for nothing."""
+async def test_changes_are_batched_when_there_are_many_watchers(stage: Stage) -> None:
+    """A single watcher gets each change at once."""
     lingered: list[float] = []
     gate = asyncio.Event()
 
@@ -234,8 +229,7 @@ async def test_changes_gather_where_many_watch(stage: Stage) -> None:
     assert lingered == [PAUSE_S, 0.0]
 
 
-async def test_a_quiet_feed_says_how_far_it_is(stage: Stage) -> None:
-    """Where nothing matches, the revision reached is told, as often as was asked."""
+async def test_a_quiet_feed_reports_its_progress(stage: Stage) -> None:
     watch = await stage.begun(prefix="post:", from_revision=1, progress_ms=2000)
     assert [e.revision for e in await take(watch, 2)] == [0, 0]
     await stage.register("user:a", "user:b")
@@ -249,8 +243,7 @@ async def test_a_quiet_feed_says_how_far_it_is(stage: Stage) -> None:
     (await idle(watch)).cancel()
 
 
-async def test_a_node_out_of_touch_is_silent_and_then_ends_its_feeds(stage: Stage) -> None:
-    """It may send what it has applied, never says that this is all, and soon lets go."""
+async def test_an_isolated_node_sends_no_progress_and_ends_its_feeds(stage: Stage) -> None:
     await stage.register("user:a")
     watch = await stage.begun(from_revision=1, progress_ms=1000)
     await take(watch, 3)
@@ -271,8 +264,7 @@ async def test_a_node_out_of_touch_is_silent_and_then_ends_its_feeds(stage: Stag
     assert len(await take(await stage.begun(from_revision=1), 1)) == 1
 
 
-async def test_a_node_that_is_behind_says_so(stage: Stage) -> None:
-    """Where it knows its leader, nobody is to look for another one."""
+async def test_a_lagging_node_reports_its_lag(stage: Stage) -> None:
     watch = await stage.begun(from_revision=1)
     stage.replica.switches.behind = True
     assert (await stage.node.status(cluster_pb2.StatusRequest(), 1.0)).not_serving
@@ -282,8 +274,7 @@ async def test_a_node_that_is_behind_says_so(stage: Stage) -> None:
         await waiting
 
 
-async def test_what_is_not_kept_any_more_is_refused_with_the_oldest_that_is(stage: Stage) -> None:
-    """At the beginning, and in the middle to whoever reads too slowly; nothing is left out."""
+async def test_a_compacted_revision_is_refused_with_the_oldest_available_one(stage: Stage) -> None:
     slow = await stage.begun(from_revision=1)
     stage.replica.registry.apply(KeepEvents(b"keep", 1, 10**9))
     for number in range(40):
@@ -299,7 +290,6 @@ async def test_what_is_not_kept_any_more_is_refused_with_the_oldest_that_is(stag
 
 
 async def test_watchers_are_counted_and_bounded() -> None:
-    """Beyond the limit a watcher is told to go elsewhere; who left makes room."""
     stage = Stage(watchers_max=2)
     first, second = await stage.begun(), await stage.begun()
     status = await stage.node.status(cluster_pb2.StatusRequest(), WAIT)
@@ -316,7 +306,6 @@ async def test_watchers_are_counted_and_bounded() -> None:
 
 @pytest.mark.parametrize("squash", (False, True))
 async def test_a_drain_does_not_wait_for_a_feed_that_begins(stage: Stage, squash: bool) -> None:
-    """It may wait for a barrier for as long as any call; once that has passed it hears why not."""
     await stage.register("user:a")
     stage.replica.switches.hold = True
     watch = stage.watch(from_revision=int(squash), squash=squash)
@@ -335,7 +324,6 @@ async def test_a_drain_does_not_wait_for_a_feed_that_begins(stage: Stage, squash
 async def test_a_batch_of_changes_wakes_the_loop_once(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many watchers there are, and however many changes came before the loop looked."""
     watches = [await stage.begun() for _ in range(5)]
     waiting = [await idle(watch) for watch in watches]
     posted: list[Any] = []
@@ -351,10 +339,9 @@ async def test_a_batch_of_changes_wakes_the_loop_once(
     assert {(await task).revision for task in waiting} == {1}
 
 
-async def test_changes_are_read_once_for_all_who_keep_up(
+async def test_changes_are_read_once_for_all_current_watchers(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The cost of a change does not grow with those who follow closely but for sending it."""
     watches = [await stage.begun() for _ in range(5)]
     made: list[int] = []
     original = module.event_message
@@ -371,16 +358,14 @@ async def test_changes_are_read_once_for_all_who_keep_up(
 
 
 @pytest.mark.parametrize("from_revision", (2**40, 2**63 + 5, 2**64 - 1))
-async def test_a_feed_from_any_number_waits_for_it(stage: Stage, from_revision: int) -> None:
-    """Whatever a caller may think of is a revision that did not come yet."""
+async def test_a_feed_from_a_future_revision_waits_for_it(stage: Stage, from_revision: int) -> None:
     await stage.register("user:a")
     async with aclosing(await stage.begun(from_revision=from_revision)) as watch:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(anext(watch), 0.05)
 
 
-async def test_once_nobody_watches_the_replica_may_take_its_time(stage: Stage) -> None:
-    """A follower applies at once for as long as somebody is told; who comes later is told again."""
+async def test_a_follower_applies_at_once_only_while_it_has_watchers(stage: Stage) -> None:
     watch = await stage.begun()
     assert stage.replica.changed is not None
     await watch.aclose()

@@ -144,8 +144,7 @@ def test_impossible_histories_are_found(name: str) -> None:
         check(BAD[name])
 
 
-def test_great_races_are_judged_quickly() -> None:
-    """Sixty callers win, lose or hear nothing at the same time."""
+def test_large_races_are_judged_quickly() -> None:
     winner = op(REG, "w", 0, 100, Said.GRANTED, 1)
     losers = [op(REG, f"l{n}", 0, 100, Said.TAKEN, 1, ("w", 1)) for n in range(60)]
     lost = [unknown(REG, f"u{n}", 0) for n in range(60)]
