@@ -15,19 +15,64 @@ from typing import TYPE_CHECKING, Any
 from namestore import errors
 
 if TYPE_CHECKING:
-    from namestore.client.sync_client import Feed, NameStore
-    from namestore.client.values import NameEvent, NameRecord, NewName, Refusal, RegisterResult
+    from namestore.client.sync_client import Backup, Export, Feed, NameStore
+    from namestore.client.values import (
+        ConflictKind,
+        Ending,
+        EndpointStatus,
+        Granted,
+        Holding,
+        LookupResult,
+        MemberState,
+        NameEvent,
+        NameHistory,
+        NameRecord,
+        NamespaceState,
+        NewName,
+        NodeRole,
+        NodeStatus,
+        NoRecord,
+        NotGranted,
+        PeerState,
+        PolicyConflict,
+        PutResult,
+        Refusal,
+        RegisterResult,
+    )
 
 __version__ = "0.1.0"
 
 __all__ = [
     "NameStore",
-    "Feed",
-    "NameEvent",
-    "NameRecord",
+    # Names
     "NewName",
-    "Refusal",
+    "NameRecord",
     "RegisterResult",
+    "Granted",
+    "NotGranted",
+    "NoRecord",
+    "Refusal",
+    "LookupResult",
+    # Changes and streams
+    "NameEvent",
+    "NameHistory",
+    "Holding",
+    "Ending",
+    "Feed",
+    "Export",
+    "Backup",
+    # Policies
+    "NamespaceState",
+    "PutResult",
+    "PolicyConflict",
+    "ConflictKind",
+    # Nodes
+    "EndpointStatus",
+    "NodeStatus",
+    "NodeRole",
+    "MemberState",
+    "PeerState",
+    # Others
     "errors",
     "__version__",
 ]
@@ -36,6 +81,6 @@ __all__ = [
 def __getattr__(name: str) -> Any:
     """Loads the client when it is first used, because servers and tools do not need it."""
     if name in __all__:
-        module = "sync_client" if name in ("NameStore", "Feed") else "values"
+        module = "sync_client" if name in ("NameStore", "Backup", "Export", "Feed") else "values"
         return getattr(import_module(f"namestore.client.{module}"), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

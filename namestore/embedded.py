@@ -73,7 +73,7 @@ def open(path: str | PathLike[str], *, timeout: float = 5.0) -> NameStore:  # no
         StorageError: The directory is damaged, or contains something else.
         NoLeader: The registry did not start within 10 seconds.
     """
-    return NameStore.wrapping(portal().run(open_async, path, timeout=timeout))
+    return NameStore._wrapping(portal().run(open_async, path, timeout=timeout))
 
 
 async def open_async(path: str | PathLike[str], *, timeout: float = 5.0) -> async_client.NameStore:
@@ -83,7 +83,7 @@ async def open_async(path: str | PathLike[str], *, timeout: float = 5.0) -> asyn
 
     def opened() -> async_client.NameStore:
         network = _start(checked)
-        client = async_client.NameStore.over(network, (_NODE_ID,), seconds, Random())
+        client = async_client.NameStore._over(network, (_NODE_ID,), seconds, Random())
         weakref.finalize(client, _stop_soon, network).atexit = False
         return client
 

@@ -114,8 +114,8 @@ class NameTaken(Refused):
     """A chosen slug or a reservation was refused; `metadata["refusal"]` says why, such as TAKEN.
 
     Attributes:
-        record: The `namestore.client.values.NameRecord` that prevents it, or None.
-        result: The complete answer, a `namestore.client.values.NotGranted`, or None.
+        record: The `namestore.NameRecord` that prevents it, or None.
+        result: The complete answer, a `namestore.NotGranted`, or None.
     """
 
     def __init__(
@@ -130,7 +130,7 @@ class ReservationExpired(Refused):
     """A reservation ended before it was confirmed. Another owner may hold the name by now.
 
     Attributes:
-        record: The `namestore.client.values.NameRecord` of the reservation that ended.
+        record: The `namestore.NameRecord` of the reservation that ended.
     """
 
     def __init__(self, message: str, record: Any = None, **metadata: str) -> None:

@@ -97,7 +97,7 @@ def registry() -> Iterator[MemoryStore]:
     node = NodeConfig(id=_NODE_ID, grpc="127.0.0.1:0", raft="127.0.0.1:0", data_dir=Path("/"))
     network = network_to(_MemoryEngine(), ClusterConfig(name=_NODE_ID, nodes=(node,)))
     try:
-        yield MemoryStore.wrapping(_Client.over(network, (_NODE_ID,), 5.0, Random()))
+        yield MemoryStore._wrapping(_Client._over(network, (_NODE_ID,), 5.0, Random()))
     finally:
         network.stop()
 

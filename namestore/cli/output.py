@@ -20,7 +20,7 @@ from enum import Enum
 from typing import Any, Final, TypeVar
 
 from namestore import errors
-from namestore.client.values import LIMIT_TEXTS, EndpointStatus, NameRecord, NotGranted, Refusal
+from namestore.client.values import EndpointStatus, NameRecord, NotGranted, Refusal
 from namestore.errors import NamestoreError
 from namestore.policy import Policy, policy_to
 from namestore.terminal import tell
@@ -203,6 +203,8 @@ _REFUSAL_WORDS: Final = {
     Refusal.INVALID_BY_POLICY: "invalid",
     Refusal.OTHER: "refused",
 }
+# For these refusals, the output describes the conflict. For all others, it shows the message.
+_DESCRIBED: Final = {Refusal.TAKEN, Refusal.CONFUSABLE, Refusal.EXCLUDED, Refusal.HELD_BACK}
 
 
 def refusal_word(result: NotGranted) -> str:
@@ -219,10 +221,8 @@ def refusal_line(result: NotGranted) -> str:
 
 def refusal_text(result: NotGranted) -> str:
     """Describes what prevents the request, and until when."""
-    if result.message:
+    if result.refusal not in _DESCRIBED:
         return shown(result.message)
-    if result.refusal and result.refusal.name in LIMIT_TEXTS:
-        return LIMIT_TEXTS[result.refusal.name]
     parts = []
     if result.refusal is Refusal.CONFUSABLE and result.record:
         parts.append(f"of {shown(result.record.name)}")

@@ -82,6 +82,7 @@ from namestore.errors import (
     Unreachable,
 )
 from namestore.rpc import methods
+from namestore.rpc.refusals import Refusal
 from namestore.rpc.request_ids import REQUEST_ID_BYTES, draw_request_id
 from namestore.v1 import cluster_pb2 as cluster
 from namestore.v1 import namespaces_pb2 as namespaces
@@ -131,7 +132,7 @@ class NameStore:
         self._set_up(addresses, network, timeout, SystemRandom())
 
     @classmethod
-    def over(
+    def _over(
         cls, network: Network, endpoints: Sequence[str], timeout: float, random: Random
     ) -> Self:
         """Creates a client over another network, such as one in this process."""
@@ -178,7 +179,7 @@ class NameStore:
             _checked_request_id(request_id),
             PERMANENT if ttl is None else _milliseconds(ttl),
         )
-        channel, seconds = self._channel(), self.seconds(timeout)
+        channel, seconds = self._channel(), self._seconds(timeout)
         result: RegisterResult = await channel.call(methods.REGISTER, request, seconds)
         return result
 
@@ -202,7 +203,7 @@ class NameStore:
                 f"{len(wanted)}",
                 field="names",
             )
-        channel, seconds = self._channel(), self.seconds(timeout)
+        channel, seconds = self._channel(), self._seconds(timeout)
         deadline = channel.loop.time() + seconds
         requests = []  # all are made before one is sent, so that an invalid name changes nothing
         for start in range(0, len(wanted), BATCH_REQUESTS_MAX):
@@ -243,7 +244,7 @@ class NameStore:
         if slug is not None:
             _checked_name(slug)
         loop = self._channel().loop
-        deadline = loop.time() + self.seconds(timeout)
+        deadline = loop.time() + self._seconds(timeout)
         tried = 0
         for candidate in slug_candidates(slug, short=short, attempts=attempts, generate=fresh_sha):
             tried += 1
@@ -251,8 +252,7 @@ class NameStore:
             result = await self.register(prefix + candidate, owner, payload, timeout=left)
             if result:
                 return result.record
-            refusal = result.refusal.name if result.refusal else ""
-            if ends_search(candidate, slug, refusal, short=short):
+            if ends_search(candidate, slug, result.refusal or Refusal.OTHER, short=short):
                 raise refused(result)
         raise SlugsExhausted(f"all {tried} slugs that were tried are taken", attempts=str(tried))
 
@@ -276,14 +276,14 @@ class NameStore:
 
     def _resolve(self, name: str, stale: bool, timeout: float | None) -> Awaitable[LookupResult]:
         request = Lookup(_checked_name(name), stale)
-        return self._channel().call(methods.LOOKUP, request, self.seconds(timeout))
+        return self._channel().call(methods.LOOKUP, request, self._seconds(timeout))
 
     async def lookup_many(
         self, names: Iterable[str], *, stale: bool = False, timeout: float | None = None
     ) -> builtins.list[NameRecord | None]:
         """Looks many names up; see `namestore.NameStore.lookup_many`."""
         wanted, channel = several(names), self._channel()
-        deadline = channel.loop.time() + self.seconds(timeout)
+        deadline = channel.loop.time() + self._seconds(timeout)
         records: list[NameRecord | None] = []
         for start in range(0, len(wanted), BATCH_REQUESTS_MAX):
             part = map(_checked_name, wanted[start : start + BATCH_REQUESTS_MAX])
@@ -311,7 +311,7 @@ class NameStore:
             request_id=_checked_request_id(request_id),
             create_revision=_checked_revision(create_revision),
         )
-        response = await self._call(request, self.seconds(timeout))
+        response = await self._call(request, self._seconds(timeout))
         return int(response.revision)
 
     async def update(
@@ -334,7 +334,7 @@ class NameStore:
             new_owner=None if new_owner is None else _checked_text(new_owner, "new_owner"),
             create_revision=_checked_revision(create_revision),
         )
-        response = await self._call(request, self.seconds(timeout))
+        response = await self._call(request, self._seconds(timeout))
         return record_from(response.record)
 
     async def confirm(
@@ -353,7 +353,7 @@ class NameStore:
             request_id=_checked_request_id(request_id),
             create_revision=_checked_revision(create_revision),
         )
-        response = await self._call(request, self.seconds(timeout))
+        response = await self._call(request, self._seconds(timeout))
         return record_from(response.record)
 
     async def rename(
@@ -375,7 +375,7 @@ class NameStore:
             request_id=identity,
             create_revision=_checked_revision(create_revision),
         )
-        response = await self._call(request, self.seconds(timeout))
+        response = await self._call(request, self._seconds(timeout))
         return rename_result_from(to_name, response, identity)
 
     def reserve(
@@ -399,7 +399,7 @@ class NameStore:
     ) -> NameHistory:
         """Returns the owners of a name; see `namestore.NameStore.history`."""
         request = registry.HistoryRequest(name=_checked_name(name), consistency=_consistency(stale))
-        response = await self._call(request, self.seconds(timeout))
+        response = await self._call(request, self._seconds(timeout))
         return history_from(response)
 
     # -- many names, and their changes --------------------------------------------------------
@@ -408,7 +408,7 @@ class NameStore:
         self, prefix: str = "", *, stale: bool = False, timeout: float | None = None
     ) -> AsyncItems[NameRecord]:
         """Iterates the records whose names start with `prefix`; see `namestore.NameStore.list`."""
-        prefix, seconds = _checked_text(prefix, "prefix"), self.seconds(timeout)
+        prefix, seconds = _checked_text(prefix, "prefix"), self._seconds(timeout)
 
         async def read(token: str) -> tuple[list[NameRecord], str]:
             request = registry.ListRequest(
@@ -425,7 +425,7 @@ class NameStore:
     async def export(self, prefix: str = "", *, timeout: float | None = None) -> AsyncExport:
         """Iterates the records as of one revision; see `namestore.NameStore.export`."""
         prefix = _checked_text(prefix, "prefix")
-        source = await RecordExport.begin(self._channel(), prefix, self.seconds(timeout))
+        source = await RecordExport.begin(self._channel(), prefix, self._seconds(timeout))
         return AsyncExport(source, self)
 
     def watch(
@@ -439,7 +439,7 @@ class NameStore:
         """Iterates the changes of names; see `namestore.NameStore.watch`."""
         revision = _checked_revision(from_revision, "from_revision")
         feed = ChangeFeed(self._channel(), _checked_text(prefix, "prefix"), revision, squash)
-        return AsyncFeed(feed, self, self.seconds(timeout))
+        return AsyncFeed(feed, self, self._seconds(timeout))
 
     # -- namespaces ---------------------------------------------------------------------------
 
@@ -467,7 +467,7 @@ class NameStore:
             expected_version=_checked_revision(expected_version, "expected_version"),
             check_only=bool(check_only),
         )
-        seconds = self.seconds(timeout, PUT_NAMESPACE_SECONDS)
+        seconds = self._seconds(timeout, PUT_NAMESPACE_SECONDS)
         response = await self._call(request, seconds)
         return put_result_from(response, identity)
 
@@ -476,7 +476,7 @@ class NameStore:
     ) -> NamespaceState:
         """Returns the policy of a namespace; see `namestore.NameStore.get_namespace`."""
         request = namespaces.GetNamespaceRequest(name=_checked_text(namespace, "namespace"))
-        seconds = self.seconds(timeout)
+        seconds = self._seconds(timeout)
         response = await self._call(request, seconds)
         return namespace_from(response.namespace)
 
@@ -485,7 +485,7 @@ class NameStore:
     ) -> builtins.list[NamespaceState]:
         """Returns the namespaces with a policy; see `namestore.NameStore.list_namespaces`."""
         found: list[NamespaceState] = []
-        token, seconds = "", self.seconds(timeout)
+        token, seconds = "", self._seconds(timeout)
         while True:
             request = namespaces.ListNamespacesRequest(page_token=token)
             response = await self._call(request, seconds)
@@ -505,7 +505,7 @@ class NameStore:
                 f"{endpoint!a} is not one of this client's endpoints: {', '.join(self._addresses)}",
                 field="endpoint",
             )
-        channel, seconds = self._channel(), self.seconds(timeout)
+        channel, seconds = self._channel(), self._seconds(timeout)
 
         async def ask(address: str) -> EndpointStatus:
             try:
@@ -524,7 +524,7 @@ class NameStore:
     async def members(self, *, timeout: float | None = None) -> tuple[MemberState, ...]:
         """Returns the members of the cluster; see `namestore.NameStore.members`."""
         request = cluster.StatusRequest()
-        response = await self._call(request, self.seconds(timeout))
+        response = await self._call(request, self._seconds(timeout))
         return members_from(response.members)
 
     async def add_member(
@@ -543,7 +543,7 @@ class NameStore:
             voter=True,
         )
         request = cluster.AddMemberRequest(member=member)
-        seconds = self.seconds(timeout, ADD_MEMBER_SECONDS)
+        seconds = self._seconds(timeout, ADD_MEMBER_SECONDS)
         response = await self._call(request, seconds)
         return members_from(response.members)
 
@@ -552,20 +552,20 @@ class NameStore:
     ) -> tuple[MemberState, ...]:
         """Removes a node from the cluster; see `namestore.NameStore.remove_member`."""
         request = cluster.RemoveMemberRequest(node_id=_checked_text(node_id, "node_id"))
-        seconds = self.seconds(timeout, REMOVE_MEMBER_SECONDS)
+        seconds = self._seconds(timeout, REMOVE_MEMBER_SECONDS)
         response = await self._call(request, seconds)
         return members_from(response.members)
 
     async def transfer_leadership(self, node_id: str = "", *, timeout: float | None = None) -> str:
         """Makes another node the leader; see `namestore.NameStore.transfer_leadership`."""
         request = cluster.TransferLeadershipRequest(node_id=_checked_text(node_id, "node_id"))
-        seconds = self.seconds(timeout, TRANSFER_LEADERSHIP_SECONDS)
+        seconds = self._seconds(timeout, TRANSFER_LEADERSHIP_SECONDS)
         response = await self._call(request, seconds)
         return str(response.leader_id)
 
     async def backup(self, *, timeout: float | None = None) -> AsyncBackup:
         """Iterates the chunks of a backup; see `namestore.NameStore.backup`."""
-        source = await BackupStream.begin(self._channel(), self.seconds(timeout))
+        source = await BackupStream.begin(self._channel(), self._seconds(timeout))
         return AsyncBackup(source, self)
 
     async def restore(self, chunk: bytes, *, timeout: float | None = None) -> int:
@@ -575,7 +575,7 @@ class NameStore:
                 f"chunk is {type(chunk).__name__}; it must be bytes", field="chunk"
             )
         request = cluster.BackupChunk(data=chunk)
-        response = await self._call(request, self.seconds(timeout))
+        response = await self._call(request, self._seconds(timeout))
         return int(response.revision)
 
     # -- the client ---------------------------------------------------------------------------
@@ -615,7 +615,7 @@ class NameStore:
     def _new_channel(self) -> Channel:
         return Channel(self._addresses, self._network, self._random)
 
-    def seconds(self, timeout: float | None, usual: float | None = None) -> float:
+    def _seconds(self, timeout: float | None, usual: float | None = None) -> float:
         """Returns `timeout` in seconds, or a default if it is None."""
         if timeout is None:
             return self._timeout if usual is None else usual
@@ -724,9 +724,8 @@ class ReservedBlock:
 def refused(result: NotGranted) -> NameTaken:
     """Returns the exception for a refused name."""
     refusal = result.refusal.name if result.refusal else "OTHER"
-    why = f" ({result.message})" if result.message else ""
     return NameTaken(
-        f"{result.name!a} was refused: {refusal}{why}",
+        f"{result.name!a} was refused ({refusal}). {result.message}",
         result.record or None,
         result,
         name=result.name,

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Iterator
 from itertools import islice
 
-from namestore.client.values import LIMIT_TEXTS
+from namestore.rpc.refusals import Refusal
 
 ABBREVIATION_DIGITS_MIN = 7
 SHA_DIGITS = 40
@@ -46,20 +46,20 @@ def slug_candidates(
     return islice(_unlimited(slug, short, generate), attempts)
 
 
-def ends_search(candidate: str, slug: str | None, refusal: str, *, short: bool) -> bool:
+def ends_search(candidate: str, slug: str | None, refusal: Refusal, *, short: bool) -> bool:
     """Returns True if no further candidate would be granted after this refusal.
 
     Args:
         candidate: The slug that was refused.
         slug: The author's choice, or None.
-        refusal: The name of the refusal, such as TAKEN.
+        refusal: The reason.
         short: As in `slug_candidates`.
     """
     if slug is not None and not looks_like_sha(slug):
         return True
     # All generated slugs of 40 digits have the same form, so the policy refuses them all.
     is_whole = not short and candidate != slug
-    return refusal in LIMIT_TEXTS or (refusal == "INVALID_BY_POLICY" and is_whole)
+    return not refusal.another_name_helps or (refusal is Refusal.INVALID_BY_POLICY and is_whole)
 
 
 def _unlimited(slug: str | None, short: bool, generate: Callable[[], str]) -> Iterator[str]:

@@ -481,7 +481,7 @@ def _close_soon(source: Source[Any], loop: asyncio.AbstractEventLoop) -> None:
 
 
 class AsyncExport(AsyncItems[NameRecord]):
-    """`namestore.sync_client.Export` for asyncio."""
+    """`namestore.Export` for asyncio."""
 
     source: RecordExport
 
@@ -497,7 +497,7 @@ class AsyncExport(AsyncItems[NameRecord]):
 
 
 class AsyncBackup(AsyncItems[bytes]):
-    """`namestore.sync_client.Backup` for asyncio."""
+    """`namestore.Backup` for asyncio."""
 
     source: BackupStream
 
@@ -508,7 +508,7 @@ class AsyncBackup(AsyncItems[bytes]):
 
 
 class AsyncFeed(AsyncItems[NameEvent]):
-    """`namestore.sync_client.Feed` for asyncio. It starts when it is entered or iterated."""
+    """`namestore.Feed` for asyncio. It starts when it is entered or iterated."""
 
     source: ChangeFeed
 

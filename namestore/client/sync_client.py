@@ -81,7 +81,7 @@ class NameStore:
         )
 
     @classmethod
-    def wrapping(cls, names: async_client.NameStore) -> Self:
+    def _wrapping(cls, names: async_client.NameStore) -> Self:
         """Makes a blocking client from an asyncio client."""
         client = cls.__new__(cls)
         client._names = names

@@ -18,6 +18,8 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from namestore.core.policy import Policy
 from namestore.errors import NamestoreError
 from namestore.rpc.policies import fill_policy, policy_of
+from namestore.rpc.refusals import NOT_TRIED
+from namestore.rpc.refusals import Refusal as Refusal
 from namestore.v1 import cluster_pb2, namespaces_pb2, registry_pb2
 
 _T = TypeVar("_T")
@@ -66,27 +68,6 @@ def _known(names: Any, number: int, other: EnumT) -> EnumT:
 
 
 # -- names --------------------------------------------------------------------------------------
-
-
-class Refusal(Enum):
-    """Why a name was not granted. `OTHER`: a reason that this version does not know."""
-
-    TAKEN = "TAKEN"
-    RESERVED_WORD = "RESERVED_WORD"
-    CONFUSABLE = "CONFUSABLE"
-    EXCLUDED = "EXCLUDED"
-    HELD_BACK = "HELD_BACK"
-    OWNER_LIMIT = "OWNER_LIMIT"
-    NAMESPACE_FULL = "NAMESPACE_FULL"
-    INVALID_BY_POLICY = "INVALID_BY_POLICY"
-    OTHER = "OTHER"
-
-
-# The refusals that are limits, with their text for people. Trying another name does not help.
-LIMIT_TEXTS = {
-    "OWNER_LIMIT": "the owner has as many names in the namespace as allowed",
-    "NAMESPACE_FULL": "the namespace has as many names as allowed",
-}
 
 
 @value
@@ -177,7 +158,8 @@ class NotGranted:
         request_id: Repeat the call with it to get the same result.
         until: HELD_BACK: when the name becomes free, by the cluster's clock.
         in_way: The name or reserved word that prevents the request, if `record` does not show it.
-        message: An explanation for people, if the namespace's policy refused the name.
+        message: One sentence that an application can show to its user. It never reveals the holder.
+            The wording may change: programs should use `refusal`.
         policy_reason: INVALID_BY_POLICY: the reason for programs, such as TOO_SHORT.
         registered: The same as the truth value, as is `renamed`.
     """
@@ -189,11 +171,15 @@ class NotGranted:
     request_id: bytes
     until: datetime | None = None
     in_way: str | None = None
-    message: str | None = None
+    message: str = ""
     policy_reason: str | None = None
 
     registered: ClassVar[Literal[False]] = False
     renamed: ClassVar[Literal[False]] = False
+
+    def __post_init__(self) -> None:
+        if not self.message:
+            object.__setattr__(self, "message", self.refusal.message if self.refusal else NOT_TRIED)
 
     def __bool__(self) -> Literal[False]:
         return False
@@ -352,7 +338,7 @@ def _not_granted(
         request_id,
         time_from(message.until) if message.HasField("until") else None,
         message.in_way or None,
-        message.message or None,
+        message.message,
         message.policy_reason or None,
     )
 

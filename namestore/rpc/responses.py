@@ -41,6 +41,7 @@ from namestore.errors import (
 from namestore.policy.check import Conflict, Finding
 from namestore.policy.judge import Refusal
 from namestore.policy.profiles import Reason
+from namestore.rpc import refusals
 from namestore.rpc.errors import call_error
 from namestore.rpc.policies import fill_policy
 from namestore.v1 import namespaces_pb2
@@ -270,7 +271,7 @@ def _fill_refusal(response: pb.RegisterResponse | pb.RenameResponse, result: Res
     if isinstance(result, RefusedByPolicy):
         refusal = result.refusal
         response.revision = result.revision
-        response.message = refusal.message
+        response.message = refusals.sentence(refusal.message)
         if refusal.reason is Reason.RESERVED_WORD:
             response.refusal = pb.RESERVED_WORD
             response.in_way = refusal.word
@@ -281,6 +282,7 @@ def _fill_refusal(response: pb.RegisterResponse | pb.RenameResponse, result: Res
     if isinstance(result, NamestoreError) or result.verdict not in _REFUSALS:
         return False
     response.refusal = _REFUSALS[result.verdict]
+    response.message = refusals.Refusal[result.verdict.name].message
     if result.until_ms:
         fill_time(response.until, result.until_ms)
     if result.in_way:

@@ -330,7 +330,9 @@ class RegisterResponse(_message.Message):
     callers may know it.
     """
     message: _builtins.str
-    """RESERVED_WORD, INVALID_BY_POLICY: an explanation for users; may change."""
+    """With every refusal: one sentence that an application can show to its user. It never reveals
+    the holder. The wording may change.
+    """
     policy_reason: _builtins.str
     """INVALID_BY_POLICY: one of EMPTY, TOO_SHORT, TOO_LONG, FORBIDDEN_CHARACTER, BAD_FORM,
     MIXED_SCRIPTS, NOTHING_VISIBLE, NOT_STABLE. More may be added.

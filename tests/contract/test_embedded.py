@@ -256,7 +256,7 @@ def network(node: _Node, closings: list[str]) -> Iterator[LocalNetwork]:
 
 @pytest.fixture
 def store(network: LocalNetwork) -> NameStore:
-    return NameStore.wrapping(AsyncNameStore.over(network, ("embedded",), 5.0, Random(0)))
+    return NameStore._wrapping(AsyncNameStore._over(network, ("embedded",), 5.0, Random(0)))
 
 
 def test_closing_makes_the_outcome_of_a_pending_write_unknown(

@@ -56,10 +56,10 @@ def test_the_page_says_whether_a_username_is_free(site: str, browser: Any) -> No
     page = browser.new_page(ignore_https_errors=True)
     page.goto(site)
     for username, verdict in {
-        "paypal": "paypal is taken.",
-        "paypa1": "paypa1 looks too much like a name that is taken.",
-        "admin": "admin is reserved.",
-        "a b": "a b is not possible:",
+        "paypal": "This name is already taken.",
+        "paypa1": "This name is too similar to an existing name.",
+        "admin": "reserved word",
+        "a b": "a space at position 2",
         "alice": "alice is free.",
     }.items():
         page.get_by_label("Username").fill(username)

@@ -267,7 +267,7 @@ def client_of(
     return Client(
         world,
         SimNetwork(lines, name),
-        lambda network: kind.over(network, endpoints, timeout, rng),
+        lambda network: kind._over(network, endpoints, timeout, rng),
     )
 
 

@@ -76,7 +76,7 @@ class Scene:
         self.seen: list[tuple[str, str, Any, float]] = []
         endpoints = [f"{letter}:1" for letter in "abcde"[:nodes]]
         self.nodes = {at: ScriptedNode(n, self) for n, at in enumerate(endpoints, 1)}
-        self.names = NameStore.over(_Network(self), endpoints, timeout, FirstOf())
+        self.names = NameStore._over(_Network(self), endpoints, timeout, FirstOf())
 
     @property
     def passed(self) -> float:

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from dataclasses import fields
 from inspect import signature
 from io import BytesIO
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,16 +17,18 @@ from opentelemetry import trace
 from namestore import NameRecord, NewName, testing
 from namestore.cli.name_files import read_rows, understand
 from namestore.cli.output import json_line
-from namestore.client.values import LIMIT_TEXTS, Holding, NoRecord, NotGranted, Refusal, record_from
+from namestore.client.values import Holding, record_from, register_result_from
 from namestore.core.commands import PERMANENT, Change, Update, Wanted, register
 from namestore.core.values import Outcome, Record, Verdict
 from namestore.errors import NotImplementedYet
+from namestore.policy import judge
+from namestore.policy.profiles import Reason
 from namestore.rpc import requests, responses
+from namestore.rpc.refusals import NOT_TRIED, Refusal
 from namestore.server.http import problems
 from namestore.v1 import registry_pb2 as pb
 from tests.support.registry_driver import RegistryDriver
 
-CONSOLE = Path(problems.__file__).parents[1] / "console" / "static"
 _BASE: dict[str, Any] = {"name": "user:a", "owner": "ann", "request_id": b"r"}
 _BATCH = {"names": ["user:a", "user:b"], "owner": "ann", "request_id": b"r"}
 _COLUMNS = {"ids": [1], "names": ["user:a"], "owners": ["ann"], "request_ids": [b"r"]}
@@ -155,22 +156,34 @@ def test_every_field_of_an_update_is_in_the_record(field: str) -> None:
 
 
 @pytest.mark.parametrize("name", pb.Refusal.keys()[1:])
-def test_every_refusal_is_handled_everywhere(name: str) -> None:
-    response = pb.RegisterResponse(refusal=pb.Refusal.Value(name), message="the policy's words")
-    detail = problems.of_refusal("user:a", response)["detail"]
-    assert name in LIMIT_TEXTS or f'"{name}"' in (CONSOLE / "names.js").read_text()
+def test_every_refusal_has_a_message_that_hides_the_holder(name: str) -> None:
+    """The node sends it, and the client and HTTP pass it on."""
+    result: responses.Result
     if name in ("RESERVED_WORD", "INVALID_BY_POLICY"):  # decided before the log
-        assert response.message in detail
+        reason = Reason.RESERVED_WORD if name == "RESERVED_WORD" else Reason.TOO_SHORT
+        result = responses.RefusedByPolicy(judge.Refusal(reason, "the policy's words"), 1)
+        expected = "The policy's words."
     else:
-        assert response.message not in detail
-        command = register([Wanted("user:a", b"r", "ann")])
-        answer = responses.Answer(command, [Outcome(Verdict[name], 1)])
-        assert responses.register_response(answer).refusal == pb.Refusal.Value(name)
-    refusal = Refusal[name]
-    result = NotGranted("user:a", refusal, NoRecord(), 1, b"r")
-    from examples.blog.answers import refused  # here, because SQLAlchemy loads slowly
+        registry = RegistryDriver()
+        registry.decide(register([Wanted("user:secret", b"s", "secret")]))
+        result = Outcome(Verdict[name], 1, registry.record("user:secret"), in_way="user:secret")
+        expected = Refusal[name].message
+    command = register([Wanted("user:a", b"r", "ann")])
+    response = responses.register_response(responses.Answer(command, [result]))
+    refused = register_result_from("user:a", response, b"r")
+    assert (refused.refusal, refused.message) == (Refusal(name), expected)
+    detail = problems.of_refusal("user:a", response)["detail"]
+    assert expected in detail
+    assert "secret" not in detail
 
-    assert refused("user", result).body["error"] == name.lower()
+
+def test_a_result_without_a_known_refusal_has_a_message() -> None:
+    """A newer node's sentence is kept. A name that was not tried says so."""
+    newer: Any = 99
+    response = pb.RegisterResponse(refusal=newer, message="A new reason.")
+    refused = register_result_from("user:a", response, b"r")
+    assert (refused.refusal, refused.message) == (Refusal.OTHER, "A new reason.")
+    assert register_result_from("user:a", pb.RegisterResponse(), b"r").message == NOT_TRIED
 
 
 # -- clients ------------------------------------------------------------------------------------

@@ -21,7 +21,6 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from namestore.client.values import LIMIT_TEXTS
 from namestore.config import VERBS, ClusterConfig
 from namestore.policy.confusables import script_name
 from namestore.server.access.callers import Callers
@@ -161,7 +160,6 @@ async def _preview(node: Any, request: Request, timeout: float) -> Any:
     """Returns whether a name would be granted now and, if not, what prevents it."""
     name, owner = request.query_params.get("name", ""), request.query_params.get("owner", "")
     answer = await node.preview_register(pb.RegisterRequest(name=name, owner=owner), timeout)
-    answer.message = LIMIT_TEXTS.get(pb.Refusal.Name(answer.refusal), answer.message)
     other = answer.record.display_name or answer.record.name or answer.in_way
     return {
         **MessageToDict(answer, always_print_fields_with_no_presence=True),

@@ -24,6 +24,7 @@ from starlette.routing import BaseRoute
 from namestore.client.slugs import ends_search, slug_candidates
 from namestore.core.commands import member_ids
 from namestore.errors import InvalidRequest, Overloaded
+from namestore.rpc.refusals import Refusal
 from namestore.server.http.calls import Call, Calls, Serve, answered, boolean
 from namestore.server.http.operations import (
     CREATE_SLUG,
@@ -86,8 +87,9 @@ async def _create_slug(operation: Operation, call: Call) -> Response:
                     raise
                 # A retry would start with the first candidate, and could reach the limit again.
                 await asyncio.sleep(error.retry_after)
-        refusal = pb.Refusal.Name(answer.refusal)
-        if answer.registered or ends_search(candidate, slug, refusal, short=short):
+        if answer.registered:
+            break
+        if ends_search(candidate, slug, Refusal[pb.Refusal.Name(answer.refusal)], short=short):
             break
     # Relative to the path of this call, because a proxy may have changed the path.
     location = f"names/{quote(answer.record.name, safe=':')}"

@@ -21,7 +21,6 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from namestore import errors
-from namestore.client.values import LIMIT_TEXTS
 from namestore.core.names import shown
 from namestore.rpc.errors import Code
 from namestore.v1 import registry_pb2 as pb
@@ -138,28 +137,9 @@ def of_refusal(name: str, answer: pb.RegisterResponse | pb.RenameResponse) -> di
         answer: An answer with a refusal.
     """
     reason = pb.Refusal.Name(answer.refusal)
-    detail = f"{shown(name)} {_why(answer)}"
+    detail = f"{shown(name)} was refused. {answer.message}"
     # Repeating the request would only return the same answer.
     return problem(HTTPStatus.CONFLICT, detail, reason, NEVER, fields_of(answer))
-
-
-def _why(answer: pb.RegisterResponse | pb.RenameResponse) -> str:
-    if limit := LIMIT_TEXTS.get(pb.Refusal.Name(answer.refusal)):
-        return f"is refused: {limit}"
-    other = answer.record.name or answer.in_way  # both are empty if the caller may not see the name
-    other = shown(other) if other else "another name"
-    match answer.refusal:
-        case pb.TAKEN:
-            return "is taken"
-        case pb.CONFUSABLE:
-            return f"is too similar to {other}"
-        case pb.EXCLUDED:
-            return f"is taken in another namespace, as {other}"
-        case pb.HELD_BACK:
-            until = answer.until.ToJsonString()
-            return f"was released recently; until {until}, only its last owner can register it"
-        case _:  # RESERVED_WORD, INVALID_BY_POLICY
-            return f"is not allowed: {answer.message}"
 
 
 def fields_of(answer: Message) -> dict[str, Any]:

@@ -13,7 +13,7 @@ import pytest
 
 import namestore
 from namestore import NameStore, aio, embedded, errors
-from namestore.client import portal
+from namestore.client import portal, values
 from namestore.rpc.methods import BY_NAME, METHODS
 from tests.support.scripted_nodes import Scene
 
@@ -22,12 +22,19 @@ def public(flavour: type) -> dict[str, Callable[..., Any]]:
     return {
         name: value
         for name, value in inspect.getmembers(flavour, inspect.isfunction)
-        if not name.startswith(("_", "begin_")) and name != "seconds"
+        if not name.startswith(("_", "begin_"))
     }
 
 
 def test_each_rpc_has_its_own_type_of_request() -> None:
     assert len(METHODS) == len(BY_NAME)
+
+
+def test_every_result_type_is_exported() -> None:
+    """Applications need them for annotations and `isinstance`."""
+    for name, kind in inspect.getmembers(values, inspect.isclass):
+        if kind.__module__ == values.__name__:
+            assert getattr(namestore, name) is kind
 
 
 def test_both_clients_have_the_same_methods_and_parameters() -> None:

@@ -108,13 +108,8 @@ def test_an_unknown_outcome_names_its_slug(scene: Scene) -> None:
     assert caught.value.request_id == scene.asked("Register")[0].request_id
 
 
-# How many slugs are tried if each is refused so: whole ones, and short ones.
+# How many slugs are tried if each gets this refusal: whole ones, and short ones. Otherwise 16.
 _TRIED = {
-    registry.TAKEN: (16, 16),
-    registry.RESERVED_WORD: (16, 16),
-    registry.CONFUSABLE: (16, 16),
-    registry.EXCLUDED: (16, 16),
-    registry.HELD_BACK: (16, 16),
     registry.OWNER_LIMIT: (1, 1),
     registry.NAMESPACE_FULL: (1, 1),
     registry.INVALID_BY_POLICY: (1, 16),
@@ -127,7 +122,7 @@ def test_an_error_that_another_slug_cannot_fix_ends_the_search(
     scene: Scene, refusal: registry.Refusal.ValueType, short: bool
 ) -> None:
     """It is raised as it is; a longer abbreviation may be long enough."""
-    asked = _TRIED[refusal][short]
+    asked = _TRIED.get(refusal, (16, 16))[short]
 
     def refused(request: registry.RegisterRequest) -> registry.RegisterResponse:
         return registry.RegisterResponse(refusal=refusal, revision=1)

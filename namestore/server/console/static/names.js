@@ -164,7 +164,7 @@ function reason({ refusal, record, inWay, until, message }) {
     case "HELD_BACK":
       return [inWay ? ["The similar name ", link(inWay)] : "It", " was released recently. Until ", time(until), ", only its last owner can register it."];
     default:
-      return sentence(message);
+      return message;
   }
 }
 
