@@ -41,6 +41,7 @@ from namestore.raft.node import open_engine
 from namestore.rpc.methods import Method
 from namestore.server.service.node import Node
 from namestore.server.service.session import Session
+from namestore.storage.data_dir import check_restored
 
 _NODE_ID = "embedded"
 _START_SECONDS = 10.0
@@ -70,7 +71,7 @@ def open(path: str | PathLike[str], *, timeout: float = 5.0) -> NameStore:  # no
         InvalidRequest: The path is empty.
         ClientMisuse: A parent of this forked process has opened a registry.
         DirectoryInUse: Another process or client has opened the directory.
-        StorageError: The directory is damaged, or contains something else.
+        StorageError: The directory is damaged, or contains something else or a partial restore.
         NoLeader: The registry did not start within 10 seconds.
     """
     return NameStore._wrapping(portal().run(open_async, path, timeout=timeout))
@@ -89,6 +90,29 @@ async def open_async(path: str | PathLike[str], *, timeout: float = 5.0) -> asyn
 
     # If the caller is cancelled, the client is garbage-collected, and that closes the registry.
     return await asyncio.to_thread(opened)
+
+
+def restore(path: str | PathLike[str], url: str, *, until: str | None = None) -> None:
+    """Creates a registry in a directory from a backup of any registry. Blocks.
+
+    Call it outside an event loop. After an interruption or an error, it is safe to call it again.
+
+    Args:
+        path: The directory. It must not contain a registry that was ever changed.
+        url: The backup, such as "file:///backups" or "s3://bucket/prefix".
+        until: The last revision to restore, or a time with its zone such as
+            "2026-12-24T18:30:00Z". None: the newest.
+
+    Raises:
+        InvalidRequest: The path is empty.
+        ConfigError: There is no backup at `url`, or it does not contain that moment.
+        StorageError: The directory has data, or the backup is damaged.
+        Unavailable: The backup cannot be read now.
+    """
+    from namestore.server.recovery import restore as recovery  # loads the object stores' library
+
+    _check_process()
+    recovery.restore(url, recovery.until_from(until), _config(_checked(path)), _NODE_ID)
 
 
 def _stop_soon(network: LocalNetwork) -> None:
@@ -132,6 +156,7 @@ class _Failure:
 def _start(path: Path) -> LocalNetwork:
     """Starts the node and waits until it serves calls."""
     _check_process()
+    check_restored(path)
     config, failure = _config(path), _Failure(path)
     engine = open_engine(config, _NODE_ID, on_fatal=failure.failed)
     try:

@@ -15,6 +15,7 @@ import click
 from namestore.cli.options import Session, command
 from namestore.cli.output import DONE, time_text
 from namestore.client.values import time_from_ms
+from namestore.errors import Unavailable
 
 if TYPE_CHECKING:
     from namestore.backup.archive import Moment
@@ -32,7 +33,7 @@ def backup_command() -> None:
     URL is s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or file:///folder. Without
     it, [backup] in the file given by --config says where backups are.
 
-    To restore one, start a new cluster with namestore-server --restore URL.
+    To restore one into a cluster, start a new node with namestore-server --restore URL.
     """
 
 
@@ -127,6 +128,40 @@ def verify_backup(session: Session, url: str | None) -> int:
     return DONE
 
 
+@command("restore", group=backup_command)
+@click.argument("url")
+@click.option(
+    "--until",
+    metavar="REVISION|TIME",
+    help="The revision or time to restore, such as 4711 or 2026-12-24T18:30:00Z.  [default: the "
+    "newest]",
+)
+def restore_backup(session: Session, url: str, until: str | None) -> int:
+    """Restore a backup into a new registry in --data-dir.
+
+    For a cluster, use namestore-server --restore URL.
+    """
+    if session.data_dir is None:
+        raise click.UsageError(
+            "missing option --data-dir. To restore a backup into a cluster, start a new node with "
+            "namestore-server --restore URL."
+        )
+    session.select_registry()
+    from namestore import embedded
+
+    _log_warnings()
+    embedded.restore(session.data_dir, url, until=until)
+    with session.store() as store:
+        (answer,) = store.status()
+    if answer.node is None:
+        raise answer.error or Unavailable("the restored registry does not answer")
+    names, revision = answer.node.name_count, answer.node.revision
+    session.result(
+        f"restored {names:,} names into {session.data_dir}", {"names": names, "revision": revision}
+    )
+    return DONE
+
+
 def _place(session: Session, url: str | None) -> str:
     """Returns the location of the backups: the argument, or else the one in the configuration."""
     if url is not None:
@@ -143,7 +178,11 @@ def _place(session: Session, url: str | None) -> str:
 
 
 def _run(work: Coroutine[Any, Any, T]) -> T:
+    _log_warnings()
+    return asyncio.run(work)
+
+
+def _log_warnings() -> None:
     from namestore import logs
 
     logs.configure(level="warning", stream=sys.stderr)  # standard output is for results
-    return asyncio.run(work)

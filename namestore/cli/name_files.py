@@ -80,7 +80,6 @@ class Layout:
         unused: The other headings.
         is_exact: Spaces around a name are part of it.
         is_export: The file has the JSON lines of `export`.
-        is_backup: The file is an export of a whole registry.
     """
 
     format: str
@@ -90,7 +89,6 @@ class Layout:
     unused: tuple[str, ...] = ()
     is_exact: bool = False
     is_export: bool = False
-    is_backup: bool = False
 
     def __str__(self) -> str:
         """Describes the file for users."""
@@ -167,9 +165,8 @@ def understand(
         file_format = "jsonl"
     if file_format == "jsonl":
         headings = tuple(_object(first, 1))
-        is_backup = "state" in headings
-        if is_backup or "create_revision" in headings:
-            return Layout("jsonl", is_export=True, is_backup=is_backup)
+        if "create_revision" in headings:
+            return Layout("jsonl", is_export=True)
         delimiter, name = ",", _find(headings, name_column, _NAME_HEADINGS)
     else:
         for delimiter in _DELIMITERS:
@@ -227,7 +224,7 @@ def read_rows(stream: BinaryIO, layout: Layout) -> Iterator[Row]:
     else:
         for number, line in enumerate(_lines(stream), 1):
             if line.strip():
-                yield from _json_rows(_object(line, number), number, layout)
+                yield _json_row(_object(line, number), number, layout)
 
 
 def _table_rows(stream: BinaryIO, layout: Layout) -> Iterator[Row]:
@@ -249,17 +246,16 @@ def _table_rows(stream: BinaryIO, layout: Layout) -> Iterator[Row]:
         ) from error
 
 
-def _json_rows(values: dict[str, Any], number: int, layout: Layout) -> Iterator[Row]:
+def _json_row(values: dict[str, Any], number: int, layout: Layout) -> Row:
     if not layout.is_export:
         # The first line may lack an owner that others have.
         name, owner = values.get(layout.name), values.get(layout.owner or _OWNER_HEADINGS[0])
-        yield Row(_text(name), _text(owner), line=number)
-    elif "name" in values:  # lines without a name describe policies, for example
-        try:
-            yield _exported(values, number)
-        except (KeyError, TypeError, ValueError) as error:
-            problem = f"it is not a line of an export: {error!r}"
-            yield Row(str(values["name"]), line=number, problem=problem)
+        return Row(_text(name), _text(owner), line=number)
+    try:
+        return _exported(values, number)
+    except (KeyError, TypeError, ValueError) as error:
+        problem = f"it is not a line of an export: {error!r}"
+        return Row(_text(values.get("name")), line=number, problem=problem)
 
 
 def _text(value: object) -> str:
@@ -327,11 +323,6 @@ _COUNTED: Final = ("granted", "already_yours", "taken", "refused", "invalid")
     "--prefix", default="", metavar="TEXT", help="Put TEXT in front of every name, such as user:"
 )
 @click.option("--dry-run", is_flag=True, help="Check the file, and register nothing.")
-@click.option(
-    "--anew",
-    is_flag=True,
-    help="Register the names of an export like those of any other file, instead of restoring it.",
-)
 @format_option
 @name_column_option
 @click.option("--owner-column", metavar="HEADING", help="The column with the owners.")
@@ -341,23 +332,18 @@ def import_command(
     file: BinaryIO,
     prefix: str,
     dry_run: bool,
-    anew: bool,
     file_format: str | None,
     name_column: str | None,
     owner_column: str | None,
 ) -> int:
-    """Register the names in FILE, or restore an export.
+    """Register the names in FILE.
 
     FILE is a list with one name per line, a table (CSV) with a heading, or an export; - is standard
     input. Names that are invalid or taken are reported and do not stop the others. It is safe to
-    run the same import again. An export of a whole registry is restored into an empty one.
+    run the same import again.
     """
     with seekable(file) as stream:
         layout = understand(stream, file_format, name_column, owner_column)
-        if layout.is_backup and not anew:
-            from namestore.cli.backup_files import restore  # needs namestore[server]
-
-            return restore(session, stream, dry_run=dry_run)
         if layout.unused and not layout.owner and session.owner is None:
             raise DamagedFile(
                 f"cannot tell which column has the owners: {shown(', '.join(layout.unused))}. "
@@ -507,8 +493,8 @@ class _Import:
     "--format",
     "file_format",
     type=click.Choice(_FORMATS),
-    help="names: one per line. csv: names and owners. jsonl: all fields; without PREFIX, the whole "
-    "registry, which import can restore.  [default: names; jsonl with --json]",
+    help="names: one per line. csv: names and owners. jsonl: all fields.  [default: names; jsonl "
+    "with --json]",
 )
 def export_command(
     session: Session, prefix: str, output: Path | None, file_format: str | None
@@ -521,35 +507,18 @@ def export_command(
     if as_json and output is None and file_format not in (None, "jsonl"):
         raise click.UsageError(f"--json prints JSON, not {file_format}: add --output FILE.")
     file_format = file_format or ("jsonl" if as_json else "names")
-    with session.store() as store, _sink(output) as sink:
-        if file_format == "jsonl" and not prefix:
-            names, revision = _write_all(store, sink)
-        else:
-            names, progress = 0, Progress()
-            with store.export(prefix) as export:
-                if file_format == "csv":
-                    sink.write(b"name,owner\n")
-                for names, record in enumerate(export, 1):
-                    sink.write(_line(record, file_format).encode())
-                    progress.say(f"exported {names:,} names")
-                revision = export.revision
+    names, progress = 0, Progress()
+    with session.store() as store, _sink(output) as sink, store.export(prefix) as export:
+        if file_format == "csv":
+            sink.write(b"name,owner\n")
+        for names, record in enumerate(export, 1):
+            sink.write(_line(record, file_format).encode())
+            progress.say(f"exported {names:,} names")
+        revision = export.revision
     tell(f"exported {names:,} names at revision {revision}")
     if as_json and output is not None:
         emit(json_line({"exported": names, "output": str(output), "revision": revision}))
     return DONE
-
-
-def _write_all(store: NameStore, sink: BinaryIO) -> tuple[int, int]:
-    """Writes the whole registry. Returns the number of names and the revision."""
-    from namestore.cli.backup_files import lines_of  # needs namestore[server]
-
-    value: dict[str, Any] = {}
-    progress = Progress()
-    with store.backup() as chunks:
-        for number, value in enumerate(lines_of(chunks), 1):
-            sink.write(f"{json_line(value)}\n".encode())
-            progress.say(f"exported {number:,} lines")
-    return value["registry"]["names"], value["registry"]["revision"]
 
 
 def _line(record: NameRecord, file_format: str) -> str:

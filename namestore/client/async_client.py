@@ -568,16 +568,6 @@ class NameStore:
         source = await BackupStream.begin(self._channel(), self._seconds(timeout))
         return AsyncBackup(source, self)
 
-    async def restore(self, chunk: bytes, *, timeout: float | None = None) -> int:
-        """Restores a chunk of a backup; see `namestore.NameStore.restore`."""
-        if not isinstance(chunk, bytes):
-            raise InvalidRequest(
-                f"chunk is {type(chunk).__name__}; it must be bytes", field="chunk"
-            )
-        request = cluster.BackupChunk(data=chunk)
-        response = await self._call(request, self._seconds(timeout))
-        return int(response.revision)
-
     # -- the client ---------------------------------------------------------------------------
 
     async def close(self) -> None:

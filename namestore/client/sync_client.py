@@ -603,28 +603,13 @@ class NameStore:
             with names.backup() as chunks:
                 for chunk in chunks: ...
 
-        To restore it, pass the chunks to `restore` in order. `timeout` applies to the start.
+        The chunks are opaque: `namestore-cli backup create` stores them in a form that can be
+        restored. `timeout` applies to the start.
 
         Raises:
             Unavailable: The backup could not start, or ended early. Start another one.
         """
         return Backup(_run(self._names.backup, timeout=timeout))
-
-    def restore(self, chunk: bytes, *, timeout: float | None = None) -> int:
-        """Restores the next chunk of a backup into an empty registry.
-
-        After the last chunk, the registry gives the same answers as the original did. It is safe to
-        send a chunk again.
-
-        Returns:
-            The registry's revision; 0 before the last chunk.
-
-        Raises:
-            StaleFence: The registry is not empty.
-            ChangeUnderWay: Another backup is being restored.
-            InvalidRequest: The chunk is damaged, or from another version of namestore.
-        """
-        return _run(self._names.restore, chunk, timeout=timeout)
 
     # -- the client ---------------------------------------------------------------------------
 

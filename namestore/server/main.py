@@ -274,10 +274,9 @@ def _confirm(what: str, *, yes: bool) -> bool:
 
 
 def _restore(config: ClusterConfig, node_id: str, url: str, until: str | None) -> int:
-    from namestore.backup.rebuild import NEWEST
     from namestore.server.recovery.restore import restore, until_from
 
-    restore(url, NEWEST if until is None else until_from(until), config, node_id)
+    restore(url, until_from(until), config, node_id)
     return serve(config, node_id)
 
 

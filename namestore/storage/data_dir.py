@@ -224,12 +224,19 @@ def forget_restore(path: Path) -> None:
     (path / _RESTORING).unlink(missing_ok=True)
 
 
+def discard_restore(path: Path, cluster_name: str, node_id: str) -> None:
+    """Removes the data of an interrupted restore, if there is any. Raises as `check_wipeable`."""
+    if os.access(path / _RESTORING, os.F_OK):
+        check_wipeable(path, cluster_name, node_id)
+        wipe(path)
+
+
 def check_restored(path: Path) -> None:
     """Raises `StorageError` if the directory has only a part of a backup."""
     if os.access(path / _RESTORING, os.F_OK):
         raise StorageError(
             f"{path}: restoring a backup was interrupted, and names are missing; run the same "
-            "command with --restore again",
+            "restore command again",
             path=str(path),
         )
 

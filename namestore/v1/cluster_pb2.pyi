@@ -385,7 +385,7 @@ class BackupChunk(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     cluster_id: _builtins.str
-    """The cluster that was backed up. Ignored by Restore."""
+    """The cluster that was backed up."""
     def __init__(
         self,
         *,
@@ -399,23 +399,3 @@ class BackupChunk(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BackupChunk: _TypeAlias = BackupChunk  # noqa: Y015
-
-@_typing.final
-class RestoreResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    REVISION_FIELD_NUMBER: _builtins.int
-    revision: _builtins.int
-    """Revision of the registry. 0 before the last chunk."""
-    def __init__(
-        self,
-        *,
-        revision: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RestoreResponse: _TypeAlias = RestoreResponse  # noqa: Y015

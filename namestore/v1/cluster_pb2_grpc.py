@@ -59,11 +59,6 @@ class ClusterStub(object):
                 request_serializer=namestore_dot_v1_dot_cluster__pb2.BackupRequest.SerializeToString,
                 response_deserializer=namestore_dot_v1_dot_cluster__pb2.BackupChunk.FromString,
                 _registered_method=True)
-        self.Restore = channel.unary_unary(
-                '/namestore.v1.Cluster/Restore',
-                request_serializer=namestore_dot_v1_dot_cluster__pb2.BackupChunk.SerializeToString,
-                response_deserializer=namestore_dot_v1_dot_cluster__pb2.RestoreResponse.FromString,
-                _registered_method=True)
 
 
 class ClusterServicer(object):
@@ -102,17 +97,7 @@ class ClusterServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Backup(self, request, context):
-        """Returns a copy of the registry at one revision.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def Restore(self, request, context):
-        """Restores one chunk of a backup into an empty registry. Send all chunks in order. The registry
-        then gives the same answers as the copied one. It refuses other changes until the last chunk.
-        Retries are safe. Errors: STALE_FENCE if the registry was ever changed, CHANGE_UNDER_WAY if it
-        has received chunks of another backup.
+        """Returns a copy of the registry at one revision. `namestore-cli backup create` archives it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -145,11 +130,6 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.Backup,
                     request_deserializer=namestore_dot_v1_dot_cluster__pb2.BackupRequest.FromString,
                     response_serializer=namestore_dot_v1_dot_cluster__pb2.BackupChunk.SerializeToString,
-            ),
-            'Restore': grpc.unary_unary_rpc_method_handler(
-                    servicer.Restore,
-                    request_deserializer=namestore_dot_v1_dot_cluster__pb2.BackupChunk.FromString,
-                    response_serializer=namestore_dot_v1_dot_cluster__pb2.RestoreResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -287,33 +267,6 @@ class Cluster(object):
             '/namestore.v1.Cluster/Backup',
             namestore_dot_v1_dot_cluster__pb2.BackupRequest.SerializeToString,
             namestore_dot_v1_dot_cluster__pb2.BackupChunk.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def Restore(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/namestore.v1.Cluster/Restore',
-            namestore_dot_v1_dot_cluster__pb2.BackupChunk.SerializeToString,
-            namestore_dot_v1_dot_cluster__pb2.RestoreResponse.FromString,
             options,
             channel_credentials,
             insecure,

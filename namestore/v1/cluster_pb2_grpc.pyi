@@ -46,13 +46,7 @@ class ClusterStub:
     TransferLeadership: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]
     """Transfers leadership to another member."""
     Backup: _grpc.UnaryStreamMultiCallable[_cluster_pb2.BackupRequest, _cluster_pb2.BackupChunk]
-    """Returns a copy of the registry at one revision."""
-    Restore: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.BackupChunk, _cluster_pb2.RestoreResponse]
-    """Restores one chunk of a backup into an empty registry. Send all chunks in order. The registry
-    then gives the same answers as the copied one. It refuses other changes until the last chunk.
-    Retries are safe. Errors: STALE_FENCE if the registry was ever changed, CHANGE_UNDER_WAY if it
-    has received chunks of another backup.
-    """
+    """Returns a copy of the registry at one revision. `namestore-cli backup create` archives it."""
 
 @_typing.type_check_only
 class ClusterAsyncStub(ClusterStub):
@@ -72,13 +66,7 @@ class ClusterAsyncStub(ClusterStub):
     TransferLeadership: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]  # type: ignore[assignment]
     """Transfers leadership to another member."""
     Backup: _aio.UnaryStreamMultiCallable[_cluster_pb2.BackupRequest, _cluster_pb2.BackupChunk]  # type: ignore[assignment]
-    """Returns a copy of the registry at one revision."""
-    Restore: _aio.UnaryUnaryMultiCallable[_cluster_pb2.BackupChunk, _cluster_pb2.RestoreResponse]  # type: ignore[assignment]
-    """Restores one chunk of a backup into an empty registry. Send all chunks in order. The registry
-    then gives the same answers as the copied one. It refuses other changes until the last chunk.
-    Retries are safe. Errors: STALE_FENCE if the registry was ever changed, CHANGE_UNDER_WAY if it
-    has received chunks of another backup.
-    """
+    """Returns a copy of the registry at one revision. `namestore-cli backup create` archives it."""
 
 class ClusterServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -125,18 +113,6 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.BackupRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.BackupChunk], _abc.AsyncIterator[_cluster_pb2.BackupChunk]]:
-        """Returns a copy of the registry at one revision."""
-
-    @_abc_1.abstractmethod
-    def Restore(
-        self,
-        request: _cluster_pb2.BackupChunk,
-        context: _ServicerContext,
-    ) -> _typing.Union[_cluster_pb2.RestoreResponse, _abc.Awaitable[_cluster_pb2.RestoreResponse]]:
-        """Restores one chunk of a backup into an empty registry. Send all chunks in order. The registry
-        then gives the same answers as the copied one. It refuses other changes until the last chunk.
-        Retries are safe. Errors: STALE_FENCE if the registry was ever changed, CHANGE_UNDER_WAY if it
-        has received chunks of another backup.
-        """
+        """Returns a copy of the registry at one revision. `namestore-cli backup create` archives it."""
 
 def add_ClusterServicer_to_server(servicer: ClusterServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

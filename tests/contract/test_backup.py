@@ -10,7 +10,13 @@ import pytest
 from click.testing import CliRunner
 
 from namestore import NameStore, embedded
+from namestore.backup.rebuild import NEWEST
 from namestore.cli.main import cli
+from namestore.client.values import Refusal
+from namestore.config import dev_config
+from namestore.core.policy import HoldBack, Policy
+from namestore.server.recovery.restore import restore
+from tests.support.served_node import served_node
 from tests.support.servers import s3_server
 
 
@@ -63,6 +69,33 @@ def test_backups_are_created_listed_and_verified(url: str, tmp_path: Path) -> No
         )
     code, (verified,) = run(registry, "verify", url)
     assert (code, verified["names"], verified["revision"]) == (0, 1, 3)
+
+
+def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None:
+    """From an embedded registry to a server and back, with policies, hold-backs and history."""
+    there, back = (tmp_path / "there").as_uri(), (tmp_path / "back").as_uri()
+
+    def content(names: NameStore) -> object:
+        return list(names.list()), names.history("user:bob").holdings, names.get_namespace("user")
+
+    with embedded.open(tmp_path / "first") as names:
+        names.put_namespace("user", Policy(hold_back=HoldBack.fixed(3600)))
+        use(names)
+        names.release("user:bob", owner="b")
+        original = content(names)
+    assert run(tmp_path / "first", "create", there)[0] == 0
+    restore(there, NEWEST, dev_config(tmp_path / "server"), "dev")
+    with served_node(tmp_path / "server") as node, NameStore(node.endpoint, timeout=60) as names:
+        assert content(names) == original
+        created = CliRunner().invoke(cli, ("--endpoints", node.endpoint, "backup", "create", back))
+        assert created.exit_code == 0
+    code, (restored,) = run(tmp_path / "last", "restore", back)
+    assert (code, restored["names"]) == (0, 1)
+    with embedded.open(tmp_path / "last") as names:
+        assert content(names) == original
+        assert names.register("user:bob", owner="x").refusal is Refusal.HELD_BACK
+    code, (refused,) = run(tmp_path / "last", "restore", back)
+    assert (code, "has data" in str(refused["message"])) == (3, True)
 
 
 @pytest.mark.parametrize(

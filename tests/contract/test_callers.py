@@ -18,7 +18,7 @@ from unittest import mock
 import pytest
 from click.testing import CliRunner, Result
 
-from namestore import NameStore, aio, embedded, errors
+from namestore import NameStore, aio, errors
 from namestore.certificates import issue_certificate
 from namestore.cli.main import cli
 from namestore.client import connection
@@ -142,10 +142,8 @@ def test_a_caller_registers_no_faster_than_its_quota(
         assert time.monotonic() - began >= 4
 
 
-def test_each_change_records_its_caller(
-    node: ServedNode, authority: Authority, tmp_path: Path
-) -> None:
-    """The caller appears in the history, in the feed, and after a restore."""
+def test_each_change_keeps_who_made_it(node: ServedNode, authority: Authority) -> None:
+    """In the history of a name and in the feed."""
     with (
         opened(node, authority, token="page-token") as page,
         opened(node, authority, token="admin-token") as admin,
@@ -175,10 +173,6 @@ def test_each_change_records_its_caller(
             [("page", None)],
             [("admin", None)],
         ]
-        with embedded.open(tmp_path) as copy:
-            for chunk in admin.backup():
-                copy.restore(chunk)
-            assert [copy.history(name).holdings for name in names] == pasts
 
 
 async def _fresh_token() -> str:

@@ -104,21 +104,7 @@ async def test_an_undecodable_message_after_valid_items_gets_an_error(running: R
     assert type(error_from_rpc(caught.value)) is errors.InvalidRequest
 
 
-async def test_a_backup_is_streamed_and_restored_only_into_an_empty_registry(
-    running: RunningNode,
-) -> None:
-    """Its chunks are opaque; one that is damaged never reaches the log."""
-    cluster = cluster_pb2_grpc.ClusterStub(running.channel)
-    await running.registry.Register(pb.RegisterRequest(name="user:a"))
-    chunks = [chunk async for chunk in cluster.Backup(cluster_pb2.BackupRequest())]
-    assert type(await failure(cluster.Restore(chunks[-1]))) is errors.StaleFence
-    damaged = cluster_pb2.BackupChunk(data=chunks[-1].data[:-1])
-    assert type(await failure(cluster.Restore(damaged))) is errors.InvalidRequest
-
-
-async def test_a_node_answers_within_the_deadline_if_its_replica_is_silent(
-    running: RunningNode,
-) -> None:
+async def test_a_silent_replica_is_answered_for_within_the_deadline(running: RunningNode) -> None:
     """The node's own answer, with details, arrives before the caller's clock runs out."""
     running.replica.switches.drop_answers = True
     request = pb.RegisterRequest(name="user:a")

@@ -22,8 +22,7 @@ for name in ("fcntl", "grp", "pwd", "resource", "termios"):
 import namestore.aio, namestore.cli.main, namestore.policy
 from namestore import NameStore, errors
 for name in (
-    "embedded", "testing", "server.main", "localcluster", "policy.check", "cli.backup_files",
-    "backup.archive"
+    "embedded", "testing", "server.main", "localcluster", "policy.check", "backup.archive"
 ):
     try:
         import_module("namestore." + name)

@@ -221,7 +221,6 @@ RULES = {
     "remove_member": _OPERATE,
     "transfer_leadership": _OPERATE,
     "backup": _OPERATE,
-    "restore": _OPERATE,
     # For the console.
     "preview_register": Rule(("check", "read", "register"), _name, are_names=True),
     "preview_policy": Rule(("policy",), _policy_scope),

@@ -24,9 +24,11 @@ from pathlib import Path
 
 from namestore.backup.archive import Moment, archives
 from namestore.backup.objects import ObjectStore
-from namestore.backup.rebuild import RebuiltState, Until, choose, describe, rebuild
+from namestore.backup.rebuild import NEWEST, RebuiltState, Until, choose, describe, rebuild
 from namestore.config import BackupConfig, ClusterConfig
-from namestore.core.commands import KeepEvents, Restore, decode_command, decode_entry
+from namestore.core.backup import restore_command
+from namestore.core.commands import KeepEvents, decode_command, decode_entry, encode_command
+from namestore.core.values import Verdict
 from namestore.errors import (
     ConfigError,
     NamestoreError,
@@ -38,10 +40,9 @@ from namestore.logs import get_logger
 from namestore.raft.node import open_engine
 from namestore.raft.raft import KIND_COMMANDS
 from namestore.server.service.node import Node
-from namestore.storage.data_dir import DataDirectory, forget_restore, restoring
+from namestore.storage.data_dir import DataDirectory, discard_restore, forget_restore, restoring
 from namestore.storage.errors import unusable
 from namestore.storage.interfaces import LogStore, StateStore
-from namestore.v1.cluster_pb2 import BackupChunk
 
 # Timeout for one chunk. It is longer than an election takes.
 _CHUNK_S = 10.0
@@ -53,12 +54,14 @@ _LOOK_S, _LOOK_EVERY_S = 10.0, 30.0
 _log = get_logger(__name__)
 
 
-def until_from(text: str) -> Until:
-    """Parses the value of `--until`: a revision, or a time with its zone.
+def until_from(text: str | None) -> Until:
+    """Parses the value of `--until`: a revision, or a time with its zone. None: the newest.
 
     Raises:
         ConfigError: The value is neither.
     """
+    if text is None:
+        return NEWEST
     if re.fullmatch("[0-9]{1,18}", text):
         return Until(revision=int(text))
     try:
@@ -112,10 +115,11 @@ def temporary(data_dir: Path) -> Iterator[Path]:
 
 
 def _check_new(config: ClusterConfig, node_id: str) -> None:
-    """Refuses a data directory whose registry was ever changed."""
+    """Refuses a directory whose registry was ever changed. Empties one with a partial restore."""
     path = config.node(node_id).data_dir
     if not path.exists():
         return
+    discard_restore(path, config.name, node_id)
     directory = DataDirectory.open(path, config.name, node_id)
     try:
         has_data = _has_data(directory.open_log(), directory.open_state())
@@ -127,14 +131,14 @@ def _check_new(config: ClusterConfig, node_id: str) -> None:
 
 def _not_new(path: Path) -> StorageError:
     return StorageError(
-        f"{path}: this node has data, but a backup can be restored only into a new cluster. Start "
-        "it without --restore, or move the data directories of all nodes away first",
+        f"{path}: this directory has data, and a backup can be restored only into a new one. Use "
+        "it without restoring, or first move the data directories of all nodes away",
         path=str(path),
     )
 
 
 def _has_data(log: LogStore, state: StateStore) -> bool:
-    """Returns True if the registry was changed, other than by an interrupted restore."""
+    """Returns True if the registry was changed."""
     if state.meta.revision:
         return True
     # After a crash, the state may lack entries that are in the log.
@@ -143,8 +147,7 @@ def _has_data(log: LogStore, state: StateStore) -> bool:
         if entry.command[0] != KIND_COMMANDS:
             continue
         for command in map(decode_command, decode_entry(entry.command[1:]).commands):
-            is_part = isinstance(command, Restore) and not command.is_last
-            if not is_part and not isinstance(command, KeepEvents):
+            if not isinstance(command, KeepEvents):
                 return True
     return False
 
@@ -222,12 +225,16 @@ async def begin(config: ClusterConfig, node_id: str, state: RebuiltState) -> Non
             raise _not_new(config.node(node_id).data_dir)
         node = Node(engine, alone, node_id)
         for chunk in state.chunks():
+            command = [encode_command(restore_command(chunk))]
             while not failures:
                 try:
-                    await node.restore(BackupChunk(data=chunk), _CHUNK_S)
-                    break
+                    ((outcome,),) = await node.decide(command, 1, _CHUNK_S)
                 except (Unavailable, OutcomeUnknown):  # a chunk may come twice
                     await asyncio.sleep(_RETRY_S)
+                    continue
+                if outcome.verdict is not Verdict.ACCEPTED:
+                    raise _not_new(config.node(node_id).data_dir)
+                break
     finally:
         await asyncio.to_thread(engine.stop, _STOP_S)
     if failures:

@@ -152,8 +152,6 @@ class Housekeeping:
     def _look(self, now_ms: int, view: StateView) -> _Due:
         """Finds the work that is due at a time of the log. Runs in a thread."""
         next_ms, ends_from = next_expiration(view, self._ends_from)
-        if not view.meta.revision:
-            ends_from = b""  # a backup that is being restored can add reservations that have ended
         return _Due(
             due_expirations(view, now_ms, EXPIRED_AT_ONCE, ends_from),
             next_ms,

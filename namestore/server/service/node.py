@@ -20,12 +20,11 @@ from functools import partial
 from typing import Any, TypeVar
 
 from namestore.config import ClusterConfig
-from namestore.core.backup import restore_command
-from namestore.core.commands import Register, encode_command, names_count, sent_by
+from namestore.core.commands import Register, sent_by
 from namestore.core.limits import BATCH_REQUESTS_MAX
-from namestore.core.values import Decision, Verdict
+from namestore.core.values import Decision
 from namestore.engine import Engine, EngineStatus, RaftControls, Role
-from namestore.errors import ChangeUnderWay, NamestoreError, OutcomeUnknown, StaleFence
+from namestore.errors import NamestoreError, OutcomeUnknown
 from namestore.logs import get_logger
 from namestore.rpc import requests, responses
 from namestore.rpc.errors import STATUS_OF_ERROR, Code
@@ -215,26 +214,6 @@ class Node:
             command = sent_by(requests.rename_command(request), by)
             answer = await self.writes.write_one(command, timeout)
             return responses.rename_response(answer)
-
-    async def restore(
-        self, request: cluster_pb2.BackupChunk, timeout: float
-    ) -> cluster_pb2.RestoreResponse:
-        """Restores a chunk of a backup. Refused if the registry was ever changed."""
-        with self.unmeasured("Restore"):
-            command = await asyncio.to_thread(restore_command, request.data)
-            encoded = encode_command(command)
-            ((outcome,),) = await self.writes.decide([encoded], names_count(command), timeout)
-            if outcome.verdict is not Verdict.ACCEPTED:
-                if not outcome.revision:
-                    raise ChangeUnderWay(
-                        "the registry contains a part of another backup: restore the rest of that "
-                        "backup, or start with empty data directories"
-                    )
-                raise StaleFence(
-                    f"the registry is at revision {outcome.revision}: a backup can be restored "
-                    "only into a registry that was never changed"
-                )
-            return cluster_pb2.RestoreResponse(revision=outcome.revision)
 
     # -- reads ------------------------------------------------------------------------------------
 

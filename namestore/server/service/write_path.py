@@ -248,9 +248,7 @@ class WritePath:
                 if not undecided.places:
                     return undecided.answers()
                 newest = True
-            raise Overloaded(
-                "a backup is being restored, or the namespace's policy keeps changing; retry"
-            )
+            raise Overloaded("the namespace's policy keeps changing; retry")
         except NamestoreError as error:
             if not undecided.results:
                 raise

@@ -11,11 +11,13 @@ from unittest.mock import Mock
 
 import pytest
 
+from namestore import embedded
 from namestore.backup.archive import Archive
 from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST, Until, choose, rebuild
 from namestore.config import ClusterConfig, RaftConfig, dev_config
 from namestore.core import backup
+from namestore.core.commands import encode_command
 from namestore.core.values import StateMeta
 from namestore.errors import ConfigError, StorageError, Unavailable
 from namestore.raft.node import open_engine
@@ -23,7 +25,6 @@ from namestore.server.main import serve
 from namestore.server.recovery.recover import recover_alone
 from namestore.server.recovery.restore import BackupCheck, restore
 from namestore.storage.data_dir import check_restored
-from namestore.v1.cluster_pb2 import BackupChunk
 from tests.support.eventually import eventually
 from tests.unit.backup.conftest import Registry
 
@@ -40,15 +41,19 @@ async def test_an_interrupted_restore_can_be_repeated(
     """A finished restore cannot, because the node has data."""
     await registry.use(20)
     await registry.archive_state(registry.archiver())
-    names = registry.replica.meta.name_count
     monkeypatch.setattr(backup, "CHUNK_ROWS_MAX", 5)
 
     new = await asyncio.to_thread(Registry, new_config)
     with await rebuild(await choose(registry.url), NEWEST, tmp_path) as state:
         chunks = list(state.chunks())
     assert len(chunks) > 3
-    await new.node.restore(BackupChunk(data=chunks[0]), 30)
+    await new.node.catch_up(30)
+    await new.node.decide([encode_command(backup.restore_command(chunks[0]))], 1, 30)
     await asyncio.to_thread(new.replica.stop, 30)
+    (new_config.node("dev").data_dir / "restoring").touch()
+    await registry.use(20)  # the second attempt finds a newer backup
+    await registry.archive_state(registry.archiver())
+    names = registry.replica.meta.name_count
     await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
     new = await asyncio.to_thread(Registry, new_config)
     await new.node.catch_up(30)
@@ -68,8 +73,10 @@ async def test_a_node_does_not_start_with_a_part_of_a_backup(
         patch.setattr("namestore.server.recovery.restore.begin", Mock(side_effect=SystemExit))
         with pytest.raises(SystemExit):
             await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
-    with pytest.raises(StorageError, match="with --restore again"):
+    with pytest.raises(StorageError, match="was interrupted"):
         serve(new_config, "dev")
+    with pytest.raises(StorageError, match="was interrupted"):
+        await embedded.open_async(new_config.node("dev").data_dir)
     await asyncio.to_thread(restore, registry.url, NEWEST, new_config, "dev")
     check_restored(new_config.node("dev").data_dir)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import json
 import os
-from collections.abc import Callable, Iterator
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -102,76 +101,15 @@ def test_who_may_read_the_file_that_is_replaced_may_read_the_new_one(
     assert output.read_text() == "user:a\n"
 
 
-# -- a whole registry ------------------------------------------------------------------------------
-
-
-@pytest.fixture
-def exported(run: Run, store: ObservedStore) -> list[str]:
-    """The lines of an export of a whole registry."""
+def test_an_export_of_all_names_is_imported_beside_other_names(
+    run: Run, store: ObservedStore
+) -> None:
+    """The names keep their owners and payloads."""
     fill(store)
-    return run("export", "--format", "jsonl").stdout.splitlines(keepends=True)
-
-
-@pytest.fixture
-def other() -> Iterator[ObservedStore]:
-    """Another registry, which is empty."""
-    with observed_store() as made:
-        yield made
-
-
-def test_an_export_of_all_names_is_restored(exported: list[str], other: ObservedStore) -> None:
-    """A dry run only reads it."""
-    lines = "".join(exported)
-    assert run_cli(other, "import", "-", "--dry-run", stdin=lines).exit_code == 0
-    assert other.calls == []
-    result = run_cli(other, "import", "-", stdin=lines)
-    assert "restored 4 names at revision 4" in result.stdout
-    assert other.owners == AWKWARD
-
-
-def test_an_export_of_an_earlier_release_is_restored(
-    exported: list[str], other: ObservedStore
-) -> None:
-    """Its lines lack the fields that were added since."""
-    lines = "".join(exported).replace(',"expire_time":null', "")
-    assert lines != "".join(exported)
-    assert run_cli(other, "import", "-", stdin=lines).exit_code == 0
-    assert other.owners == AWKWARD
-
-
-def test_only_an_empty_registry_is_restored(exported: list[str], other: ObservedStore) -> None:
-    """Into another one the names can be registered anew, with their owners and payloads."""
-    other.holds("user:there")
-    refused = run_cli(other, "import", "-", stdin="".join(exported))
-    assert refused.exit_code == 1
-    assert "--anew" in refused.stderr
-    anew = run_cli(other, "import", "-", "--anew", "--owner", "d", stdin="".join(exported))
-    assert anew.exit_code == 0
-    assert other.owners == {"user:there": ""} | {n: owner or "d" for n, owner in AWKWARD.items()}
-    assert {record.payload for record in other.records.values()} == {b"", b"\x00\xff"}
-
-
-@pytest.mark.parametrize(
-    ("change", "said"),
-    (
-        (lambda lines: lines[:-1], "is not complete"),
-        (
-            lambda lines: [lines[0].replace('"owner":""', '"owner":"eve"'), *lines[1:]],
-            "was changed",
-        ),
-        (lambda lines: [*lines, lines[0]], "should be the last"),
-        (lambda lines: [lines[0], "{}\n", *lines[1:]], "line 2 is not from an export"),
-    ),
-    ids=("cut off", "edited", "continued", "mixed"),
-)
-def test_an_export_that_was_changed_restores_nothing(
-    exported: list[str],
-    other: ObservedStore,
-    change: Callable[[list[str]], list[str]],
-    said: str,
-) -> None:
-    """The file is read to its end first."""
-    result = run_cli(other, "import", "-", stdin="".join(change(exported)))
-    assert result.exit_code == 2
-    assert said in result.stderr
-    assert other.calls == []
+    lines = run("export", "--format", "jsonl").stdout
+    assert len(lines.splitlines()) == len(AWKWARD)
+    with observed_store() as other:
+        other.holds("user:there")
+        assert run_cli(other, "import", "-", stdin=lines).exit_code == 0
+        assert other.owners == {"user:there": ""} | AWKWARD
+        assert {record.payload for record in other.records.values()} == {b"", b"\x00\xff"}

@@ -105,7 +105,6 @@ def test_blocking_inside_an_event_loop_warns_once(
         ("add_member", {"node_id": 4, "raft_address": "a:1", "grpc_address": "a:2"}, "node_id"),
         ("remove_member", {"node_id": None}, "node_id"),
         ("transfer_leadership", {"node_id": 4}, "node_id"),
-        ("restore", {"chunk": "text"}, "chunk"),
     ),
 )
 def test_an_invalid_argument_is_refused_with_its_field(

@@ -15,7 +15,7 @@ from namestore import errors
 from namestore.config import HistoryConfig, dev_config
 from namestore.core.commands import IndexNames, PutNamespace
 from namestore.core.commands import decode_command as decoded
-from namestore.core.keys import EXPIRY_PREFIX, expiry_key, number
+from namestore.core.keys import EXPIRY_PREFIX, expiry_key
 from namestore.core.policy import Policy, Profile
 from namestore.core.queries import events, namespace_state
 from namestore.core.values import NamespaceState, encode_policy
@@ -105,18 +105,8 @@ async def test_an_idle_registry_frees_expired_reservations(house: House) -> None
     assert len(house.proposed()) == 1
 
 
-async def test_reservations_that_a_restore_adds_are_freed(house: House) -> None:
-    """They may have expired long before the restore."""
-    house.pass_seconds(1000)
-    await house.keeping.round()
-    ended_ms = house.replica.registry.clock_ms - 500_000
-    house.replica.registry.state.content[expiry_key(ended_ms, "user:old")] = number(1)
-    await house.keeping.round()
-    (expire,) = house.proposed()
-    assert [item.name for item in expire.items] == ["user:old"]
-
-
-async def test_an_expiry_round_is_bounded(house: House) -> None:
+async def test_a_round_is_bounded(house: House) -> None:
+    """Many at once go in several rounds, one soon after the other."""
     house.reserve(*(f"{n:04}" for n in range(EXPIRED_AT_ONCE + 5)))
     house.pass_seconds(60)
     assert await house.keeping.round() < 0.1

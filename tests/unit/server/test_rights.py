@@ -71,10 +71,9 @@ NEEDS = {
     "RemoveMember": "operate",
     "TransferLeadership": "operate",
     "Backup": "operate",
-    "Restore": "operate",
 }
 # They concern more than the names of one prefix.
-GLOBAL = {"ListNamespaces", "AddMember", "RemoveMember", "TransferLeadership", "Backup", "Restore"}
+GLOBAL = {"ListNamespaces", "AddMember", "RemoveMember", "TransferLeadership", "Backup"}
 FILES: Any = {"certificate": Path("unused"), "key": Path("unused")}
 # Each kind of caller: its headers, and what its connection proved.
 KINDS: dict[str, tuple[Any, Any]] = {
