@@ -20,6 +20,10 @@ NAMESPACE = re.compile(r"[a-z][a-z0-9-]{0,31}")
 _ASCII_NAME = re.compile(rf"{NAMESPACE.pattern}:[\x20-\x7e]{{1,{LABEL_BYTES_MAX}}}")
 # Many names, each followed by a newline, which no name contains. The pattern never backtracks.
 _ASCII_NAMES = re.compile(rf"(?>{_ASCII_NAME.pattern}\n)*+")
+# The Stream-Safe Text Format (UAX #15, 13). Python sorts a run of marks in quadratic time.
+_MARKS_MAX = 30
+# Matches combining classes, one byte for each character.
+_TOO_MANY_MARKS = re.compile(rb"(?<![^\0])[^\0]{%d}" % (_MARKS_MAX + 1))
 _REFUSED_CATEGORIES = {
     "Cc": "a control character",
     "Cs": "a surrogate",
@@ -71,8 +75,12 @@ def canonical_label(text: str) -> str:
     Raises:
         InvalidName: `text` is not a label. The message says what is wrong, and where.
     """
+    _check_marks(text)
     label = unicodedata.normalize("NFC", text)
-    _check_code_points(label)
+    if label != text:
+        _check_marks(label)  # NFC splits a few characters into two marks
+    if not label.isprintable():
+        _check_code_points(label)
     size = len(label.encode())
     if not 1 <= size <= LABEL_BYTES_MAX:
         raise InvalidName(
@@ -81,6 +89,13 @@ def canonical_label(text: str) -> str:
             field="name",
         )
     return label
+
+
+def _check_marks(text: str) -> None:
+    if len(text) > _MARKS_MAX and _TOO_MANY_MARKS.search(bytes(map(unicodedata.combining, text))):
+        raise InvalidName(
+            f"the label has more than {_MARKS_MAX} combining marks in a row", field="name"
+        )
 
 
 def _check_code_points(label: str) -> None:

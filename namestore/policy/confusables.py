@@ -205,7 +205,7 @@ def _odd(base: str, marks: str, mark: str) -> str:
         return "belongs to a different script than its letter"
     if mark in marks:
         return "is repeated on one letter, but visible only once"
-    if _hides_dot(base, marks, mark):
+    if mark == _DOT_ABOVE and _has_dot(base) and not any(map(_covers_dot, marks)):
         return "is invisible on a letter that has a dot"
     if len(marks) >= MARKS_MAX:
         return f"is mark number {MARKS_MAX + 1} on one letter, which is too many"
@@ -214,11 +214,14 @@ def _odd(base: str, marks: str, mark: str) -> str:
     return ""
 
 
-def _hides_dot(base: str, marks: str, mark: str) -> bool:
-    """Whether `mark` is a dot above a letter that has a dot, or that looks like an i with one."""
-    if mark != _DOT_ABOVE or any(unicodedata.combining(other) in (0, 230) for other in marks):
-        return False
+def _has_dot(base: str) -> bool:
+    """Whether a letter has a dot, or looks like an i with one. A further dot cannot be seen."""
     return base in _OTHER_DOTTED or _bare(base) in ("i", "j", "l")
+
+
+def _covers_dot(mark: str) -> bool:
+    """Whether a dot that follows this mark is drawn above it, and so can be seen."""
+    return unicodedata.combining(mark) in (0, 230)
 
 
 @lru_cache(maxsize=1024)
@@ -232,25 +235,30 @@ def _without_hidden_marks(text: str) -> str:
 
     An l with a dot becomes an i.
     """
-    if _DOT_ABOVE not in text and not _REPEATED.search(text):
-        return text
+    if _DOT_ABOVE not in text:
+        wide = _BELOW_MARKS.sub("", text)
+        if len(set(wide)) == len(wide):
+            return text
     kept: list[str] = []
-    start, marks = 0, ""
+    marks: set[str] = set()
+    start, is_covered = 0, False
     for char in text:
         if unicodedata.category(char) not in ("Mn", "Me"):
-            start, marks = len(kept), ""
-        elif kept and _hides_dot(kept[start], marks, char):
+            start, is_covered = len(kept), False
+            marks.clear()
+        elif char == _DOT_ABOVE and kept and not is_covered and _has_dot(kept[start]):
             kept[start] = "i" if kept[start] == "l" else kept[start]
             continue
         elif char in marks:
             continue
         else:
-            marks += char
+            marks.add(char)
+            is_covered = is_covered or _covers_dot(char)
         kept.append(char)
     return "".join(kept)
 
 
-_REPEATED = re.compile(r"([^\x00-\u02ff])[^\x00-\u02ff]*\1")
+_BELOW_MARKS = re.compile(r"[\x00-\u02ff]+")
 
 
 # -- scripts and numbers -------------------------------------------------------------------------

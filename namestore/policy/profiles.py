@@ -168,14 +168,31 @@ def plain_letters(text: str) -> str:
     return _RING_ABOVE_TONE.sub(lambda found: found[0][::-1], text)
 
 
+# RFC 5892, A.7 to A.9: the rules for the katakana middle dot and the Arabic digits examine the
+# whole label, and so give the same result wherever the character is.
+_WHOLE_LABEL_RULES = re.compile("[\u30fb\u0660-\u0669\u06f0-\u06f9]")
+
+
 @lru_cache(maxsize=4096)
 def _enforce(label: str) -> str:
+    """Like `enforce` of the PRECIS profile, which takes quadratic time for some labels."""
+    precis = _precis()
     try:
-        # `enforce` applies the rules twice and refuses text that changes again. The result is
-        # stable.
-        canonical: str = _precis().enforce(label)
+        # The rules are applied twice, and text that changes again is refused.
+        canonical: str = precis.idempotence_check(precis.apply_five_rules(label))
     except UnicodeEncodeError as error:
-        raise _translated(error) from error
+        raise _translated(error, error.object) from error
+    if not canonical:
+        raise invalid(Reason.EMPTY, "the label is empty; write at least one character")
+    checked = canonical
+    for char in set(_WHOLE_LABEL_RULES.findall(canonical)):
+        # Check only the first. To the rules for its neighbours, a 0 is as good as any other.
+        before, _, after = checked.partition(char)
+        checked = before + char + after.replace(char, "0")
+    try:
+        precis.base.enforce(checked)
+    except UnicodeEncodeError as error:
+        raise _translated(error, canonical) from error
     return canonical
 
 
@@ -188,17 +205,15 @@ def _check_marks(text: str) -> None:
         )
 
 
-def _translated(error: UnicodeEncodeError) -> InvalidName:
+def _translated(error: UnicodeEncodeError, text: str) -> InvalidName:
     """Converts an error of precis_i18n to one with a remedy."""
-    kind, text = error.reason.partition("/")[2], error.object
+    kind = error.reason.partition("/")[2]
     if kind == "bidi_rule":
         return invalid(
             Reason.BAD_FORM,
             f"{shown(text)} mixes writing directions; a username with right-to-left letters must "
             "begin with one and cannot contain left-to-right letters (RFC 5893)",
         )
-    if kind == "empty":
-        return invalid(Reason.EMPTY, f"{shown(text)} has no characters left in canonical form")
     if kind == "not_idempotent":
         finding = "has no stable canonical form under RFC 8265; write it in lower-case letters"
         return invalid(Reason.NOT_STABLE, f"{shown(text)} {finding}")
@@ -304,7 +319,11 @@ def canonical_domain(domain: str) -> str:
     try:
         # This also maps other dots that people type, such as U+3002 on Chinese and Japanese
         # keyboards.
-        encoded = idna.encode(domain, uts46=True).decode()
+        mapped = idna.uts46_remap(domain, std3_rules=False)
+        # Before IDNA's checks and Punycode, which take quadratic time for each part.
+        if len(mapped) > 253 or max(map(len, mapped.split("."))) > 63:
+            raise idna.IDNAError("it has more than 253 characters, or a part has more than 63")
+        encoded = idna.encode(mapped).decode()
         readable = idna.decode(encoded)
         if "." not in encoded:
             raise idna.IDNAError("it must contain a dot, as in example.org")

@@ -5,8 +5,9 @@ The registry of unique names: register a name if it is free, in one atomic step.
 
 A name is `<namespace>:<label>`, split at the first colon. The namespace matches
 `[a-z][a-z0-9-]{0,31}`. The label is 1 to 512 bytes of UTF-8 in canonical form, without control,
-surrogate or unassigned code points. Other names are refused with INVALID_NAME. The canonical
-form is NFC, or defined by the namespace's policy: see the service Namespaces.
+surrogate or unassigned code points, and with at most 30 combining marks in a row. Other names
+are refused with INVALID_NAME. The canonical form is NFC, or defined by the namespace's policy:
+see the service Namespaces.
 
 Any node answers any call. Every error carries a google.rpc.ErrorInfo with domain "namestore",
 whose `reason` is one of ErrorReason below. Messages are for users and may change.

@@ -20,6 +20,7 @@ from namestore.errors import InvalidName
         "user:" + "é" * (LABEL_BYTES_MAX // 2),
         "a" + "b" * 31 + ":x",
         "user::",
+        "user:x" + "\u0316" * 30,
         "user:日本",
     ),
 )
@@ -57,6 +58,8 @@ def test_normalized_name_measures_the_canonical_form() -> None:
         ("user:\x00", "a control character, U+0000"),
         ("user:a\ud800", "a surrogate, U+D800, at position 2"),
         ("user:\uffff", "an unassigned code point, U+FFFF"),
+        ("user:x" + "\u0301\u0316" * 16, "more than 30 combining marks"),
+        ("user:x" + "\u0344" * 16, "more than 30 combining marks"),
         ("user:\u0378", "an unassigned code point, U+0378"),
     ),
 )

@@ -5,8 +5,10 @@ from __future__ import annotations
 import gzip
 import json
 import re
+import sys
 import unicodedata
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -17,7 +19,7 @@ import pytest
 from namestore.core.names import normalized_name
 from namestore.core.policy import EMAIL_FIELDS, Policy, Profile
 from namestore.errors import InvalidName, InvalidRequest
-from namestore.policy.confusables import find_odd_mark, mixes_numbers, mixes_scripts
+from namestore.policy.confusables import find_odd_mark, mixes_numbers, mixes_scripts, skeleton
 from namestore.policy.profiles import (
     Reason,
     canonical_domain,
@@ -34,6 +36,10 @@ VECTORS_SHA256 = "266dc48fd6584d2e1ab68538d74dbec2e7d34cf8e06e97a1b1d6693a4c8304
 # Unicode's conformance tests of UTS #46, unchanged; see namestore/policy/data/LICENSE-UNICODE.txt.
 IDNA_TESTS = Path(__file__).parent / "data" / "IdnaTestV2-17.0.0.txt.gz"
 PLAIN = email_form(Policy(Profile.EMAIL))
+# Different marks that are drawn below their letter.
+_BELOW = "".join(
+    char for char in map(chr, range(0x300, 0x1000)) if unicodedata.combining(char) == 220
+)
 
 
 def _reason(refused: pytest.ExceptionInfo[InvalidName]) -> str:
@@ -200,6 +206,36 @@ def test_username_agrees_with_the_vectors_of_the_precis_library() -> None:
                 canonical_username(label)
         count += 1
     assert count > 250
+
+
+def _steps(form: Callable[[str], str], label: str) -> int:
+    """Counts the calls of functions for a label. Unlike time, they do not depend on the machine."""
+    events: list[str] = []
+    sys.setprofile(lambda frame, event, argument: events.append(event))
+    try:
+        with suppress(InvalidName):
+            form(label)
+    finally:
+        sys.setprofile(None)
+    return len(events)
+
+
+@pytest.mark.parametrize(
+    ("form", "label"),
+    (
+        (canonical_username, lambda n: "\u30fb" * n + "\u4e00"),
+        (canonical_username, lambda n: "\u0627" + "\u0660\u0661" * n),
+        (canonical_username, lambda n: "\u0627" + "\u06f0" * n),
+        (canonical_domain, lambda n: "\u0627" + "\u0660" * n + ".org"),
+        (skeleton, lambda n: "i" + _BELOW[: n // 5] + "\u0307" * n),
+    ),
+)
+def test_work_is_linear_in_the_length_of_a_label(
+    form: Callable[[str], str], label: Callable[[int], str]
+) -> None:
+    """Some rules would examine the whole label again for each of its characters."""
+    _steps(form, label(5))  # loads the tables
+    assert _steps(form, label(200)) < 2.2 * _steps(form, label(100))
 
 
 def test_username_allows_one_script_or_latin_with_east_asian_scripts() -> None:
