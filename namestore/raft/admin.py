@@ -35,11 +35,11 @@ from namestore.errors import (
 )
 from namestore.logs import get_logger
 from namestore.raft.membership import Member, Membership, decode_membership, encode_membership
+from namestore.raft.messages import AdminForward, AdminResult, RequestNumbers
 from namestore.raft.proposals import why_unavailable
 from namestore.raft.raft import CAUGHT_UP_ENTRIES, Raft
 from namestore.raft.read_index import Read, ReadIndex
 from namestore.raft.settings import Settings
-from namestore.raft.transport.messages import Message, RequestNumbers
 
 # The possible errors of a request, by the reason that nodes send to each other.
 _ERRORS: dict[str, type[NamestoreError]] = {
@@ -166,13 +166,12 @@ class Admin:
             self._carry_out(request, deadline, raft.commit_index, done)
             return
         number, leader_id = self._numbers.next(), raft.leader_id
-        message: Message = {
-            "type": "admin_request",
-            "request": number,
-            "timeout_ms": max(1, int(timeout * 1000)),
-            "known_index": raft.commit_index,
-            "body": encode(request),
-        }
+        message = AdminForward(
+            request=number,
+            timeout_ms=max(1, int(timeout * 1000)),
+            known_index=raft.commit_index,
+            body=encode(request),
+        )
         if leader_id is None or not raft.connections.is_connected(leader_id):
             done(why_unavailable(raft))
         else:
@@ -199,32 +198,32 @@ class Admin:
 
     # -- between nodes ----------------------------------------------------------------------
 
-    def on_request(self, peer: str, message: Message) -> None:
+    def on_request(self, peer: str, message: AdminForward) -> None:
         """Handles a request that another node has forwarded."""
-        number = message["request"]
+        number = message.request
         if self._numbers.is_repeated(peer, number):
             return
 
         def done(answer: AdminAnswer) -> None:
-            result = {"type": "admin_result", "request": number, "body": encode_answer(answer)}
+            result = AdminResult(request=number, body=encode_answer(answer))
             self._raft.send(peer, result)
 
         if not self._raft.is_leader:
             done(NoLeader(f"node {self._raft.node_id} is not the leader; retry"))
             return
         try:
-            request = _decode_request(message["body"])
+            request = _decode_request(message.body)
         except InvariantViolation as error:
             done(InvalidRequest(error.message))
             return
-        timeout = min(message["timeout_ms"] / 1000, 3600.0)
-        self._carry_out(request, self._clock() + timeout, message["known_index"], done)
+        timeout = min(message.timeout_ms / 1000, 3600.0)
+        self._carry_out(request, self._clock() + timeout, message.known_index, done)
 
-    def on_result(self, peer: str, message: Message) -> None:
+    def on_result(self, peer: str, message: AdminResult) -> None:
         """Handles the leader's answer to a forwarded request."""
-        waiting = self._forwarded.pop(message["request"], None)
+        waiting = self._forwarded.pop(message.request, None)
         if waiting is not None:
-            waiting.done(decode_answer(message["body"]))
+            waiting.done(decode_answer(message.body))
 
     def _finish_forwarded(self, now: float) -> None:
         """Answers forwarded requests whose leader is lost, or does not answer in time."""

@@ -20,7 +20,7 @@ from namestore.raft.membership import Member, Membership
 
 
 class Greeting(Protocol):
-    """What a node sends about itself when it connects; see `transport.messages.Hello`."""
+    """What a node sends about itself when it connects; see `messages.Hello`."""
 
     @property
     def node_id(self) -> str:

@@ -52,12 +52,29 @@ from namestore.raft.admin import Add, Admin, AdminAnswer, AdminDone, AdminReques
 from namestore.raft.apply import Applier
 from namestore.raft.bootstrap import Greeting, JoinDiagnostics, founders_in
 from namestore.raft.membership import Membership
+from namestore.raft.messages import (
+    AdminForward,
+    AdminResult,
+    AppendEntries,
+    Forward,
+    ForwardResult,
+    Hello,
+    Message,
+    ReadRequest,
+    ReadResult,
+    RequestNumbers,
+    RequestVote,
+    SnapshotChunk,
+    SnapshotDamaged,
+    SnapshotFetch,
+    SnapshotOffer,
+    SnapshotResult,
+)
 from namestore.raft.proposals import Proposal, Proposals, why_unavailable
 from namestore.raft.raft import Raft
 from namestore.raft.read_index import Read, ReadIndex
 from namestore.raft.settings import Identity, Seams, Settings, bounds, initial_membership, timing
 from namestore.raft.snapshots import LogCompaction, SnapshotReceiver, SnapshotSender
-from namestore.raft.transport.messages import Hello, Message, RequestNumbers
 from namestore.raft.transport.tcp import SingleNodeTransport, TcpTransport
 from namestore.storage.data_dir import DataDirectory, reconcile
 from namestore.storage.errors import release_frames
@@ -74,7 +91,7 @@ _EXPIRE_EVERY_S = 0.02
 _HANGS_S_MIN = 0.6
 
 # The messages with which a node that is not a member may start a conversation.
-_OPENERS = ("append_entries", "request_vote", "snapshot_offer")
+_OPENERS = (AppendEntries, RequestVote, SnapshotOffer)
 _CONNECTIONS_MAX = 64
 
 _log = get_logger(__name__)
@@ -225,21 +242,6 @@ class RaftNode(pysyncobj.SyncObj):
         self.compaction = LogCompaction(settings, self.snapshots.droppable_through)
         self.apply = Applier(raft, self.proposals, seams.state, seams.clock)
         raft.leadership_changed = self._leadership_changed
-        self._handlers: dict[str, Callable[[str, Message], None]] = {
-            "forward": self.proposals.on_forward,
-            "forward_traced": self.proposals.on_forward,
-            "forward_result": self.proposals.on_forward_result,
-            "forward_traced_result": self.proposals.on_forward_result,
-            "read_index": self.reads.on_read_index,
-            "read_index_result": self.reads.on_read_index_result,
-            "snapshot_offer": self.arrivals.on_offer,
-            "snapshot_chunk": self.arrivals.on_chunk,
-            "snapshot_fetch": self.snapshots.on_fetch,
-            "snapshot_result": self.snapshots.on_result,
-            "snapshot_damaged": self.snapshots.on_damaged,
-            "admin_request": self.admin.on_request,
-            "admin_result": self.admin.on_result,
-        }
         # PySyncObj reads the properties below in its constructor. Its own log stays in memory,
         # unused.
         conf = pysyncobj.SyncObjConf(autoTick=False, appendEntriesUseBatch=True, useFork=False)
@@ -278,16 +280,39 @@ class RaftNode(pysyncobj.SyncObj):
         """
         peer = node.id
         if peer not in self.connections:
-            if message["type"] not in _OPENERS or len(self.connections) >= _CONNECTIONS_MAX:
+            if not isinstance(message, _OPENERS) or len(self.connections) >= _CONNECTIONS_MAX:
                 return
             greetings = self.connections.greetings_of(peer)
             self.connections.add(peer, greetings[0].raft_address if greetings else "")
         self.raft.now = now = self._clock()
-        handler = self._handlers.get(message["type"])
-        if handler is not None:
-            handler(peer, message)
-        else:
-            self.raft.step(peer, message, now)
+        self._dispatch(peer, message, now)
+
+    def _dispatch(self, peer: str, message: Message, now: float) -> None:
+        match message:
+            case Forward():
+                self.proposals.on_forward(peer, message)
+            case ForwardResult():
+                self.proposals.on_forward_result(peer, message)
+            case ReadRequest():
+                self.reads.on_read_index(peer, message)
+            case ReadResult():
+                self.reads.on_read_index_result(peer, message)
+            case AdminForward():
+                self.admin.on_request(peer, message)
+            case AdminResult():
+                self.admin.on_result(peer, message)
+            case SnapshotOffer():
+                self.arrivals.on_offer(peer, message)
+            case SnapshotChunk():
+                self.arrivals.on_chunk(peer, message)
+            case SnapshotFetch():
+                self.snapshots.on_fetch(peer, message)
+            case SnapshotResult():
+                self.snapshots.on_result(peer, message)
+            case SnapshotDamaged():
+                self.snapshots.on_damaged(peer, message)
+            case _:
+                self.raft.step(peer, message, now)
 
     def _disconnected(self, node: Node) -> None:
         self.connections.disconnected(node.id)

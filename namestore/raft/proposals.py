@@ -36,17 +36,16 @@ from namestore.errors import (
     ShuttingDown,
 )
 from namestore.logs import get_logger
+from namestore.raft.messages import (
+    Forward,
+    ForwardResult,
+    ForwardTraced,
+    ForwardTracedResult,
+    RequestNumbers,
+    Status,
+)
 from namestore.raft.raft import KIND_COMMANDS, Raft
 from namestore.raft.settings import Bounds
-from namestore.raft.transport.messages import (
-    DECIDED,
-    LOST,
-    MALFORMED,
-    NOT_LEADING,
-    OVERLOADED,
-    Message,
-    RequestNumbers,
-)
 
 # The limit for one caller, far below that of a message between nodes.
 PROPOSAL_BYTES_MAX = 8 * 1024 * 1024
@@ -227,36 +226,31 @@ class Proposals:
             greetings = self._raft.connections.greetings_of(leader_id)
             traced = min([greeting.traces for greeting in greetings], default=False)
         remaining = max(proposal.deadline for proposal in batch) - now
-        message: Message = {
-            "type": "forward_traced" if traced else "forward",
-            "request": number,
-            "timeout_ms": max(1, int(remaining * 1000)),
-            "commands": [command for proposal in batch for command in proposal.commands],
-        }
-        self._raft.send(leader_id, message)
+        commands = [command for proposal in batch for command in proposal.commands]
+        kind = ForwardTraced if traced else Forward
+        self._raft.send(leader_id, kind(number, max(1, int(remaining * 1000)), commands))
         for proposal in batch:
             proposal.repeated, proposal.attempted = proposal.attempted, True
         self._forwarded[number] = (now, batch)
 
-    def on_forward(self, peer: str, message: Message) -> None:
+    def on_forward(self, peer: str, message: Forward) -> None:
         """Handles commands that another node has forwarded."""
-        number, commands, arrived_at = message["request"], message["commands"], self._clock()
-        steps: list[Step] | None = [] if message["type"] == "forward_traced" else None
+        number, commands, arrived_at = message.request, message.commands, self._clock()
+        steps: list[Step] | None = [] if isinstance(message, ForwardTraced) else None
         if self._numbers.is_repeated(peer, number):
             return  # a refusal would say that the first message's commands were not applied
 
-        def send(status: int, decisions: list[bytes]) -> None:
-            result: Message = {"type": "forward_result", "request": number}
-            result |= {"status": status, "decisions": decisions}
+        def send(status: Status, decisions: list[bytes]) -> None:
+            result = ForwardResult(number, status, decisions)
             if steps is not None:
-                result |= _encode_steps(steps, arrived_at, self._clock())
+                result = _with_steps(result, steps, arrived_at, self._clock())
             self._raft.send(peer, result)
 
         def done(answer: list[Decision] | NamestoreError) -> None:
             if isinstance(answer, NamestoreError):
                 send(self._status_of(answer), [])
             else:
-                send(DECIDED, [encode_decision(decision) for decision in answer])
+                send(Status.DECIDED, [encode_decision(decision) for decision in answer])
 
         if not self._raft.is_leader:
             done(NoLeader("not leading"))
@@ -264,20 +258,20 @@ class Proposals:
         try:
             names = sum(names_count(decode_command(command)) for command in commands)
         except MalformedCommand:
-            send(MALFORMED, [])
+            send(Status.MALFORMED, [])
             return
-        deadline = self._clock() + min(message["timeout_ms"] / 1000, 3600.0)
+        deadline = self._clock() + min(message.timeout_ms / 1000, 3600.0)
         relayed = Proposal(commands, deadline, done, relayed=True, names=names, steps=steps)
         refused = self.put(relayed)
         if refused is not None:
             done(refused)
 
-    def _status_of(self, error: NamestoreError) -> int:
+    def _status_of(self, error: NamestoreError) -> Status:
         if isinstance(error, Overloaded):
-            return OVERLOADED
+            return Status.OVERLOADED
         # For a proposal that expired on the leader, these errors do not mean that it does not lead.
         leads = self._raft.is_leader and isinstance(error, NoLeader | NoQuorum)
-        return LOST if leads or isinstance(error, OutcomeUnknown) else NOT_LEADING
+        return Status.LOST if leads or isinstance(error, OutcomeUnknown) else Status.NOT_LEADING
 
     # -- answers ----------------------------------------------------------------------------
 
@@ -292,9 +286,9 @@ class Proposals:
             self._answer(proposal, list(decisions[start:end]))
             start = end
 
-    def on_forward_result(self, peer: str, message: Message) -> None:
+    def on_forward_result(self, peer: str, message: ForwardResult) -> None:
         """Handles the leader's answer to forwarded commands."""
-        sent_at, batch = self._forwarded.pop(message["request"], (0.0, []))
+        sent_at, batch = self._forwarded.pop(message.request, (0.0, []))
         if not batch:
             return
         traced = [proposal.steps for proposal in batch if proposal.steps is not None]
@@ -302,16 +296,16 @@ class Proposals:
             steps = _decode_steps(message, peer, sent_at, self._clock())
             for each in traced:
                 each.extend(steps)
-        status = message["status"]
-        if status in (OVERLOADED, MALFORMED):
+        status = message.status
+        if status in (Status.OVERLOADED, Status.MALFORMED):
             # Commands that were forwarded before may still be in a log: try them again later.
             repeated = [proposal for proposal in batch if proposal.repeated]
             batch = [proposal for proposal in batch if not proposal.repeated]
             if repeated:
-                self._forwarded[message["request"]] = (sent_at, repeated)
-        if status == DECIDED:
-            self.decided(batch, [decode_decision(data) for data in message["decisions"]])
-        elif status == OVERLOADED:
+                self._forwarded[message.request] = (sent_at, repeated)
+        if status == Status.DECIDED:
+            self.decided(batch, [decode_decision(data) for data in message.decisions])
+        elif status == Status.OVERLOADED:
             for proposal in batch:
                 self._answer(
                     proposal,
@@ -320,13 +314,13 @@ class Proposals:
                         "back off and retry"
                     ),
                 )
-        elif status == MALFORMED:
+        elif status == Status.MALFORMED:
             for proposal in batch:
                 self._answer(
                     proposal, NoLeader("the leader runs another version and refused the command")
                 )
         else:
-            if status == NOT_LEADING and peer == self._raft.leader_id:
+            if status == Status.NOT_LEADING and peer == self._raft.leader_id:
                 self._raft.become_follower(self._raft.term, None)
             self._put_back(batch)
 
@@ -428,22 +422,26 @@ def why_unavailable(raft: Raft) -> NamestoreError:
     )
 
 
-def _encode_steps(steps: list[Step], arrived_at: float, now: float) -> Message:
-    """The steps of forwarded commands, encoded for the node that forwarded them."""
+def _with_steps(
+    result: ForwardResult, steps: list[Step], arrived_at: float, now: float
+) -> ForwardResult:
+    """Adds the steps of forwarded commands to their result."""
 
     def us(at: float) -> int:
         return int((at - arrived_at) * 1e6)
 
     rows = [(step.name, us(step.began), us(step.ended)) for step in steps]
-    return {"type": "forward_traced_result", "took_us": us(now), "steps": rows}
+    return ForwardTracedResult(result.request, result.status, result.decisions, us(now), rows)
 
 
-def _decode_steps(message: Message, leader_id: str, sent_at: float, now: float) -> list[Step]:
+def _decode_steps(message: ForwardResult, leader_id: str, sent_at: float, now: float) -> list[Step]:
     """Converts the leader's steps to this node's clock, assuming equal latency both ways."""
-    arrived_at = (sent_at + now - message.get("took_us", 0) / 1e6) / 2
+    if not isinstance(message, ForwardTracedResult):
+        return [Step("forward", leader_id, sent_at, now)]
+    arrived_at = (sent_at + now - message.took_us / 1e6) / 2
     steps = [
         Step(name, leader_id, arrived_at + began / 1e6, arrived_at + ended / 1e6)
-        for name, began, ended in message.get("steps", ())
+        for name, began, ended in message.steps
     ]
     return [*steps, Step("forward", leader_id, sent_at, now)]
 

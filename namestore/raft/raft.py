@@ -36,9 +36,19 @@ from namestore.raft.membership import (
     decode_membership,
     encode_membership,
 )
+from namestore.raft.messages import (
+    LIST_ITEMS_MAX,
+    AppendEntries,
+    AppendResult,
+    Message,
+    NonMember,
+    RaftMessage,
+    RequestVote,
+    TimeoutNow,
+    VoteResult,
+)
 from namestore.raft.progress import Phase, Progress
 from namestore.raft.settings import Settings
-from namestore.raft.transport.messages import LIST_ITEMS_MAX, Message
 from namestore.storage.interfaces import LogEntry
 
 # The first byte of an entry is its kind; the rest is the payload.
@@ -96,13 +106,13 @@ class Connections(Protocol):
 
 
 class _Append(NamedTuple):
-    """An `append_entries` message with the index of its last entry and its size in bytes.
+    """An `AppendEntries` message with the index of its last entry and its size in bytes.
 
     `place` identifies the content of the message; see `Raft._append`.
     """
 
     place: tuple[int, ...]
-    message: Message
+    message: AppendEntries
     last_index: int
     size: int
 
@@ -148,14 +158,6 @@ class Raft:
         self.messages: list[tuple[str, Message]] = []
         self.messages_after_sync: list[tuple[str, Message]] = []
         self.more_to_send = False
-        self._handlers: dict[str, Callable[[str, Message], None]] = {
-            "request_vote": self._on_request_vote,
-            "vote_result": self._on_vote_result,
-            "timeout_now": self._on_timeout_now,
-            "non_member": self._on_non_member,
-            "append_entries": self._on_append_entries,
-            "append_result": self._on_append_result,
-        }
 
         self.term = max(log.term, log.last_term)
         self.voted_for = log.voted_for
@@ -183,7 +185,7 @@ class Raft:
         self.progress: dict[str, Progress] = {}
         self.first_of_term = self.read_round = 0
         self.heartbeat_at = 0.0
-        self._last_append = _Append((), {}, 0, 0)
+        self._last_append = _Append((), AppendEntries(0, 0, 0, 0, 0, []), 0, 0)
         # The cluster time at the last heartbeat, and the local time then. Read by any thread.
         self.cluster_time_at: tuple[int, float] | None = None
 
@@ -204,10 +206,22 @@ class Raft:
         if not self.peers:  # there is no leader to wait for
             self._election_deadline = self.now
 
-    def step(self, peer: str, message: Message, now: float) -> None:
+    def step(self, peer: str, message: RaftMessage, now: float) -> None:
         """Handles a message from another node, which need not be a member."""
         self.now = now
-        self._handlers[message["type"]](peer, message)
+        match message:
+            case AppendEntries():
+                self._on_append_entries(peer, message)
+            case AppendResult():
+                self._on_append_result(peer, message)
+            case RequestVote():
+                self._on_request_vote(peer, message)
+            case VoteResult():
+                self._on_vote_result(peer, message)
+            case TimeoutNow():
+                self._on_timeout_now(peer, message)
+            case NonMember():
+                self._on_non_member(peer, message)
 
     def tick(self, now: float) -> None:
         """Starts an election if no leader is heard; steps down if this leader lost its quorum."""
@@ -365,14 +379,13 @@ class Raft:
     def _ask_for_votes(self, term: int, *, pre_vote: bool, transfer: bool = False) -> None:
         # Recheck first: only nodes that the current membership accepts may vote.
         self.connections.recheck(self.reason_to_refuse)
-        message: Message = {
-            "type": "request_vote",
-            "term": term,
-            "last_log_index": self.log.last_index,
-            "last_log_term": self.log.last_term,
-            "pre_vote": pre_vote,
-            "transfer": transfer,
-        }
+        message = RequestVote(
+            term=term,
+            last_log_index=self.log.last_index,
+            last_log_term=self.log.last_term,
+            pre_vote=pre_vote,
+            transfer=transfer,
+        )
         for peer in self.peers:
             self.send_after_sync(peer, message)
 
@@ -388,8 +401,8 @@ class Raft:
             # cannot recognize one that lost its disk and may vote a second time.
             self._become_leader()
 
-    def _on_vote_result(self, peer: str, message: Message) -> None:
-        granted, pre_vote, term = message["granted"], message["pre_vote"], message["term"]
+    def _on_vote_result(self, peer: str, message: VoteResult) -> None:
+        granted, pre_vote, term = message.granted, message.pre_vote, message.term
         if not granted:
             self._insists = False
             if term > self.term:
@@ -400,23 +413,23 @@ class Raft:
             self._votes.add(peer)
             self._count_votes()
 
-    def _on_request_vote(self, peer: str, message: Message) -> None:
-        hears = not message["transfer"] and self._hears_leader()
-        if not hears or message["pre_vote"]:
+    def _on_request_vote(self, peer: str, message: RequestVote) -> None:
+        hears = not message.transfer and self._hears_leader()
+        if not hears or message.pre_vote:
             self._answer_vote(peer, message, hears=hears)
         # Otherwise there is a leader: ignore the request and its term (thesis, 4.2.3).
         if self.membership.get(peer) is None:
             self._report_non_member(peer)
 
-    def _answer_vote(self, peer: str, message: Message, *, hears: bool) -> None:
-        term, pre_vote = message["term"], message["pre_vote"]
+    def _answer_vote(self, peer: str, message: RequestVote, *, hears: bool) -> None:
+        term, pre_vote = message.term, message.pre_vote
         if term > self.term and not pre_vote:
             self.become_follower(term, None)
         granted = (
             self._is_up_to_date(message)
             and not hears
             # A candidate with an empty log starts a cluster: all members must be new.
-            and (message["last_log_index"] > 0 or self._may_begin_cluster())
+            and (message.last_log_index > 0 or self._may_begin_cluster())
         )
         if pre_vote:
             granted = granted and term > self.term and self._gives_way(peer, message)
@@ -432,20 +445,15 @@ class Raft:
             if granted:
                 self._set_term(term, peer)
                 self._reset_election_deadline()
-        answer: Message = {
-            "type": "vote_result",
-            "term": term if granted else self.term,
-            "granted": granted,
-            "pre_vote": pre_vote,
-        }
+        answer = VoteResult(term=term if granted else self.term, granted=granted, pre_vote=pre_vote)
         self.send_after_sync(peer, answer)
 
-    def _is_up_to_date(self, message: Message) -> bool:
+    def _is_up_to_date(self, message: RequestVote) -> bool:
         """Whether the candidate's log is at least as up to date as ours (paper, 5.4.1)."""
-        candidate = (message["last_log_term"], message["last_log_index"])
+        candidate = (message.last_log_term, message.last_log_index)
         return candidate >= (self.log.last_term, self.log.last_index)
 
-    def _gives_way(self, peer: str, message: Message) -> bool:
+    def _gives_way(self, peer: str, message: RequestVote) -> bool:
         """Whether this node lets another candidate win the pre-vote.
 
         If two nodes with equal logs start an early election at once, the one with the higher id
@@ -453,7 +461,7 @@ class Raft:
         the other nodes may not know yet that the leader's process has ended.
         """
         insists = self._pre_voting and self._insists
-        candidate = (message["last_log_term"], message["last_log_index"])
+        candidate = (message.last_log_term, message.last_log_index)
         equal = candidate == (self.log.last_term, self.log.last_index)
         if insists and equal and self.node_id < peer:
             return False
@@ -463,7 +471,7 @@ class Raft:
             self._votes = set()
         return True
 
-    def _ask_again(self, message: Message) -> None:
+    def _ask_again(self, message: RequestVote) -> None:
         """Repeats the pre-vote of an early election when a candidate with an older log appears.
 
         That candidate may have refused this node before it knew that the leader's process had
@@ -527,10 +535,10 @@ class Raft:
             self._transfer_until = min(self._transfer_until, patience)
         if self.lag(target) == 0:
             self._transfer_told = True
-            self.send_after_sync(target, {"type": "timeout_now", "term": self.term})
+            self.send_after_sync(target, TimeoutNow(term=self.term))
 
-    def _on_timeout_now(self, peer: str, message: Message) -> None:
-        if message["term"] == self.term and peer == self.leader_id:
+    def _on_timeout_now(self, peer: str, message: TimeoutNow) -> None:
+        if message.term == self.term and peer == self.leader_id:
             self._start_election(transfer=True)
 
     # -- the leader (paper, 5.3 and 5.4.2) -----------------------------------------------------
@@ -641,52 +649,51 @@ class Raft:
             entries = self.log.entries(prev_index + 1, self.settings.bounds.message_bytes)
             # Many tiny entries can fit into the byte limit but exceed the item limit.
             entries = entries[: min(LIST_ITEMS_MAX, last_index - prev_index)]
-        message: Message = {
-            "type": "append_entries",
-            "term": term,
-            "prev_index": prev_index,
-            "prev_term": prev_term,
-            "commit_index": commit_index,
-            "read_round": self.read_round,
-            "entries": [[entry.term, entry.command] for entry in entries],
-        }
+        message = AppendEntries(
+            term=term,
+            prev_index=prev_index,
+            prev_term=prev_term,
+            commit_index=commit_index,
+            read_round=self.read_round,
+            entries=[(entry.term, entry.command) for entry in entries],
+        )
         size = sum(len(entry.command) for entry in entries)
         self._last_append = _Append(place, message, prev_index + len(entries), size)
         return self._last_append
 
-    def _on_append_result(self, peer: str, message: Message) -> None:
-        term = message["term"]
+    def _on_append_result(self, peer: str, message: AppendResult) -> None:
+        term = message.term
         if term > self.term:
             self.become_follower(term, None)
         progress = self.progress.get(peer)
         if term != self.term or not self.is_leader or progress is None:
             return
         progress.answered_at = self.now
-        self.cluster_time.heard(peer, message["clock_ms"])
-        progress.read_round = max(progress.read_round, message["read_round"])
-        if message["success"]:
-            if message["index"] > self.log.last_index:
+        self.cluster_time.heard(peer, message.clock_ms)
+        progress.read_round = max(progress.read_round, message.read_round)
+        if message.success:
+            if message.index > self.log.last_index:
                 raise InvariantViolation(
-                    f"{peer} acknowledged entry {message['index']}, "
+                    f"{peer} acknowledged entry {message.index}, "
                     f"and this leader's log ends at {self.log.last_index}"
                 )
-            progress.acknowledged(message["index"])
+            progress.acknowledged(message.index)
             return
-        if progress.has_lost(message["index"]):
+        if progress.has_lost(message.index):
             _log.warning("replication.entries.lost", peer=peer, acknowledged=progress.match)
             progress.forget()
-        progress.rejected(message["index"], self._agreeing_index(message) + 1)
+        progress.rejected(message.index, self._agreeing_index(message) + 1)
 
-    def _agreeing_index(self, message: Message) -> int:
+    def _agreeing_index(self, message: AppendResult) -> int:
         """The last entry that may match the follower's log, from the hint in its rejection.
 
         The hint is the follower's last entry, at or before the rejected one, whose term is not
         newer than the term that we sent. We skip back over our entries with a newer term than that.
         """
-        index: int = min(message["hint_index"], self.log.last_index)
+        index = min(message.hint_index, self.log.last_index)
         while index >= self.log.first_index:
             term = self.log.term_at(index)
-            if term is None or term <= message["hint_term"]:
+            if term is None or term <= message.hint_term:
                 break
             index -= 1
         return index
@@ -710,24 +717,24 @@ class Raft:
 
     # -- the follower (paper, 5.3) -------------------------------------------------------------
 
-    def _on_append_entries(self, peer: str, message: Message) -> None:
-        if message["term"] < self.term:
-            self._answer_append(peer, message, success=False, index=message["prev_index"])
+    def _on_append_entries(self, peer: str, message: AppendEntries) -> None:
+        if message.term < self.term:
+            self._answer_append(peer, message, success=False, index=message.prev_index)
             return
-        self.follow(peer, message["term"])
-        self.announced_index = max(self.announced_index, message["commit_index"])
-        prev_index, entries = message["prev_index"], message["entries"]
+        self.follow(peer, message.term)
+        self.announced_index = max(self.announced_index, message.commit_index)
+        prev_index, entries = message.prev_index, message.entries
         if prev_index <= self.commit_index:
             # The leader has every entry that is committed here (leader completeness). Entries
             # before the beginning of our log are committed, too.
             known = self.commit_index - prev_index
-            terms = [message["prev_term"], *(term for term, _ in entries[:known])]
+            terms = [message.prev_term, *(term for term, _ in entries[:known])]
             self._check_committed(prev_index, terms)
             if len(entries) <= known:
                 self._verified(peer, self.commit_index, message)
                 return
             prev_index, entries = self.commit_index, entries[known:]
-        elif self.log.term_at(prev_index) != message["prev_term"]:
+        elif self.log.term_at(prev_index) != message.prev_term:
             self._reject(peer, message)
             return
         self._store(prev_index, entries)
@@ -754,19 +761,19 @@ class Raft:
                     f"and the leader has it with term {term}"
                 )
 
-    def _reject(self, peer: str, message: Message) -> None:
+    def _reject(self, peer: str, message: AppendEntries) -> None:
         """Rejects the entries, with a hint that skips a whole term (paper, end of 5.3)."""
-        index = min(message["prev_index"], self.log.last_index)
+        index = min(message.prev_index, self.log.last_index)
         while index > self.commit_index:
             term = self.log.term_at(index)
-            if term is not None and term <= message["prev_term"]:
+            if term is not None and term <= message.prev_term:
                 break
             index -= 1
         self._answer_append(
             peer,
             message,
             success=False,
-            index=message["prev_index"],
+            index=message.prev_index,
             hint=(index, self.log.term_at(index) or 0),
         )
 
@@ -796,32 +803,30 @@ class Raft:
         if self.memberships.truncate(index):
             self._connect_peers()
 
-    def _verified(self, peer: str, index: int, message: Message) -> None:
+    def _verified(self, peer: str, index: int, message: AppendEntries) -> None:
         """Acknowledges entries: our log matches the leader's up to `index`."""
         self.verified_index = max(self.verified_index, index)
         self._answer_append(peer, message, success=True, index=index)
-        self.set_commit(min(message["commit_index"], self.verified_index))
+        self.set_commit(min(message.commit_index, self.verified_index))
 
     def _answer_append(
         self,
         peer: str,
-        message: Message,
+        message: AppendEntries,
         *,
         success: bool,
         index: int,
         hint: tuple[int, int] = (0, 0),
     ) -> None:
-        answer: Message = {
-            "type": "append_result",
-            "term": self.term,
-            "success": success,
-            "index": index,
-            "hint_index": hint[0],
-            "hint_term": hint[1],
-            # Read rounds belong to one term: an answer to an earlier leader confirms nothing.
-            "read_round": message["read_round"] if message["term"] == self.term else 0,
-            "clock_ms": self.cluster_time.wall_clock_ms(),
-        }
+        answer = AppendResult(
+            term=self.term,
+            success=success,
+            index=index,
+            hint_index=hint[0],
+            hint_term=hint[1],
+            read_round=message.read_round if message.term == self.term else 0,
+            clock_ms=self.cluster_time.wall_clock_ms(),
+        )
         self.send_after_sync(peer, answer)
 
     def installed(self, index: int) -> None:
@@ -966,14 +971,14 @@ class Raft:
         the leader or its present address.
         """
         address = next((each.raft_address for each in self.connections.greetings_of(peer)), "")
-        report: Message = {"type": "non_member", "node_id": peer, "raft_address": address}
+        report = NonMember(node_id=peer, raft_address=address)
         if self.is_leader:
             self._on_non_member(self.node_id, report)
         elif self.leader_id is not None:
             self.send(self.leader_id, report)
 
-    def _on_non_member(self, peer: str, message: Message) -> None:
-        node_id, address = message["node_id"], message["raft_address"]
+    def _on_non_member(self, peer: str, message: NonMember) -> None:
+        node_id, address = message.node_id, message.raft_address
         if not self.is_leader or self.membership.get(peer) is None:
             return
         if self.membership.get(node_id) is None and node_id not in self.departing:

@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from namestore.engine import BarrierDone
 from namestore.errors import NamestoreError, Overloaded, ShuttingDown
 from namestore.logs import get_logger
+from namestore.raft.messages import ReadRequest, ReadResult, RequestNumbers, Status
 from namestore.raft.raft import Raft
-from namestore.raft.transport.messages import DECIDED, NOT_LEADING, Message, RequestNumbers
 
 _log = get_logger(__name__)
 
@@ -111,7 +111,7 @@ class ReadIndex:
         leader_id = self._raft.leader_id
         if leader_id is not None and self._raft.connections.is_connected(leader_id):
             number = self._numbers.next()
-            self._raft.send(leader_id, {"type": "read_index", "request": number})
+            self._raft.send(leader_id, ReadRequest(request=number))
             self._asked[number] = (now, list(self._waiting))
             self._waiting.clear()
 
@@ -159,46 +159,40 @@ class ReadIndex:
             if read.origin is None:
                 self._applying.append(read)
             else:
-                self._send_result(*read.origin, DECIDED, read.index)
+                self._send_result(*read.origin, Status.DECIDED, read.index)
         if self._waiting and not self._confirming:
             self._begin_round(now)
 
-    def on_read_index(self, peer: str, message: Message) -> None:
+    def on_read_index(self, peer: str, message: ReadRequest) -> None:
         """Handles a follower's request for the index that its reads must wait for."""
-        origin = (peer, message["request"])
+        origin = (peer, message.request)
         if not self._raft.is_leader:
-            self._send_result(*origin, NOT_LEADING, 0)
+            self._send_result(*origin, Status.NOT_LEADING, 0)
             return
         patience = 2 * self._raft.settings.timing.election_max
         self._waiting.append(Read(self._clock() + patience, origin=origin))
 
-    def _send_result(self, peer: str, number: int, status: int, index: int) -> None:
-        message: Message = {
-            "type": "read_index_result",
-            "request": number,
-            "term": self._raft.term,
-            "status": status,
-            "index": index,
-        }
+    def _send_result(self, peer: str, number: int, status: Status, index: int) -> None:
+        message = ReadResult(request=number, term=self._raft.term, status=status, index=index)
         self._raft.send(peer, message)
 
     # -- on a follower ----------------------------------------------------------------------
 
-    def on_read_index_result(self, peer: str, message: Message) -> None:
+    def on_read_index_result(self, peer: str, message: ReadResult) -> None:
         """Handles the leader's answer: an index, or that it does not lead."""
         raft = self._raft
-        _, batch = self._asked.pop(message["request"], (0.0, []))
-        if message["status"] != DECIDED:
+        _, batch = self._asked.pop(message.request, (0.0, []))
+        if message.status != Status.DECIDED:
             self._waiting.extend(read for read in batch if not read.answered)
             if peer == raft.leader_id and batch:  # wait for a new leader; do not ask this one again
                 raft.become_follower(raft.term, None)
             return
-        if raft.verified_with == (message["term"], peer) and message["term"] == raft.term:
+        if raft.verified_with == (message.term, peer) and message.term == raft.term:
             # All entries up to that index are committed. On this node that includes only the
             # entries known to match the leader's log.
-            raft.set_commit(min(message["index"], raft.verified_index))
+            raft.set_commit(min(message.index, raft.verified_index))
         for read in batch:
-            read.index = message["index"]
+            read.index = message.index
             self._applying.append(read)
 
     # -- retries and timeouts -----------------------------------------------------------------

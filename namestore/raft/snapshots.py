@@ -17,10 +17,16 @@ from collections.abc import Callable
 
 from namestore.errors import InvariantViolation
 from namestore.logs import get_logger
+from namestore.raft.messages import (
+    SnapshotChunk,
+    SnapshotDamaged,
+    SnapshotFetch,
+    SnapshotOffer,
+    SnapshotResult,
+)
 from namestore.raft.progress import Phase
 from namestore.raft.raft import Raft
 from namestore.raft.settings import Settings
-from namestore.raft.transport.messages import Message
 from namestore.storage.interfaces import Checkpoint, CheckpointFile
 
 # The share of the Raft thread's time for marking the log, and the longest interval between marks.
@@ -218,55 +224,53 @@ class SnapshotSender:
 
         self._settings.seams.background(offer.checkpoint.files, listed)
 
-    def _message(self, offer: _Offer) -> Message:
+    def _message(self, offer: _Offer) -> SnapshotOffer:
         meta = offer.checkpoint.meta
-        return {
-            "type": "snapshot_offer",
-            "term": self._raft.term,
-            "snapshot_id": offer.snapshot_id,
-            "last_index": meta.applied_index,
-            "last_term": meta.applied_term,
-            "files": [list(file) for file in offer.files or ()],
-        }
+        return SnapshotOffer(
+            term=self._raft.term,
+            snapshot_id=offer.snapshot_id,
+            last_index=meta.applied_index,
+            last_term=meta.applied_term,
+            files=offer.files or (),
+        )
 
-    def on_fetch(self, peer: str, message: Message) -> None:
+    def on_fetch(self, peer: str, message: SnapshotFetch) -> None:
         """Handles a follower's request for a piece of a file."""
         offer, files = self._offer, self._offer.files if self._offer else None
-        if offer is None or files is None or message["snapshot_id"] != offer.snapshot_id:
+        if offer is None or files is None or message.snapshot_id != offer.snapshot_id:
             return
-        file, offset = message["file"], message["offset"]
+        file, offset = message.file, message.offset
         if file >= len(files) or offset >= files[file].size:
             return
         offer.used_at = offer.told_at[peer] = self._clock()
-        length = min(message["length"], self._settings.bounds.chunk_bytes)
+        length = min(message.length, self._settings.bounds.chunk_bytes)
         data = offer.checkpoint.read(file, offset, length)
-        chunk: Message = {
-            "type": "snapshot_chunk",
-            "term": self._raft.term,
-            "snapshot_id": offer.snapshot_id,
-            "file": file,
-            "offset": offset,
-            "data": data,
-            "crc": zlib.crc32(data),
-        }
+        chunk = SnapshotChunk(
+            term=self._raft.term,
+            snapshot_id=offer.snapshot_id,
+            file=file,
+            offset=offset,
+            data=data,
+            crc=zlib.crc32(data),
+        )
         self._raft.send(peer, chunk)
 
-    def on_result(self, peer: str, message: Message) -> None:
+    def on_result(self, peer: str, message: SnapshotResult) -> None:
         """Handles a follower's report that it has installed the snapshot, or is still verifying."""
         raft = self._raft
         progress = raft.progress.get(peer)
-        if message["term"] != raft.term or not raft.is_leader or progress is None:
+        if message.term != raft.term or not raft.is_leader or progress is None:
             return
         progress.answered_at = self._clock()
-        if message["installed"]:
-            if message["last_index"] > raft.log.last_index:
+        if message.installed:
+            if message.last_index > raft.log.last_index:
                 raise InvariantViolation(f"{peer} has more committed entries than its leader")
             self._complained.pop(peer, None)
-            progress.installed(message["last_index"])
+            progress.installed(message.last_index)
         elif self._offer is not None:
             self._offer.used_at = self._clock()
 
-    def on_damaged(self, peer: str, message: Message) -> None:
+    def on_damaged(self, peer: str, message: SnapshotDamaged) -> None:
         """Handles a follower's report that the checksums of its files do not match.
 
         The first report of each follower withdraws the checkpoint, and the other followers must
@@ -276,7 +280,7 @@ class SnapshotSender:
         released as idle.
         """
         offer = self._offer
-        if offer is None or not offer.files or message["snapshot_id"] != offer.snapshot_id:
+        if offer is None or not offer.files or message.snapshot_id != offer.snapshot_id:
             return
         if peer in self._complained:
             offer.refused_by.add(peer)
@@ -291,11 +295,11 @@ class SnapshotSender:
 class _Arrival:
     """A snapshot that this follower is fetching."""
 
-    def __init__(self, leader_id: str, message: Message) -> None:
+    def __init__(self, leader_id: str, message: SnapshotOffer) -> None:
         self.leader_id = leader_id
-        self.snapshot_id: bytes = message["snapshot_id"]
-        self.last_index: int = message["last_index"]
-        self.last_term: int = message["last_term"]
+        self.snapshot_id = message.snapshot_id
+        self.last_index = message.last_index
+        self.last_term = message.last_term
         self.asked_at = -math.inf
         self.patience = _PIECE_S
         self.verifying = False
@@ -341,27 +345,27 @@ class SnapshotReceiver:
         if self._arrival is not None and self._arrival.leader_id == peer:
             self._arrival.asked_at = -math.inf
 
-    def on_offer(self, peer: str, message: Message) -> None:
+    def on_offer(self, peer: str, message: SnapshotOffer) -> None:
         """Handles a snapshot offer, which the leader repeats."""
         raft, arrival = self._raft, self._arrival
-        if message["term"] < raft.term:
+        if message.term < raft.term:
             return
-        raft.follow(peer, message["term"])
-        if message["last_index"] <= raft.commit_index:
-            self._answer(peer, message["snapshot_id"], installed=True)
+        raft.follow(peer, message.term)
+        if message.last_index <= raft.commit_index:
+            self._answer(peer, message.snapshot_id, installed=True)
             return
         if arrival is not None and arrival.verifying:
             self._answer(peer, arrival.snapshot_id, installed=False)
             return
-        if arrival is not None and arrival.snapshot_id == message["snapshot_id"]:
+        if arrival is not None and arrival.snapshot_id == message.snapshot_id:
             if arrival.leader_id == peer and self._clock() - arrival.asked_at < arrival.patience:
                 return  # the requested piece may still be on its way over a slow link
             arrival.leader_id = peer
             arrival.patience *= 2
         else:
-            files = [CheckpointFile(*file) for file in message["files"]]
-            self._incoming.begin(message["snapshot_id"], files)
-            _log.info("snapshot.fetch.started", index=message["last_index"], leader=peer)
+            files = [CheckpointFile(*file) for file in message.files]
+            self._incoming.begin(message.snapshot_id, files)
+            _log.info("snapshot.fetch.started", index=message.last_index, leader=peer)
             self._arrival = _Arrival(peer, message)
         self._fetch_next()
 
@@ -378,24 +382,23 @@ class SnapshotReceiver:
             return
         arrival.asked_at = self._clock()
         file, offset, left = wanted
-        request: Message = {
-            "type": "snapshot_fetch",
-            "term": self._raft.term,
-            "snapshot_id": arrival.snapshot_id,
-            "file": file,
-            "offset": offset,
-            "length": min(left, self._piece_bytes, self._settings.bounds.chunk_bytes),
-        }
+        request = SnapshotFetch(
+            term=self._raft.term,
+            snapshot_id=arrival.snapshot_id,
+            file=file,
+            offset=offset,
+            length=min(left, self._piece_bytes, self._settings.bounds.chunk_bytes),
+        )
         self._raft.send(arrival.leader_id, request)
 
-    def on_chunk(self, peer: str, message: Message) -> None:
+    def on_chunk(self, peer: str, message: SnapshotChunk) -> None:
         """Handles a piece of a file."""
         arrival = self._arrival
-        if arrival is None or message["snapshot_id"] != arrival.snapshot_id:
+        if arrival is None or message.snapshot_id != arrival.snapshot_id:
             return
-        if zlib.crc32(message["data"]) != message["crc"] or not message["data"]:
+        if zlib.crc32(message.data) != message.crc or not message.data:
             return
-        if self._incoming.write(message["file"], message["offset"], message["data"]):
+        if self._incoming.write(message.file, message.offset, message.data):
             took = self._clock() - arrival.asked_at
             # After a disconnect the time of the request is unknown.
             arrival.patience = max(_PIECE_S, 2 * took) if took < math.inf else _PIECE_S
@@ -412,7 +415,7 @@ class SnapshotReceiver:
             self._arrival = None
         if not good:
             _log.warning("snapshot.fetch.failed", index=arrival.last_index, reason="checksum")
-            damaged = {"type": "snapshot_damaged", "snapshot_id": arrival.snapshot_id}
+            damaged = SnapshotDamaged(snapshot_id=arrival.snapshot_id)
             self._raft.send(arrival.leader_id, damaged)
             return
         if arrival.last_index > self._raft.commit_index:
@@ -441,11 +444,10 @@ class SnapshotReceiver:
         _log.info("snapshot.installed", index=arrival.last_index)
 
     def _answer(self, peer: str, snapshot_id: bytes, *, installed: bool) -> None:
-        answer: Message = {
-            "type": "snapshot_result",
-            "term": self._raft.term,
-            "snapshot_id": snapshot_id,
-            "last_index": self._raft.commit_index,
-            "installed": installed,
-        }
+        answer = SnapshotResult(
+            term=self._raft.term,
+            snapshot_id=snapshot_id,
+            last_index=self._raft.commit_index,
+            installed=installed,
+        )
         self._raft.send_after_sync(peer, answer)

@@ -13,7 +13,8 @@ from namestore.config import TlsConfig
 from namestore.errors import Unavailable
 from namestore.localcluster import LocalCluster
 from namestore.localcluster.files import tls_files
-from namestore.raft.transport.messages import Hello, greeting_frame
+from namestore.raft.messages import Hello
+from namestore.raft.transport.frames import greeting_frame
 from tests.support.callers import Load
 from tests.support.certificates import Authority
 from tests.support.cluster import SERVE_SECONDS, finish, role_ids, running_cluster

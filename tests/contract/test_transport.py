@@ -13,8 +13,9 @@ from pysyncobj.node import Node
 
 from namestore.config import TlsConfig
 from namestore.errors import ConfigError
+from namestore.raft.messages import SnapshotChunk, TimeoutNow
 from namestore.raft.transport.connection import TransportLimits
-from namestore.raft.transport.messages import greeting_frame
+from namestore.raft.transport.frames import greeting_frame
 from namestore.raft.transport.sockets import SocketAddress, Sockets
 from tests.support.certificates import Authority
 from tests.support.transports import Stage, Station, hello_of
@@ -27,20 +28,12 @@ def tls(request: pytest.FixtureRequest, authority: Authority) -> Issue:
     return authority.issue if request.param == "tls" else None
 
 
-def removed(term: int) -> dict[str, object]:
-    return {"type": "timeout_now", "term": term}
+def removed(term: int) -> TimeoutNow:
+    return TimeoutNow(term=term)
 
 
-def chunk(offset: int, data: bytes) -> dict[str, object]:
-    return {
-        "type": "snapshot_chunk",
-        "term": 1,
-        "snapshot_id": b"s",
-        "file": 0,
-        "offset": offset,
-        "data": data,
-        "crc": 0,
-    }
+def chunk(offset: int, data: bytes) -> SnapshotChunk:
+    return SnapshotChunk(term=1, snapshot_id=b"s", file=0, offset=offset, data=data, crc=0)
 
 
 def test_messages_arrive_in_the_order_sent_in_both_directions(stage: Stage, tls: Issue) -> None:
@@ -101,7 +94,7 @@ def test_the_queue_of_a_blocked_peer_is_bounded(stage: Stage, tls: Issue) -> Non
     assert sent < 2_000
     assert not a.send("n2", chunk(sent, bytes(280_000)))
     stage.until(lambda: len(b.messages) == sent)
-    assert [message["offset"] for _, message in b.messages] == list(range(sent))
+    assert [message.offset for _, message in b.messages] == list(range(sent))
     assert a.send("n2", removed(1))
     assert a.changes == [("up", "n2")]
 

@@ -16,12 +16,13 @@ from pathlib import Path
 import msgpack
 import pytest
 
+from namestore.raft.messages import Ping, TimeoutNow, decode_accepted, encode
 from namestore.raft.transport.connection import TransportLimits
-from namestore.raft.transport.messages import ACCEPTED, PING_FRAME, encode, frame, greeting_frame
+from namestore.raft.transport.frames import PING_FRAME, frame, greeting_frame
 from tests.support.certificates import Authority
 from tests.support.transports import Stage, Station, assert_honest_peers_talk, hello_of
 
-MESSAGE = frame(encode({"type": "timeout_now", "term": 66}))
+MESSAGE = frame(encode(TimeoutNow(term=66)))
 HELLO = msgpack.unpackb(greeting_frame(hello_of("n9"))[4:-4])
 
 
@@ -179,7 +180,8 @@ def test_unknown_connections_cannot_lock_out_a_peer(
 
 
 def test_only_listening_links_carry_messages_to_the_engine(stage: Stage) -> None:
-    assert ACCEPTED.decode(b"\x91\x03") == {"type": "ping"}
+    """Each side accepts only the messages that the other side may send."""
+    assert decode_accepted(b"\x91\x03") == Ping()
     a, b = stage.pair()
     link = b.transport._acceptor.incoming["n1"]
     link.connection.queue(MESSAGE)

@@ -24,13 +24,14 @@ from namestore.core.values import Decision, Verdict, decode_record
 from namestore.errors import NamestoreError
 from namestore.raft.admin import AdminRequest
 from namestore.raft.membership import Member, Membership
+from namestore.raft.messages import Hello, encode
 from namestore.raft.node import RaftNode, greeting
 from namestore.raft.proposals import Proposal
 from namestore.raft.read_index import Read
 from namestore.raft.settings import THIS_RELEASE, Bounds, Formats, Identity, Seams, Settings, Timing
-from namestore.raft.transport.messages import Hello, decode, encode
 from namestore.storage.data_dir import reconcile
 from tests.support.memory_stores import MemoryDisk, MemoryIncoming, MemoryLog, MemoryState
+from tests.support.messages import decode
 from tests.support.registry_driver import register
 
 # Longer than any election timeout of either engine's default settings.

@@ -8,10 +8,11 @@ from msgspec.structs import replace
 from namestore.core.commands import encode_command
 from namestore.engine import Step
 from namestore.errors import OutcomeUnknown, Overloaded, Unavailable
+from namestore.raft.messages import Forward, ForwardTraced
 from namestore.raft.proposals import Proposal
 from namestore.raft.settings import Bounds
-from namestore.raft.transport.messages import decode
 from tests.raft.cluster import UNJOINED, Answer, Cluster, led_by_a
+from tests.support.messages import decode
 from tests.support.registry_driver import register, register_all, register_each
 
 
@@ -134,7 +135,7 @@ def test_a_forward_is_counted_by_what_it_means() -> None:
     data = encode_command(register_each("r", *(f"n:{number}" for number in range(20))))
     long_head = b"\xdc\x00" + bytes((data[0] & 0x0F,)) + data[1:]
     for number, body in enumerate((data, long_head), 1):
-        message = {"type": "forward", "request": number, "timeout_ms": 1000, "commands": [body]}
+        message = Forward(request=number, timeout_ms=1000, commands=[body])
         cluster.engines["a"].proposals.on_forward("b", message)
     assert [proposal.names for proposal in cluster.engines["a"].proposals.incoming] == [20, 20]
 
@@ -152,7 +153,7 @@ def test_a_leader_says_what_took_how_long_if_it_can(is_new: bool) -> None:
     assert cluster.engines["b"].proposals.put(traced) is None
     cluster.turn("b")
     (forward,) = cluster.in_flight("b", "a")
-    assert decode(forward)["type"] == ("forward_traced" if is_new else "forward")
+    assert type(decode(forward)) is (ForwardTraced if is_new else Forward)
     cluster.pass_time(0.1)
     cluster.deliver("b", "a")
     cluster.pass_time(0.2)
@@ -173,4 +174,4 @@ def test_nothing_is_added_to_what_nobody_traces() -> None:
     cluster = led_by_a()
     cluster.write("b", "n:alice", "bob")
     cluster.turn("b")
-    assert [decode(each)["type"] for each in cluster.in_flight("b", "a")] == ["forward"]
+    assert [type(decode(each)) for each in cluster.in_flight("b", "a")] == [Forward]

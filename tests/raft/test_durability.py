@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import zlib
-from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from namestore.raft.messages import RequestVote, SnapshotChunk, SnapshotFetch, SnapshotOffer, encode
 from namestore.raft.settings import Bounds
-from namestore.raft.transport.messages import decode, encode
 from namestore.storage.interfaces import Checkpoint
 from tests.raft.cluster import Cluster, led_by_a
+from tests.support.messages import decode
 
 
 @pytest.mark.parametrize("turns", range(6))
@@ -54,7 +55,7 @@ def test_entries_behind_a_snapshot_are_kept() -> None:
     cluster.heal("a", "c")
     cluster.hear("c", "a", encode(_offer(checkpoint, cluster.engines["a"].raft.term)))
     for message in map(decode, cluster.take("c", "a")):
-        if message["type"] == "snapshot_fetch":
+        if isinstance(message, SnapshotFetch):
             cluster.hear("c", "a", encode(_chunk(checkpoint, message)))
     cluster.turn("c")
     assert engine.apply.applied_index == covered
@@ -62,21 +63,21 @@ def test_entries_behind_a_snapshot_are_kept() -> None:
     assert log.entries(covered + 1, 1) == cluster.disks["a"].log.entries(covered + 1, 1)
 
 
-def _offer(checkpoint: Checkpoint, term: int) -> dict[str, Any]:
-    return {
-        "type": "snapshot_offer",
-        "term": term,
-        "snapshot_id": b"by hand",
-        "last_index": checkpoint.meta.applied_index,
-        "last_term": checkpoint.meta.applied_term,
-        "files": [list(file) for file in checkpoint.files()],
-    }
+def _offer(checkpoint: Checkpoint, term: int) -> SnapshotOffer:
+    return SnapshotOffer(
+        term=term,
+        snapshot_id=b"by hand",
+        last_index=checkpoint.meta.applied_index,
+        last_term=checkpoint.meta.applied_term,
+        files=checkpoint.files(),
+    )
 
 
-def _chunk(checkpoint: Checkpoint, fetch: dict[str, Any]) -> dict[str, Any]:
-    data = checkpoint.read(fetch["file"], fetch["offset"], fetch["length"])
-    same = {key: fetch[key] for key in ("term", "snapshot_id", "file", "offset")}
-    return {"type": "snapshot_chunk", **same, "data": data, "crc": zlib.crc32(data)}
+def _chunk(checkpoint: Checkpoint, fetch: SnapshotFetch) -> SnapshotChunk:
+    data = checkpoint.read(fetch.file, fetch.offset, fetch.length)
+    return SnapshotChunk(
+        fetch.term, fetch.snapshot_id, fetch.file, fetch.offset, data, zlib.crc32(data)
+    )
 
 
 def test_an_emptied_node_does_not_vote_under_its_identity() -> None:
@@ -107,10 +108,9 @@ def test_a_vote_outlives_every_crash() -> None:
     cluster.restart("b")
     assert (cluster.engines["b"].raft.term, cluster.engines["b"].raft.voted_for) == (1, "a")
     assert cluster.take("b", "c") == []
-    fields = {"last_log_index": 9, "last_log_term": 1, "pre_vote": False, "transfer": True}
-    cluster.hear("b", "c", encode({"type": "request_vote", "term": 1, **fields}))
+    cluster.hear("b", "c", encode(RequestVote(1, 9, 1, pre_vote=False, transfer=True)))
     (answer,) = cluster.take("b", "c")
-    assert decode(answer)["granted"] is False
+    assert decode(answer).granted is False
 
 
 def _lagging(divergent: bool) -> Cluster:
@@ -150,13 +150,13 @@ def test_a_snapshot_arrives_whole_or_not_at_all(harm: str, divergent: bool) -> N
         cluster.talk("a", "c")
         if _is_chunk(cluster.in_flight("a", "c")):
             break
-    chunks = [m for m in cluster.take("a", "c") if decode(m)["type"] == "snapshot_chunk"]
+    chunks = [m for m in cluster.take("a", "c") if isinstance(decode(m), SnapshotChunk)]
     assert chunks
     if harm == "lost":
         cluster.cut("a", "c")
         cluster.heal("a", "c")
     elif harm == "damaged":
-        cluster.put("a", "c", [encode(decode(chunks[0]) | {"data": b"?" * 200})])
+        cluster.put("a", "c", [encode(replace(decode(chunks[0]), data=b"?" * 200))])
     else:
         cluster.crash("c")
         cluster.restart("c")
@@ -172,4 +172,4 @@ def test_a_snapshot_arrives_whole_or_not_at_all(harm: str, divergent: bool) -> N
 
 
 def _is_chunk(messages: list[bytes]) -> bool:
-    return any(decode(message)["type"] == "snapshot_chunk" for message in messages)
+    return any(isinstance(decode(message), SnapshotChunk) for message in messages)

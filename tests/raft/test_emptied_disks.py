@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from namestore.raft.admin import Remove
-from namestore.raft.transport.messages import decode
+from namestore.raft.messages import AppendEntries
 from tests.raft.cluster import Cluster
+from tests.support.messages import decode
 
 
 def test_an_old_greeting_does_not_start_a_second_cluster() -> None:
@@ -72,7 +73,7 @@ def test_an_emptied_node_is_dropped_before_it_is_asked_for_its_vote() -> None:
 
 def _has_entries(message: Any) -> bool:
     told = decode(message)
-    return told["type"] == "append_entries" and bool(told["entries"])
+    return isinstance(told, AppendEntries) and bool(told.entries)
 
 
 def test_a_vote_is_that_of_a_disk_where_a_cluster_begins() -> None:

@@ -12,9 +12,9 @@ from namestore.errors import ChangeUnderWay, NoLeader, NoQuorum, OutcomeUnknown
 from namestore.raft.admin import Add, Remove
 from namestore.raft.membership import Member, Membership
 from namestore.raft.settings import Bounds
-from namestore.raft.transport.messages import decode
 from tests.raft.cluster import Cluster, led_by_a
 from tests.support.memory_files import Killed
+from tests.support.messages import decode
 
 
 def _one_voter() -> Cluster:
@@ -67,7 +67,7 @@ def test_a_leader_by_its_own_vote_speaks_after_it_is_durable() -> None:
     cluster.write("a", "n:alice", "bob")
     with patch.object(log, "sync", fail), pytest.raises(Killed):
         cluster.turn("a", campaign=True)
-    spoken = {decode(message)["term"] for message in cluster.in_flight("a", "b")}
+    spoken = {decode(message).term for message in cluster.in_flight("a", "b")}
     assert all(term <= log.durable_vote[0] for term in spoken)
 
 

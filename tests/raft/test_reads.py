@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
+from msgspec.structs import replace
 
-from namestore.raft.transport.messages import encode
+from namestore.raft.messages import AppendEntries, encode
 from tests.raft.cluster import UNJOINED, Cluster, led_by_a
 
 
@@ -56,7 +55,7 @@ def test_a_late_message_of_a_leaders_earlier_process_confirms_no_read() -> None:
     for _ in range(5):
         cluster.read("a")
         cluster.flush()
-    late = encode(_append(cluster, "a") | {"read_round": 1000})
+    late = encode(replace(_append(cluster, "a"), read_round=1000))
     cluster.crash("a")
     cluster.restart("a")
     cluster.elect("a")
@@ -72,15 +71,14 @@ def test_a_late_message_of_a_leaders_earlier_process_confirms_no_read() -> None:
     assert answer.heard == []
 
 
-def _append(cluster: Cluster, leader: str) -> dict[str, Any]:
+def _append(cluster: Cluster, leader: str) -> AppendEntries:
     """A heartbeat of that leader, as it stands."""
     log = cluster.disks[leader].log
-    return {
-        "type": "append_entries",
-        "term": log.term,
-        "prev_index": log.last_index,
-        "prev_term": log.last_term,
-        "commit_index": log.last_index,
-        "read_round": 0,
-        "entries": [],
-    }
+    return AppendEntries(
+        term=log.term,
+        prev_index=log.last_index,
+        prev_term=log.last_term,
+        commit_index=log.last_index,
+        read_round=0,
+        entries=[],
+    )

@@ -7,9 +7,10 @@ import pytest
 from namestore.core.commands import Register, Release, encode_command
 from namestore.errors import InvalidRequest
 from namestore.raft import snapshots
+from namestore.raft.messages import ForwardResult, SnapshotChunk, Status
 from namestore.raft.settings import Bounds
-from namestore.raft.transport.messages import LOST, decode
 from tests.raft.cluster import Cluster, led_by_a
+from tests.support.messages import decode
 from tests.support.registry_driver import register
 
 
@@ -53,8 +54,8 @@ def test_a_leader_whose_caller_gave_up_does_not_say_that_another_one_leads() -> 
     cluster.turn("a")
     assert cluster.leads("a")
     told = [decode(message) for message in cluster.in_flight("a", "b")]
-    said = [message["status"] for message in told if message["type"] == "forward_result"]
-    assert said == [LOST]
+    said = [message.status for message in told if isinstance(message, ForwardResult)]
+    assert said == [Status.LOST]
 
 
 def _wish(number: int) -> Register:
@@ -98,8 +99,8 @@ def _catch_up_slowly(cluster: Cluster, bytes_per_s: int, seconds_max: int) -> li
         while (link := cluster.in_flight("a", "c")) and room >= len(link[0]):
             room -= len(link[0])
             told = decode(link[0])
-            if told["type"] == "snapshot_chunk":
-                pieces.append(told["offset"])
+            if isinstance(told, SnapshotChunk):
+                pieces.append(told.offset)
             cluster.deliver("a", "c", 1)
         for source, target in sorted(cluster.links.keys() - {("a", "c")}):
             cluster.deliver(source, target)

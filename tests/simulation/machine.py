@@ -11,15 +11,16 @@ import random
 from collections.abc import Callable
 from typing import Any
 
+from msgspec.structs import asdict
 from pysyncobj.node import Node
 
 from namestore.errors import DiskDamaged, DiskFailed, NamestoreError, OutcomeUnknown, Unavailable
 from namestore.raft import node
 from namestore.raft.admin import AdminRequest, Transfer
 from namestore.raft.membership import Member, Membership
+from namestore.raft.messages import Hello, Message, VoteResult, encode
 from namestore.raft.raft import Raft
 from namestore.raft.settings import Identity, Seams, Settings, Timing
-from namestore.raft.transport.messages import Hello, decode, encode
 from namestore.storage.data_dir import reconcile
 from namestore.storage.errors import REMEDY
 from namestore.storage.wal import WalLimits
@@ -33,6 +34,7 @@ from tests.simulation.world import World
 from tests.support.history import Operation
 from tests.support.memory_files import Killed
 from tests.support.memory_stores import MemoryIncoming, MemoryLog, MemoryState
+from tests.support.messages import decode, kind_of
 from tests.support.stubs import error_from_rpc
 
 _TURN_EVERY_MIN_S = 0.0005
@@ -97,26 +99,30 @@ class Machine:
 
     # -- messages ---------------------------------------------------------------------------
 
-    def packed(self, message: dict[str, Any]) -> bytes:
+    def packed(self, message: Message) -> bytes:
         return encode(message)
 
-    def unpacked(self, data: Any) -> dict[str, Any]:
+    def unpacked(self, data: Any) -> Any:
         return decode(data)
 
-    def saying(self, target: str, message: dict[str, Any]) -> None:
+    def saying(self, target: str, message: Message) -> None:
         """Reports each outgoing message to the trace and the watch."""
         if self.world.trace is not None:
             shown = ", ".join(
                 f"{key} {f'[{len(value)}]' if key in _TABLE else _short(value)}"
-                for key, value in message.items()
-                if key != "type"
+                for key, value in asdict(message).items()
             )
-            self.world.say(f"{self.node_id} -> {target}: {message['type']}: {shown}")
+            self.world.say(f"{self.node_id} -> {target}: {kind_of(message)}: {shown}")
         self.watch.said(self, target, message)
 
-    def sent(self, message: dict[str, Any]) -> None:
+    def sent(self, message: Message) -> None:
         """Called after a message was sent. Some processes are killed at this point."""
-        if self.dies_voting and message.get("granted") and not message["pre_vote"]:
+        if (
+            self.dies_voting
+            and isinstance(message, VoteResult)
+            and message.granted
+            and not message.pre_vote
+        ):
             self.dies_voting = False
             self._back_soon = True
             self.world.say(f"{self.node_id} is killed having voted")

@@ -18,15 +18,13 @@ from namestore.core.state_machine import apply_entry
 from namestore.raft.admin import Admin
 from namestore.raft.apply import Applier
 from namestore.raft.membership import Membership, MembershipLog
+from namestore.raft.messages import AppendEntries, AppendResult, Message, ReadResult, RequestVote
 from namestore.raft.node import RaftNode
 from namestore.raft.proposals import Proposal, Proposals
 from namestore.raft.raft import KIND_COMMANDS, Raft
 from namestore.raft.read_index import ReadIndex
 from namestore.raft.snapshots import LogCompaction, SnapshotReceiver
 from namestore.storage.interfaces import LogEntry
-
-Message = dict[str, Any]
-
 
 # -- durability -------------------------------------------------------------------------------
 
@@ -104,8 +102,8 @@ class ShortensTooEarly(LogCompaction):
 class VotesTwice(Raft):
     """A follower votes for every candidate of a term."""
 
-    def _on_request_vote(self, peer: str, message: Message) -> None:
-        if not message["pre_vote"] and not self.is_candidate and not self.is_leader:
+    def _on_request_vote(self, peer: str, message: RequestVote) -> None:
+        if not message.pre_vote and not self.is_candidate and not self.is_leader:
             _forget_vote(self)
         super()._on_request_vote(peer, message)
 
@@ -113,16 +111,16 @@ class VotesTwice(Raft):
 class VotesForAnyLog(Raft):
     """A node votes for candidates that lack entries."""
 
-    def _is_up_to_date(self, message: Message) -> bool:
+    def _is_up_to_date(self, message: RequestVote) -> bool:
         return True
 
 
 class TrustsOldLeader(Raft):
     """A follower accepts entries from the leader of an older term."""
 
-    def _on_append_entries(self, peer: str, message: Message) -> None:
-        if message["term"] < self.term and not self.is_leader:
-            message = message | {"term": self.term}
+    def _on_append_entries(self, peer: str, message: AppendEntries) -> None:
+        if message.term < self.term and not self.is_leader:
+            message = structs.replace(message, term=self.term)
         super()._on_append_entries(peer, message)
 
 
@@ -140,9 +138,9 @@ class EndedNeedNotAgree(Raft):
 class CountsOldAnswers(Raft):
     """The leader counts acknowledgements from an older term."""
 
-    def _on_append_result(self, peer: str, message: Message) -> None:
-        if message["term"] < self.term:
-            message = message | {"term": self.term}
+    def _on_append_result(self, peer: str, message: AppendResult) -> None:
+        if message.term < self.term:
+            message = structs.replace(message, term=self.term)
         super()._on_append_result(peer, message)
 
 
@@ -158,9 +156,9 @@ class CutsOnEveryAppend(Raft):
 class CutsCommitted(Raft):
     """A follower truncates its log at every append, even committed entries."""
 
-    def _on_append_entries(self, peer: str, message: Message) -> None:
-        after, log = message["prev_index"] + 1, self.log
-        if message["entries"] and log.first_index < after <= log.last_index:
+    def _on_append_entries(self, peer: str, message: AppendEntries) -> None:
+        after, log = message.prev_index + 1, self.log
+        if message.entries and log.first_index < after <= log.last_index:
             base: Any = log
             base.commit_index = after - 1
             log.truncate_from(after)
@@ -171,15 +169,15 @@ class CutsCommitted(Raft):
 class CommitsWhatItHas(Raft):
     """A follower applies the leader's commit index to entries that it has not compared."""
 
-    def _verified(self, peer: str, index: int, message: Message) -> None:
+    def _verified(self, peer: str, index: int, message: AppendEntries) -> None:
         super()._verified(peer, index, message)
-        self.set_commit(min(message["commit_index"], self.log.last_index))
+        self.set_commit(min(message.commit_index, self.log.last_index))
 
 
 class AcknowledgesWhatItHas(Raft):
     """A follower acknowledges its whole log instead of the compared part."""
 
-    def _verified(self, peer: str, index: int, message: Message) -> None:
+    def _verified(self, peer: str, index: int, message: AppendEntries) -> None:
         super()._verified(peer, self.log.last_index, message)
 
 
@@ -377,8 +375,8 @@ class ReadsTooEarly(ReadIndex):
 class ReadsUnapplied(ReadIndex):
     """A follower answers reads before it has applied the entries up to the leader's read index."""
 
-    def on_read_index_result(self, peer: str, message: Message) -> None:
-        super().on_read_index_result(peer, message | {"index": min(message["index"], 1)})
+    def on_read_index_result(self, peer: str, message: ReadResult) -> None:
+        super().on_read_index_result(peer, structs.replace(message, index=min(message.index, 1)))
 
 
 class SaysCertainlyNot(Proposals):

@@ -15,7 +15,7 @@ from typing import Any
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from namestore.raft.transport.messages import Hello
+from namestore.raft.messages import Hello, Message
 from tests.simulation.plan import LinkFaults
 from tests.simulation.world import World
 
@@ -272,7 +272,7 @@ class SimTransport(Transport):
         self.host.network.hang_up(self.host.node_id, node.id)
         self.host.network.shut_out(node.id, self.host.node_id)
 
-    def send(self, node: Node, message: dict[str, Any]) -> bool:
+    def send(self, node: Node, message: Message) -> bool:
         host = self.host
         if self.destroyed or not host.network.link(host.node_id, node.id).connected:
             return False

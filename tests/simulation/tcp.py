@@ -22,6 +22,7 @@ from typing import Any
 
 from pysyncobj.node import Node
 
+from namestore.raft.messages import Message
 from namestore.raft.transport.sockets import SocketAddress, Sockets
 from namestore.raft.transport.tcp import TcpTransport
 from tests.simulation.network import Link, Network
@@ -237,7 +238,7 @@ class WiredTransport(TcpTransport):
         """Whether there is data to read."""
         return bool(self._backlog) or self._sockets.something
 
-    def send(self, node: Node, message: dict[str, Any]) -> bool:
+    def send(self, node: Node, message: Message) -> bool:
         host = self.host
         if self.destroyed or not self.is_connected(node):
             return False

@@ -28,8 +28,16 @@ from namestore.core.values import StateMeta
 from namestore.engine import Role
 from namestore.errors import DiskDamaged, DiskFailed
 from namestore.raft.membership import decode_membership
+from namestore.raft.messages import AppendEntries, AppendResult, Message, RequestVote, VoteResult
 from namestore.raft.raft import KIND_MEMBERSHIP
 from namestore.storage.interfaces import LogEntry
+from tests.support.messages import kind_of
+
+_EARLIER = {
+    "read_request": "read_index",
+    "read_result": "read_index_result",
+    "admin_forward": "admin_request",
+}
 
 
 class Violation(AssertionError):
@@ -303,32 +311,35 @@ class Watch:
 
     # -- messages and callers ---------------------------------------------------------------
 
-    def said(self, host: Any, target: str, message: dict[str, Any]) -> None:
+    def said(self, host: Any, target: str, message: Message) -> None:
         """Called before a message is sent. The data that it reports must be durable."""
         self.messages += 1
-        kind, log, node_id = message["type"], host.log, host.node_id
-        self._note(kind, node_id, target, message.get("term"), message.get("index"))
-        if kind == "append_entries" and log.durable_vote[0] < message["term"]:
-            raise Violation("durable before said", f"{node_id} leads in term {message['term']}")
-        if kind not in ("append_result", "request_vote", "vote_result") or message.get("pre_vote"):
+        log, node_id = host.log, host.node_id
+        numbers = getattr(message, "term", None), getattr(message, "index", None)
+        self._note(_EARLIER.get(kind_of(message), kind_of(message)), node_id, target, *numbers)
+        if isinstance(message, AppendEntries) and log.durable_vote[0] < message.term:
+            raise Violation("durable before said", f"{node_id} leads in term {message.term}")
+        if not isinstance(message, AppendResult | RequestVote | VoteResult):
+            return
+        if not isinstance(message, AppendResult) and message.pre_vote:
             return
         term, vote = log.durable_vote
-        if term < message["term"]:
-            raise Violation("durable before said", f"{node_id} speaks in term {message['term']}")
+        if term < message.term:
+            raise Violation("durable before said", f"{node_id} speaks in term {message.term}")
         # With a newer durable term, the old term's data no longer binds the node, but still counts.
-        overtaken, self._terms[node_id] = term > message["term"], term
-        if kind == "append_result":
-            unsynced = message["success"] and log.durable_last_index < message["index"]
+        overtaken, self._terms[node_id] = term > message.term, term
+        if isinstance(message, AppendResult):
+            unsynced = message.success and log.durable_last_index < message.index
             if unsynced and not overtaken:
                 raise Violation("durable before said", f"{node_id} acknowledges unsynced entries")
-            if message["success"]:
-                disk, said = host.disk_id, (message["term"], message["index"])
+            if message.success:
+                disk, said = host.disk_id, (message.term, message.index)
                 self._acknowledged[disk] = max(said, self._acknowledged.get(disk, said))
-        elif kind == "request_vote":
+        elif isinstance(message, RequestVote):
             self.elections += 1
-            self._vote(host, message["term"], node_id, node_id if overtaken else vote)
-        elif message["granted"]:
-            self._vote(host, message["term"], target, target if overtaken else vote)
+            self._vote(host, message.term, node_id, node_id if overtaken else vote)
+        elif message.granted:
+            self._vote(host, message.term, target, target if overtaken else vote)
 
     def _vote(self, host: Any, term: int, given: str, durable: str | None) -> None:
         node_id, votes = host.node_id, self._votes.setdefault(term, {})

@@ -10,8 +10,8 @@ from pysyncobj.node import Node
 
 from namestore.config import TlsConfig
 from namestore.errors import ConfigError
+from namestore.raft.messages import Hello, TimeoutNow
 from namestore.raft.transport.connection import TransportLimits
-from namestore.raft.transport.messages import Hello
 from namestore.raft.transport.tcp import TcpTransport
 
 # Only ends tests that hang.
@@ -77,7 +77,7 @@ class Station:
 
     def terms(self, sender: str) -> list[int]:
         """Returns the terms of the messages from a sender, in order of arrival."""
-        return [message["term"] for node_id, message in self.messages if node_id == sender]
+        return [message.term for node_id, message in self.messages if node_id == sender]
 
 
 class Stage:
@@ -137,7 +137,7 @@ def assert_honest_peers_talk(stage: Stage, a: Station, b: Station) -> None:
     assert a.messages == []
     assert a.changes == [("up", "n2")]
     assert b.changes == [("up", "n1")]
-    assert a.send("n2", {"type": "timeout_now", "term": 7})
-    assert b.send("n1", {"type": "timeout_now", "term": 8})
+    assert a.send("n2", TimeoutNow(term=7))
+    assert b.send("n1", TimeoutNow(term=8))
     stage.until(lambda: a.messages and b.messages)
     assert (a.terms("n2"), b.terms("n1")) == ([8], [7])

@@ -25,19 +25,23 @@ from typing import Protocol
 from pysyncobj.node import Node
 
 from namestore.config import is_address
-from namestore.raft.transport.messages import (
-    ACCEPTED,
-    DIALED,
+from namestore.raft.messages import (
     MESSAGE_BYTES_MAX,
+    Hello,
+    MalformedMessage,
+    Message,
+    Ping,
+    Pong,
+    Refused,
+    decode_accepted,
+    decode_dialed,
+    decode_greeting,
+)
+from namestore.raft.transport.frames import (
     PING_FRAME,
     PONG_FRAME,
     FrameReader,
-    Hello,
     MalformedFrame,
-    MalformedMessage,
-    Message,
-    Refused,
-    decode_greeting,
     greeting_frame,
     printable,
     refusal_frame,
@@ -451,18 +455,18 @@ class Link:
             self._greet(body, now)
             return None
         try:
-            message = (DIALED if self.dialed else ACCEPTED).decode(body)
+            message = decode_dialed(body) if self.dialed else decode_accepted(body)
         except MalformedMessage as error:
             raise ConnectionLost(f"malformed message: {printable(str(error))}") from error
-        match message["type"]:
-            case "ping":
+        match message:
+            case Ping():
                 if self.connection.queued_bytes < _PONG_QUEUE_BYTES_MAX:
                     self.connection.queue(PONG_FRAME)
-            case "pong":
+            case Pong():
                 self._pinged = False
                 self._ping_due = now + self._limits.ping_interval_ms / 1000
-            case "refused":
-                raise PeerRefused(printable(message["reason"]))
+            case Refused():
+                raise PeerRefused(printable(message.reason))
             case _:
                 return message
         return None

@@ -19,6 +19,7 @@ from typing import Any
 from pysyncobj.node import Node
 
 from namestore.config import split_address
+from namestore.raft.messages import Hello
 from namestore.raft.transport.connection import (
     Connection,
     Link,
@@ -27,7 +28,6 @@ from namestore.raft.transport.connection import (
     Network,
     Phase,
 )
-from namestore.raft.transport.messages import Hello
 from namestore.raft.transport.sockets import (
     ConnectionLost,
     Resolver,

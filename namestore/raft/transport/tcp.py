@@ -23,7 +23,7 @@ from pysyncobj.transport import Transport
 
 from namestore.config import TlsConfig, split_address
 from namestore.logs import get_logger
-from namestore.raft.transport import messages
+from namestore.raft.messages import Hello, MalformedMessage, Message, encode
 from namestore.raft.transport.connection import (
     Connection,
     Gate,
@@ -36,7 +36,7 @@ from namestore.raft.transport.connection import (
     Refuse,
     TransportLimits,
 )
-from namestore.raft.transport.messages import HEADER, Hello, frame
+from namestore.raft.transport.frames import HEADER, frame
 from namestore.raft.transport.peers import Acceptor, Dialer, Listener, Peer, RateLimitedLog
 from namestore.raft.transport.sockets import ConnectionLost, Sockets
 from namestore.raft.transport.tls import node_certificate
@@ -161,7 +161,7 @@ class TcpTransport(Transport):
         self._left_at = self._due_at = clock()
         self._closed = False
         # The last message and its encoding. Usually the same message goes to several peers.
-        self._sent: tuple[messages.Message | None, bytes] = (None, b"")
+        self._sent: tuple[Message | None, bytes] = (None, b"")
 
     # -- for the node ------------------------------------------------------------------------
 
@@ -240,7 +240,7 @@ class TcpTransport(Transport):
         self._dialer.peers.pop(node.id, None)
         self._dialer.refusals.pop(node.id, None)
 
-    def send(self, node: Node, message: messages.Message) -> bool:
+    def send(self, node: Node, message: Message) -> bool:
         """Queues a message. Never blocks; `flush` or `poll` sends it.
 
         The caller must not change the message afterwards.
@@ -255,12 +255,12 @@ class TcpTransport(Transport):
         if link is None:
             return False
         if message is not self._sent[0]:
-            self._sent = message, messages.encode(message)
+            self._sent = message, encode(message)
         body = self._sent[1]
         body_bytes_max = self._limits.frame_bytes_max
         if len(body) > body_bytes_max:
-            raise messages.MalformedMessage(
-                f"{message['type']}: {len(body)} bytes, at most {body_bytes_max} may be sent"
+            raise MalformedMessage(
+                f"{type(message).__name__}: {len(body)} bytes, at most {body_bytes_max} may be sent"
             )
         queued_bytes = link.connection.queued_bytes + len(body) + HEADER.size
         if queued_bytes > self._limits.queue_bytes_max:

@@ -23,13 +23,17 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import Mock
 
+from msgspec.structs import asdict
+
+from namestore.raft import messages
 from namestore.raft.membership import Member, Membership
+from namestore.raft.messages import Message, RequestNumbers, VoteResult
 from namestore.raft.raft import KIND_COMMANDS, Raft
 from namestore.raft.read_index import Read, ReadIndex
 from namestore.raft.settings import Identity, Seams, Settings, Timing
-from namestore.raft.transport.messages import RequestNumbers
 from namestore.storage.interfaces import LogEntry
 from tests.support.memory_stores import MemoryIncoming, MemoryLog, MemoryState
+from tests.support.messages import kind_of
 
 _DEFAULTS: dict[str, dict[str, Any]] = {
     "request_vote": {"pre_vote": False, "transfer": False},
@@ -100,8 +104,7 @@ class _Player:
             self.raft.tick(self.now)
             for pre_vote in (True, False):
                 list(self._results())
-                message = _message("vote_result", {}) | {"pre_vote": pre_vote}
-                message["term"] = self.raft.term + pre_vote
+                message = VoteResult(self.raft.term + pre_vote, granted=True, pre_vote=pre_vote)
                 for peer in self.raft.peers[: self.raft.membership.quorum - 1]:
                     self.raft.step(peer, message, self.now)
         elif verb == "propose":
@@ -141,14 +144,14 @@ class _Player:
         raft = self.raft
         return f"{raft.role.value} in term {raft.term}, committed {raft.commit_index}"
 
-    def _sent(self, arrow: str, messages: list[tuple[str, Any]]) -> Iterator[str]:
-        sent, messages[:] = list(messages), []
+    def _sent(self, arrow: str, queue: list[tuple[str, Message]]) -> Iterator[str]:
+        sent, queue[:] = list(queue), []
         for peer, message in sent:
             yield f"{arrow} {peer} {_written(message)}"
 
 
-def _message(kind: str, named: dict[str, str]) -> dict[str, Any]:
-    fields: dict[str, Any] = {"type": kind, **_DEFAULTS[kind]}
+def _message(kind: str, named: dict[str, str]) -> Any:
+    fields = dict(_DEFAULTS.get(kind, {}))
     for name, value in named.items():
         if name in _PLACES:
             index, term = value.split("@")
@@ -157,13 +160,12 @@ def _message(kind: str, named: dict[str, str]) -> dict[str, Any]:
             fields[name] = [(int(term), bytes((KIND_COMMANDS,))) for term in value.split(",")]
         else:
             fields[name] = {"yes": True, "no": False}.get(value) if value.isalpha() else int(value)
-    return fields
+    return getattr(messages, kind.title().replace("_", ""))(**fields)
 
 
-def _written(message: dict[str, Any]) -> str:
-    kind, left = message["type"], dict(message)
+def _written(message: Message) -> str:
+    kind, left = kind_of(message), asdict(message)
     words = [kind]
-    del left["type"]
     left.pop("clock_ms", None)
     for name, (index, term) in _PLACES.items():
         if index in left:

@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from namestore.raft.transport.messages import decode
+from namestore.raft.messages import RequestVote
 from tests.raft.cluster import Cluster, led_by_a
+from tests.support.messages import decode
 
 # Shorter than the shortest election timeout, whatever is drawn.
 SOON_S = 0.2
@@ -28,14 +29,14 @@ def _asked(
         cluster.pass_time(0.002)
         asked += [decode(message) for message in cluster.in_flight(node, other)]
         cluster._step(among)
-    return [message for message in asked if message["type"] == "request_vote"]
+    return [message for message in asked if isinstance(message, RequestVote)]
 
 
 def _end_a_and_tell_b_first(cluster: Cluster) -> None:
     """b finds out that the leader has ended, and asks c; only then does c find out."""
     cluster.crash("a")
     _refuse(cluster, "b")
-    assert [message["pre_vote"] for message in _asked(cluster, "b", SOON_S, "bc", "c")] == [True]
+    assert [message.pre_vote for message in _asked(cluster, "b", SOON_S, "bc", "c")] == [True]
     _refuse(cluster, "c")
     _asked(cluster, "c", SOON_S, "bc")
 
@@ -47,7 +48,7 @@ def test_a_leader_whose_process_has_ended_is_not_waited_for() -> None:
     _refuse(cluster, "b", "c")
     asked = _asked(cluster, "c", SOON_S, "bc")
     assert cluster.leads("b") != cluster.leads("c")
-    assert [message["pre_vote"] for message in asked] in ([], [True], [True, False])
+    assert [message.pre_vote for message in asked] in ([], [True], [True, False])
     assert cluster.engines["b"].raft.term == 2
 
 
@@ -66,7 +67,7 @@ def test_who_is_refused_alone_asks_once_and_deposes_nobody() -> None:
     cluster.cut("a", "c")
     _refuse(cluster, "c")
     asked = _asked(cluster, "c", 1.1, "abc")
-    assert [message["pre_vote"] for message in asked] == [True]
+    assert [message.pre_vote for message in asked] == [True]
     cluster.heal("a", "c")
     cluster.settle()
     assert cluster.leads("a")

@@ -11,14 +11,11 @@ from typing import Any, cast
 import msgpack
 import pytest
 
+from namestore.raft.messages import Hello, MalformedMessage, Refused, decode_greeting
 from namestore.raft.transport.connection import Connection, ConnectionLost, Gate
-from namestore.raft.transport.messages import (
+from namestore.raft.transport.frames import (
     FrameReader,
-    Hello,
     MalformedFrame,
-    MalformedMessage,
-    Refused,
-    decode_greeting,
     frame,
     printable,
     refusal_frame,

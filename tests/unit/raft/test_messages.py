@@ -4,130 +4,63 @@ from __future__ import annotations
 
 import itertools
 from contextlib import suppress
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import msgpack
+from msgspec.structs import asdict, replace
 
-from namestore.raft.transport.messages import (
-    BOOL,
-    UINT,
-    Hello,
-    MalformedMessage,
-    MessageType,
-    Schema,
-    decode,
-    decode_greeting,
-    encode,
-    greeting_frame,
-    list_of,
-)
+from namestore.raft import messages as m
+from namestore.raft.messages import Hello, MalformedMessage, decode_greeting, encode
+from tests.support.messages import decode, kind_of
 
 SHA = bytes(range(32))
-GOLDEN: dict[str, tuple[dict[str, Any], str]] = {
-    "request_vote": (
-        {
-            "term": 7,
-            "last_log_index": 300,
-            "last_log_term": 6,
-            "pre_vote": True,
-            "transfer": False,
-        },
-        "961007cd012c06c3c2",
-    ),
-    "vote_result": ({"term": 7, "granted": True, "pre_vote": False}, "941107c3c2"),
-    "append_entries": (
-        {
-            "term": 7,
-            "prev_index": 9,
-            "prev_term": 6,
-            "commit_index": 8,
-            "read_round": 3,
-            "entries": [(6, b"a"), (7, b"b")],
-        },
+GOLDEN: list[tuple[m.Message, str]] = [
+    (m.RequestVote(7, 300, 6, True, False), "961007cd012c06c3c2"),
+    (m.VoteResult(7, True, False), "941107c3c2"),
+    (
+        m.AppendEntries(7, 9, 6, 8, 3, [(6, b"a"), (7, b"b")]),
         "97120709060803929206c401619207c40162",
     ),
-    "append_result": (
-        {
-            "term": 7,
-            "success": False,
-            "index": 0,
-            "hint_index": 5,
-            "hint_term": 4,
-            "read_round": 3,
-            "clock_ms": 1,
-        },
-        "981307c20005040301",
-    ),
-    "timeout_now": ({"term": 7}, "921407"),
-    "non_member": ({"node_id": "n5", "raft_address": "h:1"}, "9322a26e35a3683a31"),
-    "forward": (
-        {"request": 1, "timeout_ms": 5000, "commands": [b"x", b"y"]},
-        "941501cd138892c40178c40179",
-    ),
-    "forward_result": ({"request": 1, "status": 0, "decisions": [b"z"]}, "9416010091c4017a"),
-    "read_index": ({"request": 2}, "921702"),
-    "read_index_result": ({"request": 2, "term": 7, "status": 1, "index": 8}, "951802070108"),
-    "snapshot_offer": (
-        {
-            "term": 7,
-            "snapshot_id": b"s",
-            "last_index": 9,
-            "last_term": 6,
-            "files": [("a.sst", 10, SHA)],
-        },
+    (m.AppendResult(7, False, 0, 5, 4, 3, 1), "981307c20005040301"),
+    (m.TimeoutNow(7), "921407"),
+    (m.NonMember("n5", "h:1"), "9322a26e35a3683a31"),
+    (m.Forward(1, 5000, [b"x", b"y"]), "941501cd138892c40178c40179"),
+    (m.ForwardResult(1, m.Status(0), [b"z"]), "9416010091c4017a"),
+    (m.ReadRequest(2), "921702"),
+    (m.ReadResult(2, 7, m.Status(1), 8), "951802070108"),
+    (
+        m.SnapshotOffer(7, b"s", 9, 6, [("a.sst", 10, SHA)]),
         "961907c4017309069193a5612e7373740ac420" + SHA.hex(),
     ),
-    "snapshot_fetch": (
-        {"term": 7, "snapshot_id": b"s", "file": 0, "offset": 4, "length": 6},
-        "961a07c40173000406",
-    ),
-    "snapshot_chunk": (
-        {
-            "term": 7,
-            "snapshot_id": b"s",
-            "file": 0,
-            "offset": 4,
-            "data": b"d",
-            "crc": 0xFFFFFFFF,
-        },
-        "971b07c401730004c40164ceffffffff",
-    ),
-    "snapshot_result": (
-        {"term": 7, "snapshot_id": b"s", "last_index": 9, "installed": True},
-        "951c07c4017309c3",
-    ),
-    "snapshot_damaged": ({"snapshot_id": b"s"}, "921dc40173"),
-    "admin_request": (
-        {"request": 7, "timeout_ms": 300, "known_index": 9, "body": b"abc"},
-        "951e07cd012c09c403616263",
-    ),
-    "admin_result": ({"request": 7, "body": b"abc"}, "931f07c403616263"),
-    "forward_traced": (
-        {"request": 1, "timeout_ms": 5000, "commands": [b"x", b"y"]},
-        "942001cd138892c40178c40179",
-    ),
-    "forward_traced_result": (
-        {
-            "request": 1,
-            "status": 0,
-            "decisions": [b"z"],
-            "took_us": 9,
-            "steps": [("sync", 3, 7)],
-        },
+    (m.SnapshotFetch(7, b"s", 0, 4, 6), "961a07c40173000406"),
+    (m.SnapshotChunk(7, b"s", 0, 4, b"d", 0xFFFFFFFF), "971b07c401730004c40164ceffffffff"),
+    (m.SnapshotResult(7, b"s", 9, True), "951c07c4017309c3"),
+    (m.SnapshotDamaged(b"s"), "921dc40173"),
+    (m.AdminForward(7, 300, 9, b"abc"), "951e07cd012c09c403616263"),
+    (m.AdminResult(7, b"abc"), "931f07c403616263"),
+    (m.ForwardTraced(1, 5000, [b"x", b"y"]), "942001cd138892c40178c40179"),
+    (
+        m.ForwardTracedResult(1, m.Status(0), [b"z"], 9, [("sync", 3, 7)]),
         "9621010091c4017a099193a473796e630307",
     ),
-}
+]
+EACH = pytest.mark.parametrize(
+    ("message", "golden"), GOLDEN, ids=[kind_of(each) for each, _ in GOLDEN]
+)
 
 
-@pytest.mark.parametrize("name", tuple(GOLDEN))
-def test_bytes_are_those_that_were_released(name: str) -> None:
-    """Nodes of two versions talk to each other: these bytes stay."""
-    fields, golden = GOLDEN[name]
-    message = {"type": name, **fields}
+@EACH
+def test_the_bytes_of_a_message_do_not_change(message: m.Message, golden: str) -> None:
+    """Nodes of different releases exchange these bytes."""
     assert encode(message).hex() == golden
     assert decode(bytes.fromhex(golden)) == message
+
+
+def test_every_type_of_message_has_golden_bytes() -> None:
+    assert {type(message) for message, _ in GOLDEN} == set(get_args(m.Message))
 
 
 def wrong_values(value: Any) -> list[Any]:
@@ -141,22 +74,27 @@ def wrong_values(value: Any) -> list[Any]:
     return [None, 1, b"", {}, [1], [[1]], [None], [[1, 2, 3, 4]], [b"x"] * 16_385]
 
 
-@pytest.mark.parametrize("name", tuple(GOLDEN))
-def test_a_field_of_another_kind_is_refused(name: str) -> None:
-    """Exact types and ranges, for each field of each type, where it is made."""
-    fields, _ = GOLDEN[name]
-    for field, value in fields.items():
+@EACH
+def test_a_field_of_another_type_or_range_is_refused(message: m.Message, golden: str) -> None:
+    for field, value in asdict(message).items():
         for wrong in wrong_values(value):
             with pytest.raises(MalformedMessage):
-                encode({"type": name, **fields, field: wrong})
+                encode(replace(message, **{field: wrong}))
+
+
+@EACH
+def test_a_missing_or_additional_field_is_refused(message: m.Message, golden: str) -> None:
+    fields = msgpack.decode(bytes.fromhex(golden))
+    for wrong in (fields[:-1], [*fields, 0]):
+        with pytest.raises(MalformedMessage):
+            decode(msgpack.encode(wrong))
 
 
 @pytest.mark.parametrize("name", ("../x", "/x", "a/b", "a\\b", "..", ".", "", "a\0b", "é" * 128))
 def test_a_snapshot_file_name_leads_nowhere_else(name: str) -> None:
     """The receiver writes a file of that name: it must stay in the directory."""
-    fields, _ = GOLDEN["snapshot_offer"]
     with pytest.raises(MalformedMessage, match="matching"):
-        encode({"type": "snapshot_offer", **fields, "files": [[name, 1, SHA]]})
+        encode(m.SnapshotOffer(7, b"s", 9, 6, [(name, 1, SHA)]))
 
 
 @given(st.binary(max_size=200))
@@ -172,27 +110,16 @@ def test_any_bytes_are_a_message_or_malformed(body: bytes) -> None:
 def test_any_byte_of_a_greeting_changed_makes_a_greeting_or_malformed() -> None:
     """A stranger can send anything; most of it could be a greeting, and is nothing else."""
     kinds = set()
-    body = greeting_frame(Hello(1, 1, "demo", "", "n1", "ab", fresh=False))[4:-4]
+    body = encode(Hello(1, 1, "demo", "", "n1", "ab", fresh=False))
     for place, value in itertools.product(range(len(body)), range(256)):
         with suppress(MalformedMessage):
             kinds.add(type(decode_greeting(body[:place] + bytes((value,)) + body[place + 1 :])))
     assert kinds == {Hello}
 
 
-def test_a_table_with_a_code_or_name_twice_is_refused() -> None:
-    """Two types under one code could not be told apart."""
-    one = MessageType(1, "one", (("x", UINT),))
-    for other in (MessageType(1, "two", ()), MessageType(2, "one", ())):
-        with pytest.raises(ValueError, match="share"):
-            Schema((one, other), 100)
-
-
-def test_a_body_has_a_bound_in_both_directions() -> None:
-    """What one side may not send the other does not take."""
-    rows = (MessageType(1, "one", (("x", list_of(BOOL)),)),)
-    long = {"type": "one", "x": [True] * 10}
-    body = Schema(rows, 100).encode(long)
-    with pytest.raises(MalformedMessage, match="at most 8"):
-        Schema(rows, 8).encode(long)
-    with pytest.raises(MalformedMessage, match="at most 8"):
-        Schema(rows, 8).decode(body)
+def test_the_size_of_a_message_is_limited_in_both_directions() -> None:
+    long = m.SnapshotChunk(7, b"s", 0, 0, bytes(m.MESSAGE_BYTES_MAX), 0)
+    with pytest.raises(MalformedMessage, match="exceed the limit"):
+        encode(long)
+    with pytest.raises(MalformedMessage, match="exceed the limit"):
+        decode(msgpack.encode(long))
