@@ -12,72 +12,18 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
-from typing import Protocol
 
 from msgspec import structs
 
 from namestore.raft.membership import Member, Membership
-
-
-class Greeting(Protocol):
-    """What a node sends about itself when it connects; see `messages.Hello`."""
-
-    @property
-    def node_id(self) -> str:
-        """The node's id."""
-        ...
-
-    @property
-    def incarnation(self) -> str:
-        """The incarnation of its data directory."""
-        ...
-
-    @property
-    def cluster_id(self) -> str:
-        """The id of its cluster; empty if it has not joined one."""
-        ...
-
-    @property
-    def raft_address(self) -> str:
-        """Its Raft address, from its own configuration."""
-        ...
-
-    @property
-    def membership_index(self) -> int:
-        """The log index of the newest committed membership it knows, if it is a voter; else 0."""
-        ...
-
-    @property
-    def founders(self) -> str:
-        """The members in its configuration file; see `founders_in`."""
-        ...
-
-    @property
-    def format_min(self) -> int:
-        """The oldest format that it can read; see `Membership.format`."""
-        ...
-
-    @property
-    def format_max(self) -> int:
-        """The newest format that it can read."""
-        ...
-
-    @property
-    def traces(self) -> bool:
-        """Whether it understands `forward_traced` messages."""
-        ...
-
-    @property
-    def fresh(self) -> bool:
-        """Whether its log is empty."""
-        ...
+from namestore.raft.messages import Hello
 
 
 def first_membership(
     own_id: str,
     incarnation: str,
     initial: Membership,
-    greetings_of: Callable[[str], Sequence[Greeting]],
+    greetings_of: Callable[[str], Sequence[Hello]],
     cluster_id: str,
     format_preferred: int,
 ) -> Membership:
@@ -103,7 +49,7 @@ def founders_in(initial: Membership) -> str:
 
 
 def all_new(
-    own_id: str, initial: Membership, greetings_of: Callable[[str], Sequence[Greeting]]
+    own_id: str, initial: Membership, greetings_of: Callable[[str], Sequence[Hello]]
 ) -> bool:
     """Whether every other node in the configuration file is connected and has an empty log.
 
@@ -121,7 +67,7 @@ def all_new(
 
 
 def reason_to_refuse(
-    membership: Membership, peer: Greeting, *, known_index: int = 0, outsider: bool = False
+    membership: Membership, peer: Hello, *, known_index: int = 0, outsider: bool = False
 ) -> str | None:
     """Why this node refuses a peer, or None if it accepts it.
 
@@ -179,7 +125,7 @@ class JoinDiagnostics:
     refusals: Mapping[str, str]
     waits: str = ""
 
-    def warnings(self, greeting_of: Callable[[str], Greeting | None]) -> tuple[str, ...]:
+    def warnings(self, greeting_of: Callable[[str], Hello | None]) -> tuple[str, ...]:
         """Problems that an operator should look at; usually none."""
         found = [f"no connection to {', '.join(peers)}: {why}" for why, peers in self._refused()]
         place = self._new(greeting_of) if self.is_new else self._known()
@@ -192,7 +138,7 @@ class JoinDiagnostics:
             by_reason.setdefault(why, []).append(peer)
         return list(by_reason.items())
 
-    def _new(self, greeting_of: Callable[[str], Greeting | None]) -> str:
+    def _new(self, greeting_of: Callable[[str], Hello | None]) -> str:
         others = [m.node_id for m in self.initial.members if m.node_id != self.own.node_id]
         greetings = {other: greeting_of(other) for other in others}
         running = [other for other, hello in greetings.items() if hello and not hello.fresh]

@@ -73,7 +73,6 @@ class Hello(_Message, frozen=True, forbid_unknown_fields=False, tag=1):
         membership_index: The log index of the newest committed membership that the node knows, if
             it is a voter in it; otherwise 0.
         founders: A digest of the members in the configuration; see `bootstrap.founders_in`.
-        traces: Whether the node understands `forward_traced`.
     """
 
     format_min: _Uint
@@ -86,7 +85,6 @@ class Hello(_Message, frozen=True, forbid_unknown_fields=False, tag=1):
     raft_address: _Address = ""
     membership_index: _Uint = 0
     founders: _Hex = ""
-    traces: bool = False
 
 
 class Refused(_Message, frozen=True, forbid_unknown_fields=False, tag=2):
@@ -172,7 +170,7 @@ class TimeoutNow(_Message, frozen=True, tag=20):
     term: _Uint
 
 
-class NonMember(_Message, frozen=True, tag=34):
+class NonMember(_Message, frozen=True, tag=32):
     """Reports to the leader that a node that is not a member asks for votes."""
 
     node_id: _Name
@@ -193,28 +191,26 @@ class Status(IntEnum):
 
 
 class Forward(_Message, frozen=True, tag=21):
-    """Asks the leader to propose commands."""
+    """Asks the leader to propose commands. If `traced` is set, the answer lists their steps."""
 
     request: _Uint
     timeout_ms: _Uint
     commands: _Blobs
+    traced: bool
 
 
 class ForwardResult(_Message, frozen=True, tag=22):
-    """The answer to `Forward`, with one decision per command if they were decided."""
+    """The answer to `Forward`.
+
+    Attributes:
+        decisions: One for each command, if they were decided.
+        took_us: The time from the arrival of the commands to this answer, in microseconds.
+        steps: The steps of traced commands.
+    """
 
     request: _Uint
     status: Status
     decisions: _Blobs
-
-
-class ForwardTraced(Forward, frozen=True, tag=32):
-    """A `Forward` whose steps are wanted. Only for nodes whose greeting has `Hello.traces`."""
-
-
-class ForwardTracedResult(ForwardResult, frozen=True, tag=33):
-    """The answer to `ForwardTraced`."""
-
     took_us: _Uint
     steps: Annotated[list[_Step], Meta(max_length=16)]
 
@@ -305,8 +301,6 @@ Message = (
     RaftMessage
     | Forward
     | ForwardResult
-    | ForwardTraced
-    | ForwardTracedResult
     | ReadRequest
     | ReadResult
     | AdminForward

@@ -50,7 +50,7 @@ from namestore.errors import (
 from namestore.logs import get_logger
 from namestore.raft.admin import Add, Admin, AdminAnswer, AdminDone, AdminRequest, Remove, Transfer
 from namestore.raft.apply import Applier
-from namestore.raft.bootstrap import Greeting, JoinDiagnostics, founders_in
+from namestore.raft.bootstrap import JoinDiagnostics, founders_in
 from namestore.raft.membership import Membership
 from namestore.raft.messages import (
     AdminForward,
@@ -137,7 +137,7 @@ class Connections:
             self._connected.discard(node_id)
             self._transport.dropNode(node)
 
-    def recheck(self, reason_to_refuse: Callable[[Greeting], str | None]) -> None:
+    def recheck(self, reason_to_refuse: Callable[[Hello], str | None]) -> None:
         """See `raft.Connections.recheck`."""
         for node_id, node in sorted(self._nodes.items()):
             if any(reason_to_refuse(each) is not None for each in self.greetings_of(node_id)):
@@ -796,7 +796,6 @@ def greeting(raft: Raft, cluster_name: str, raft_address: str) -> Hello:
         membership_index=raft.agreed_index if raft.is_voter else 0,
         fresh=raft.is_new,
         founders=founders_in(identity.initial),
-        traces=True,
     )
 
 

@@ -39,8 +39,6 @@ from namestore.logs import get_logger
 from namestore.raft.messages import (
     Forward,
     ForwardResult,
-    ForwardTraced,
-    ForwardTracedResult,
     RequestNumbers,
     Status,
 )
@@ -222,13 +220,9 @@ class Proposals:
     def _forward(self, leader_id: str, batch: list[Proposal], now: float) -> None:
         number = self._numbers.next()
         traced = any(proposal.steps is not None for proposal in batch)
-        if traced:
-            greetings = self._raft.connections.greetings_of(leader_id)
-            traced = min([greeting.traces for greeting in greetings], default=False)
         remaining = max(proposal.deadline for proposal in batch) - now
         commands = [command for proposal in batch for command in proposal.commands]
-        kind = ForwardTraced if traced else Forward
-        self._raft.send(leader_id, kind(number, max(1, int(remaining * 1000)), commands))
+        self._raft.send(leader_id, Forward(number, max(1, int(remaining * 1000)), commands, traced))
         for proposal in batch:
             proposal.repeated, proposal.attempted = proposal.attempted, True
         self._forwarded[number] = (now, batch)
@@ -236,15 +230,16 @@ class Proposals:
     def on_forward(self, peer: str, message: Forward) -> None:
         """Handles commands that another node has forwarded."""
         number, commands, arrived_at = message.request, message.commands, self._clock()
-        steps: list[Step] | None = [] if isinstance(message, ForwardTraced) else None
+        steps: list[Step] | None = [] if message.traced else None
         if self._numbers.is_repeated(peer, number):
             return  # a refusal would say that the first message's commands were not applied
 
+        def us(at: float) -> int:
+            return int((at - arrived_at) * 1e6)
+
         def send(status: Status, decisions: list[bytes]) -> None:
-            result = ForwardResult(number, status, decisions)
-            if steps is not None:
-                result = _with_steps(result, steps, arrived_at, self._clock())
-            self._raft.send(peer, result)
+            rows = [(step.name, us(step.began), us(step.ended)) for step in steps or ()]
+            self._raft.send(peer, ForwardResult(number, status, decisions, us(self._clock()), rows))
 
         def done(answer: list[Decision] | NamestoreError) -> None:
             if isinstance(answer, NamestoreError):
@@ -422,22 +417,8 @@ def why_unavailable(raft: Raft) -> NamestoreError:
     )
 
 
-def _with_steps(
-    result: ForwardResult, steps: list[Step], arrived_at: float, now: float
-) -> ForwardResult:
-    """Adds the steps of forwarded commands to their result."""
-
-    def us(at: float) -> int:
-        return int((at - arrived_at) * 1e6)
-
-    rows = [(step.name, us(step.began), us(step.ended)) for step in steps]
-    return ForwardTracedResult(result.request, result.status, result.decisions, us(now), rows)
-
-
 def _decode_steps(message: ForwardResult, leader_id: str, sent_at: float, now: float) -> list[Step]:
     """Converts the leader's steps to this node's clock, assuming equal latency both ways."""
-    if not isinstance(message, ForwardTracedResult):
-        return [Step("forward", leader_id, sent_at, now)]
     arrived_at = (sent_at + now - message.took_us / 1e6) / 2
     steps = [
         Step(name, leader_id, arrived_at + began / 1e6, arrived_at + ended / 1e6)

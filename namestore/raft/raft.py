@@ -40,6 +40,7 @@ from namestore.raft.messages import (
     LIST_ITEMS_MAX,
     AppendEntries,
     AppendResult,
+    Hello,
     Message,
     NonMember,
     RaftMessage,
@@ -92,11 +93,11 @@ class Connections(Protocol):
         """Whether messages can be sent to the node."""
         ...
 
-    def greetings_of(self, node_id: str) -> Sequence[bootstrap.Greeting]:
+    def greetings_of(self, node_id: str) -> Sequence[Hello]:
         """The greetings received from a node: on the connection to it and on the one from it."""
         ...
 
-    def recheck(self, reason_to_refuse: Callable[[bootstrap.Greeting], str | None]) -> None:
+    def recheck(self, reason_to_refuse: Callable[[Hello], str | None]) -> None:
         """Drops connections whose greeting would be refused now. The nodes may connect again."""
         ...
 
@@ -858,7 +859,7 @@ class Raft:
         agreed = self.memberships.agreed(self.commit_index)
         return agreed[0] if agreed else 0
 
-    def reason_to_refuse(self, peer: bootstrap.Greeting) -> str | None:
+    def reason_to_refuse(self, peer: Hello) -> str | None:
         """Why this node refuses a peer, or None if it accepts it. See `bootstrap`."""
         return bootstrap.reason_to_refuse(
             self.agreed_membership,

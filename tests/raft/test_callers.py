@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from namestore.core.commands import encode_command
 from namestore.engine import Step
 from namestore.errors import OutcomeUnknown, Overloaded, Unavailable
-from namestore.raft.messages import Forward, ForwardTraced
+from namestore.raft.messages import Forward
 from namestore.raft.proposals import Proposal
 from namestore.raft.settings import Bounds
 from tests.raft.cluster import UNJOINED, Answer, Cluster, led_by_a
@@ -135,16 +134,14 @@ def test_a_forward_is_counted_by_what_it_means() -> None:
     data = encode_command(register_each("r", *(f"n:{number}" for number in range(20))))
     long_head = b"\xdc\x00" + bytes((data[0] & 0x0F,)) + data[1:]
     for number, body in enumerate((data, long_head), 1):
-        message = Forward(request=number, timeout_ms=1000, commands=[body])
+        message = Forward(request=number, timeout_ms=1000, commands=[body], traced=False)
         cluster.engines["a"].proposals.on_forward("b", message)
     assert [proposal.names for proposal in cluster.engines["a"].proposals.incoming] == [20, 20]
 
 
-@pytest.mark.parametrize("is_new", (True, False))
-def test_a_leader_says_what_took_how_long_if_it_can(is_new: bool) -> None:
-    """Half of the time on the way is the way there. A leader of an older release is not asked."""
+def test_the_leader_reports_the_steps_of_traced_commands() -> None:
+    """The follower assumes that both directions take equally long."""
     cluster = led_by_a()
-    cluster.greetings["a", "b"] = replace(cluster.hello("a"), traces=is_new)
     steps: list[Step] = []
     answer = Answer()
     commands = [encode_command(register("r", "n:alice", "u"))]
@@ -152,8 +149,6 @@ def test_a_leader_says_what_took_how_long_if_it_can(is_new: bool) -> None:
     began = cluster.now
     assert cluster.engines["b"].proposals.put(traced) is None
     cluster.turn("b")
-    (forward,) = cluster.in_flight("b", "a")
-    assert type(decode(forward)) is (ForwardTraced if is_new else Forward)
     cluster.pass_time(0.1)
     cluster.deliver("b", "a")
     cluster.pass_time(0.2)
@@ -164,14 +159,12 @@ def test_a_leader_says_what_took_how_long_if_it_can(is_new: bool) -> None:
     found = {
         step.name: (round(step.began - began, 3), round(step.ended - began, 3)) for step in steps
     }
-    there = {"sync": (0.1, 0.1), "commit": (0.1, 0.3)} if is_new else {}
-    assert found == there | {"forward": (0.0, 0.4)}
+    assert found == {"sync": (0.1, 0.1), "commit": (0.1, 0.3), "forward": (0.0, 0.4)}
     assert {step.node_id for step in steps} == {"a"}
 
 
-def test_nothing_is_added_to_what_nobody_traces() -> None:
-    """Between nodes there is the plain message."""
+def test_other_commands_are_forwarded_without_tracing() -> None:
     cluster = led_by_a()
     cluster.write("b", "n:alice", "bob")
     cluster.turn("b")
-    assert [type(decode(each)) for each in cluster.in_flight("b", "a")] == [Forward]
+    assert [decode(each).traced for each in cluster.in_flight("b", "a")] == [False]

@@ -33,12 +33,6 @@ from namestore.raft.raft import KIND_MEMBERSHIP
 from namestore.storage.interfaces import LogEntry
 from tests.support.messages import kind_of
 
-_EARLIER = {
-    "read_request": "read_index",
-    "read_result": "read_index_result",
-    "admin_forward": "admin_request",
-}
-
 
 class Violation(AssertionError):
     """An invariant does not hold. `check` is its name."""
@@ -316,7 +310,7 @@ class Watch:
         self.messages += 1
         log, node_id = host.log, host.node_id
         numbers = getattr(message, "term", None), getattr(message, "index", None)
-        self._note(_EARLIER.get(kind_of(message), kind_of(message)), node_id, target, *numbers)
+        self._note(kind_of(message), node_id, target, *numbers)
         if isinstance(message, AppendEntries) and log.durable_vote[0] < message.term:
             raise Violation("durable before said", f"{node_id} leads in term {message.term}")
         if not isinstance(message, AppendResult | RequestVote | VoteResult):

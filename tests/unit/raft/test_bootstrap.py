@@ -2,29 +2,20 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from typing import Any
 
 import pytest
 
 from namestore.raft.bootstrap import all_new, first_membership, founders_in, reason_to_refuse
 from namestore.raft.membership import Member, Membership
+from namestore.raft.messages import Hello
 
 INITIAL = Membership(tuple(Member(node, f"{node}:1", f"{node}:2") for node in "abc"))
 
 
-@dataclass(frozen=True)
-class Hello:
-    """What a node says of itself."""
-
-    node_id: str
-    incarnation: str = ""
-    cluster_id: str = ""
-    fresh: bool = True
-    raft_address: str = ""
-    membership_index: int = 0
-    founders: str = founders_in(INITIAL)
-    format_min: int = 1
-    format_max: int = 1
+def _hello(node_id: str, incarnation: str = "", cluster_id: str = "", **fields: Any) -> Hello:
+    fields = {"fresh": True, "founders": founders_in(INITIAL)} | fields
+    return Hello(1, 1, "demo", cluster_id, node_id, incarnation, **fields)
 
 
 def _known(cluster_id: str = "ours") -> Membership:
@@ -36,7 +27,7 @@ def _known(cluster_id: str = "ours") -> Membership:
 
 def test_a_cluster_begins_when_all_its_members_are_there_and_new() -> None:
     """Then none of them can have voted before."""
-    greetings = {node: [Hello(node)] * 2 for node in "bc"}
+    greetings = {node: [_hello(node)] * 2 for node in "bc"}
     assert all_new("a", INITIAL, greetings.__getitem__)
 
 
@@ -44,9 +35,9 @@ def test_a_cluster_begins_when_all_its_members_are_there_and_new() -> None:
     "greetings",
     (
         [],
-        [Hello("c", fresh=False)],
-        [Hello("c", "one disk"), Hello("c", "another")],
-        [Hello("c", founders=founders_in(Membership((Member("c", "c:1", "c:2"),))))],
+        [_hello("c", fresh=False)],
+        [_hello("c", "one disk"), _hello("c", "another")],
+        [_hello("c", founders=founders_in(Membership((Member("c", "c:1", "c:2"),))))],
     ),
     ids=(
         "it is away",
@@ -57,13 +48,13 @@ def test_a_cluster_begins_when_all_its_members_are_there_and_new() -> None:
 )
 def test_a_cluster_does_not_begin_without_one_of_its_members(greetings: list[Hello]) -> None:
     """Who is away may hold what was acknowledged; who has a past belongs to a cluster that ran."""
-    there = {"b": [Hello("b")], "c": greetings}
+    there = {"b": [_hello("b")], "c": greetings}
     assert not all_new("a", INITIAL, there.__getitem__)
 
 
 def test_the_first_membership_records_every_disk() -> None:
     """Each member under the incarnation that it greeted with, in a cluster with an id."""
-    greetings = {node: [Hello(node, f"disk-{node}")] for node in "bc"}
+    greetings = {node: [_hello(node, f"disk-{node}")] for node in "bc"}
     first = first_membership("a", "disk-a", INITIAL, greetings.__getitem__, "ours", 1)
     assert first == _known()
 
@@ -71,15 +62,15 @@ def test_the_first_membership_records_every_disk() -> None:
 def test_a_member_that_took_anothers_place_is_let_in_by_those_who_lag() -> None:
     """A node that slept through a replacement would refuse its own leader; one that knows of it
     goes on refusing the disk that was replaced."""
-    newcomer = Hello("b", "new-disk", "ours", fresh=False, membership_index=90)
+    newcomer = _hello("b", "new-disk", "ours", fresh=False, membership_index=90)
     assert reason_to_refuse(_known(), newcomer, known_index=5) is None
-    replaced = Hello("b", "old-disk", "ours", fresh=False, membership_index=5)
+    replaced = _hello("b", "old-disk", "ours", fresh=False, membership_index=5)
     assert reason_to_refuse(_known(), replaced, known_index=90) is not None
-    assert reason_to_refuse(_known(), Hello("b", "emptied"), known_index=5) is not None
+    assert reason_to_refuse(_known(), _hello("b", "emptied"), known_index=5) is not None
 
 
 def test_a_node_of_another_cluster_is_refused() -> None:
     """Two clusters whose files name the same nodes do not mix."""
-    reason = reason_to_refuse(_known(), Hello("b", "disk-b", "theirs"))
+    reason = reason_to_refuse(_known(), _hello("b", "disk-b", "theirs"))
     assert reason is not None
     assert "theirs" in reason

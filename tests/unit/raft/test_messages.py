@@ -26,11 +26,14 @@ GOLDEN: list[tuple[m.Message, str]] = [
     ),
     (m.AppendResult(7, False, 0, 5, 4, 3, 1), "981307c20005040301"),
     (m.TimeoutNow(7), "921407"),
-    (m.NonMember("n5", "h:1"), "9322a26e35a3683a31"),
-    (m.Forward(1, 5000, [b"x", b"y"]), "941501cd138892c40178c40179"),
-    (m.ForwardResult(1, m.Status(0), [b"z"]), "9416010091c4017a"),
+    (m.NonMember("n5", "h:1"), "9320a26e35a3683a31"),
+    (m.Forward(1, 5000, [b"x", b"y"], True), "951501cd138892c40178c40179c3"),
+    (
+        m.ForwardResult(1, m.Status.DECIDED, [b"z"], 9, [("sync", 3, 7)]),
+        "9616010091c4017a099193a473796e630307",
+    ),
     (m.ReadRequest(2), "921702"),
-    (m.ReadResult(2, 7, m.Status(1), 8), "951802070108"),
+    (m.ReadResult(2, 7, m.Status.NOT_LEADING, 8), "951802070108"),
     (
         m.SnapshotOffer(7, b"s", 9, 6, [("a.sst", 10, SHA)]),
         "961907c4017309069193a5612e7373740ac420" + SHA.hex(),
@@ -41,11 +44,6 @@ GOLDEN: list[tuple[m.Message, str]] = [
     (m.SnapshotDamaged(b"s"), "921dc40173"),
     (m.AdminForward(7, 300, 9, b"abc"), "951e07cd012c09c403616263"),
     (m.AdminResult(7, b"abc"), "931f07c403616263"),
-    (m.ForwardTraced(1, 5000, [b"x", b"y"]), "942001cd138892c40178c40179"),
-    (
-        m.ForwardTracedResult(1, m.Status(0), [b"z"], 9, [("sync", 3, 7)]),
-        "9621010091c4017a099193a473796e630307",
-    ),
 ]
 EACH = pytest.mark.parametrize(
     ("message", "golden"), GOLDEN, ids=[kind_of(each) for each, _ in GOLDEN]
