@@ -1,8 +1,8 @@
 """One node of the cluster: the Raft algorithm with its network, disks, clocks and thread.
 
-`RaftNode` is a `pysyncobj.SyncObj` whose tick runs `raft.Raft` and its collaborators. It uses only
-PySyncObj's public extension points (docs/pysyncobj.md). `RaftEngine` opens the stores and runs the
-node on its own thread. The server uses it as its `Engine`.
+`RaftNode` runs `raft.Raft` and its collaborators. It is a `pysyncobj.SyncObj`, but PySyncObj's own
+Raft never runs (docs/pysyncobj.md). `RaftEngine` opens the stores and runs the node on its own
+thread. The server uses it as its `Engine`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 import pysyncobj
 from pysyncobj.node import Node
@@ -253,7 +253,34 @@ class RaftNode(pysyncobj.SyncObj):
         self.connections.keep(dict.fromkeys(raft.peers, ""))
         raft.restore_memberships(self.apply.applied_index, self.apply.stored_membership())
 
-    # Properties that PySyncObj calls.
+    # -- the methods of `SyncObj`, which would describe or change its unused Raft -------------
+
+    def _unsupported(self, *_args: object, **_kwargs: object) -> NoReturn:
+        raise NotImplementedError("PySyncObj's own Raft does not run here; use namestore.engine")
+
+    getStatus = printStatus = getCodeVersion = setCodeVersion = _unsupported
+    addNodeToCluster = removeNodeFromCluster = transferLeadership = _unsupported
+    addOnTickCallback = removeOnTickCallback = forceLogCompaction = _unsupported
+    tick_thread_alive = destroy_synchronous = _isLeader = _getLeader = _unsupported
+
+    def isReady(self) -> bool:
+        """Whether this node is serving; see `EngineStatus`."""
+        return self.status().serving
+
+    def isNodeConnected(self, node: Node) -> bool:
+        """Whether messages can be sent to a node."""
+        return self.connections.is_connected(node.id)
+
+    @property
+    def hasQuorum(self) -> bool:
+        """Whether this node is connected to a majority of the voters, including itself."""
+        return self.status().has_quorum
+
+    @property
+    def otherNodes(self) -> set[Node]:
+        """The other members."""
+        members = self.raft.membership.members
+        return {Node(each.node_id) for each in members if each.node_id != self.raft.node_id}
 
     @property
     def raftCurrentTerm(self) -> int:
