@@ -19,6 +19,7 @@ from hypothesis import HealthCheck, settings
 
 from tests.support.certificates import Authority
 from tests.support.drawn import DRAWN
+from tests.support.skips import pytest_make_collect_report, pytest_runtest_makereport  # noqa: F401
 
 gc.set_threshold(20_000, 20, 100)  # as in a node: Python's default searches far more often
 

@@ -29,19 +29,25 @@ jobs:
       - name: Upgrade a cluster from the last release, and go back
         run: .venv/bin/python -m tests.upgrade --orders 1
 
-  deploy:
+  everything:
+    runs-on: ubuntu-latest
+    container:
+      image: debian:12
+      # Tests mount file systems, trace processes and create network namespaces.
+      options: --init --privileged
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: azure/setup-helm@v4
+      - run: bash .ci/run
+
+  containers:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.13"
-      - run: make env NAMESTORE_PYTHON=python
-      # The service would use Prometheus' port, which the containers need.
-      - run: sudo apt-get install --yes --no-install-recommends prometheus && sudo systemctl stop prometheus
-      - run: .venv/bin/python -m pytest tests/unit/test_deploy.py
       - name: Start three nodes in containers
         run: docker compose --file deploy/compose.yaml up --wait --wait-timeout 300
       - name: Register a name

@@ -30,11 +30,11 @@ EXIT_STORAGE, EXIT_FATAL = 3, 70
 def small_disk(path: Path, size: str) -> Iterator[Path]:
     """Mounts a small file system on a new directory; skips the test if that is not allowed."""
     path.mkdir()
-    if os.geteuid() != 0 or shutil.which("mount") is None:
-        pytest.skip("mounting a file system takes root and mount(8)")
+    if os.geteuid() != 0:
+        pytest.skip("this machine allows only root to mount a file system")
     mounted = run_program("mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", path)
     if mounted.returncode != 0:
-        pytest.skip(f"cannot mount a file system here: {mounted.stderr.strip()}")
+        pytest.skip(f"this machine cannot mount a file system: {mounted.stderr.strip()}")
     try:
         yield path
     finally:

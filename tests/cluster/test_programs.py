@@ -48,7 +48,7 @@ def test_the_demonstration_succeeds() -> None:
 
 def test_benchmarks_of_namestore_alone(tmp_path: Path) -> None:
     if is_memory(tmp_path):
-        pytest.skip("the benchmarks refuse directories in memory")
+        pytest.skip("this machine keeps temporary files in memory, which the benchmarks refuse")
     (tmp_path / "data").mkdir()
     places = ["--directory", str(tmp_path / "data"), "--output", str(tmp_path / "out")]
     size = ["--peers", "namestore", "--workloads", "64,lookup", "--rounds", "1", "--seconds", "0.3"]

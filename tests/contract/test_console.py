@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from tests.support.programs import run_program, run_python
+from tests.support.servers import example_config
 
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 CLI = (sys.executable, "-m", "namestore", "cli")
-EXAMPLE = str(ROOT / "cluster.example.toml")
 
 # No file may grow: that is what a full disk is like to whoever writes.
 FULL = """
@@ -46,14 +46,15 @@ PRINTING = (
     (("cli", "--help"), 3),
     (("cli", "register", "--help"), 3),
     (("server", "--help"), 1),
-    (("server", "--config", EXAMPLE, "--node", "n1", "--check-config"), 1),
+    (("server", "--config", "cluster.toml", "--node", "n1", "--check-config"), 1),
     (("local-cluster", "--help"), 5),
 )
 
 
 def ended(program: str, directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    example_config(directory)
     with (directory / "output").open("wb") as output:
-        return run_python(program, *arguments, stdout=output, cwd=ROOT)
+        return run_python(program, *arguments, stdout=output, cwd=directory)
 
 
 @pytest.mark.parametrize(("command", "code"), PRINTING)
@@ -75,7 +76,7 @@ def test_a_broken_pipe_exits_silently_with_the_code_of_sigpipe(
 
 
 def test_a_closed_standard_output_is_reported(tmp_path: Path) -> None:
-    check = ("server", "--config", EXAMPLE, "--node", "n1", "--check-config")
+    check = ("server", "--config", "cluster.toml", "--node", "n1", "--check-config")
     done = ended(CLOSED, tmp_path, *check)
     assert done.returncode == 1
     assert done.stderr.startswith("error: standard output cannot be written")

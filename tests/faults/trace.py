@@ -87,7 +87,7 @@ def unusable() -> str:
     tried = subprocess.run(
         [*strace_command(Path(os.devnull), ["fsync"]), "true"], capture_output=True, check=False
     )
-    return "" if tried.returncode == 0 else f"strace cannot trace here: {tried.stderr!r}"
+    return "" if tried.returncode == 0 else f"this machine forbids strace: {tried.stderr!r}"
 
 
 def read_calls(path: Path) -> list[Call]:

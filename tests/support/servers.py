@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from http.client import HTTPConnection
 from itertools import cycle
+from pathlib import Path
 
 import grpc
 
@@ -79,6 +81,16 @@ def closed_port() -> str:
     """Returns an endpoint without a listener."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         return f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+def example_config(directory: Path) -> Path:
+    """Copies cluster.example.toml into a directory, with free ports. Returns the copy."""
+    text = (Path(__file__).parents[2] / "cluster.example.toml").read_text("utf-8")
+    ports = re.compile(r"(?<=127\.0\.0\.1:)\d+")
+    free = free_ports(len(ports.findall(text)))
+    copy = directory / "cluster.toml"
+    copy.write_text(ports.sub(lambda _: str(free.pop()), text), "utf-8")
+    return copy
 
 
 @contextmanager

@@ -23,7 +23,7 @@ def _needs_namespaces() -> None:
     command = [sys.executable, "-c", "from tests.torture import world; print(world.obstacle())"]
     obstacle = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
     if obstacle.strip():
-        pytest.skip(obstacle)
+        pytest.skip(f"this machine has no namespaces for the nodes: {obstacle}")
 
 
 def _start(directory: Path, minutes: float, seed: int) -> subprocess.Popen[str]:

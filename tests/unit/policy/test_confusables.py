@@ -94,7 +94,7 @@ def test_a_modified_table_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_every_character_that_python_knows_has_a_script() -> None:
     if tuple(map(int, unicodedata.unidata_version.split("."))) > (16, 0, 0):
-        pytest.skip("this Python knows characters that the table does not")
+        pytest.skip("this machine's Python knows characters that the table does not")
     without = [
         hex(code_point)
         for code_point in range(sys.maxunicode + 1)

@@ -24,7 +24,7 @@ from namestore.server.process import ServerProcess
 from namestore.storage.data_dir import DataDirectory
 from namestore.storage.errors import unusable
 from tests.support.programs import run_python
-from tests.support.servers import closed_port
+from tests.support.servers import closed_port, example_config
 
 EXAMPLE = Path(__file__).parents[3] / "cluster.example.toml"
 Run = Callable[..., tuple[int, str]]
@@ -61,7 +61,7 @@ def test_main_starts_the_requested_node(run: Run, tmp_path: Path) -> None:
     assert (code, "serving n2 of example" in output) == (0, True)
     code, output = run("--dev", "--data-dir", tmp_path / "d")
     assert (code, output) == (0, f"serving dev of dev in {tmp_path / 'd'}\n")
-    code, output = run("--config", EXAMPLE, "--node", "n2", "--check-config")
+    code, output = run("--config", example_config(tmp_path), "--node", "n2", "--check-config")
     assert (code, output) == (0, "node n2 of cluster example can start as configured\n")
     assert run("--version")[1] == f"namestore-server, version {__version__}\n"
 
