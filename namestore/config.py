@@ -249,11 +249,13 @@ class BackupConfig:
         to: Destination: s3://bucket/prefix, gs://…, az://… or file:///folder.
         interval_s: Time between two copies of the whole state. The log is archived continuously.
         keep_s: How far back a state can be restored.
+        key_file: The key with which backups are signed; see `backup_key`. None: they are not.
     """
 
     to: str
     interval_s: int = 3600
     keep_s: int = 30 * 24 * 3600
+    key_file: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -318,6 +320,9 @@ _LIMITS_RANGES = {
     "watchers_max": (1, 10_000),
     "memory_bytes_max": (128 * _MIB, 1024 * 1024 * _MIB),
 }
+# The size of the hash, as RFC 2104, section 3, recommends for an HMAC.
+_KEY_BYTES_MIN = 32
+_MAKE_KEY = "name a file with a random key: openssl rand -hex 32 > backup.key"
 _BACKUP_SCHEMES = ("s3", "gs", "az", "file")
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 24 * 3600}
 _HISTORY_RANGES = {"events_max": (1_000, 1_000_000_000), "days_max": (1, 36_500)}
@@ -427,7 +432,7 @@ def check_node(config: ClusterConfig, node_id: str) -> NodeConfig:
 
     Raises:
         ConfigError: There is no such node, it would send plaintext over an open network, other
-            nodes could not reach it, or a PEM file cannot be read.
+            nodes could not reach it, or a PEM file or the key of the backup cannot be read.
     """
     node = config.node(node_id)
     for section, files in (("tls", config.tls), ("callers", config.callers)):
@@ -437,6 +442,8 @@ def check_node(config: ClusterConfig, node_id: str) -> NodeConfig:
                 _check_pem(section, key, path)
     if config.callers is not None:
         check_issuers(config.callers)
+    if config.backup is not None:
+        backup_key(config.backup.key_file)
     exposed = {}
     if config.callers is None:
         exposed["grpc"] = node.grpc, "callers"
@@ -792,6 +799,7 @@ def _backup(table: Table | None) -> BackupConfig | None:
         to=table.text("to", remedy=where),
         interval_s=table.duration("interval", "1h", "1m", "7d"),
         keep_s=table.duration("keep", "30d", "1h", "3650d"),
+        key_file=table.file("key_file", _MAKE_KEY) if table.has("key_file") else None,
     )
     if backup.to.partition("://")[0] not in _BACKUP_SCHEMES:
         table.refuse("to", where)
@@ -799,6 +807,30 @@ def _backup(table: Table | None) -> BackupConfig | None:
         table.refuse("keep", "must be at least twice as long as interval")
     table.finish()
     return backup
+
+
+def backup_key(file: Path | None) -> bytes:
+    """Reads the key that signs backups. White space around it is ignored. None: an empty key.
+
+    Raises:
+        ConfigError: The file cannot be read, or has fewer than 32 bytes.
+    """
+    if file is None:
+        return b""
+    try:
+        key = file.read_bytes().strip()
+    except OSError as error:
+        raise ConfigError(
+            f"the key file of the backup, {file}, cannot be read: {error.strerror or error}",
+            field="key_file",
+        ) from None
+    if len(key) < _KEY_BYTES_MIN:
+        raise ConfigError(
+            f"the key file of the backup, {file}, has fewer than {_KEY_BYTES_MIN} bytes; "
+            f"{_MAKE_KEY}",
+            field="key_file",
+        )
+    return key
 
 
 def _check_pem(section: str, key: str, path: Path) -> None:

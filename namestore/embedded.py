@@ -15,6 +15,7 @@ import threading
 import time
 import weakref
 from collections.abc import AsyncGenerator
+from dataclasses import replace
 from functools import partial
 from os import PathLike, fspath
 from pathlib import Path
@@ -28,7 +29,7 @@ from namestore.client import async_client
 from namestore.client.local import LocalNetwork, SessionStream
 from namestore.client.portal import portal
 from namestore.client.sync_client import NameStore
-from namestore.config import ClusterConfig, NodeConfig, RaftConfig
+from namestore.config import BackupConfig, ClusterConfig, NodeConfig, RaftConfig
 from namestore.engine import Engine
 from namestore.errors import (
     ClientMisuse,
@@ -92,7 +93,13 @@ async def open_async(path: str | PathLike[str], *, timeout: float = 5.0) -> asyn
     return await asyncio.to_thread(opened)
 
 
-def restore(path: str | PathLike[str], url: str, *, until: str | None = None) -> None:
+def restore(
+    path: str | PathLike[str],
+    url: str,
+    *,
+    until: str | None = None,
+    key_file: str | PathLike[str] | None = None,
+) -> None:
     """Creates a registry in a directory from a backup of any registry. Blocks.
 
     Call it outside an event loop. After an interruption or an error, it is safe to call it again.
@@ -102,17 +109,21 @@ def restore(path: str | PathLike[str], url: str, *, until: str | None = None) ->
         url: The backup, such as "file:///backups" or "s3://bucket/prefix".
         until: The last revision to restore, or a time with its zone such as
             "2026-12-24T18:30:00Z". None: the newest.
+        key_file: The key with which the backup must be signed. None: signatures are not checked.
 
     Raises:
         InvalidRequest: The path is empty.
-        ConfigError: There is no backup at `url`, or it does not contain that moment.
+        ConfigError: There is no backup at `url`, it does not contain that moment, or the key
+            cannot be read.
         StorageError: The directory has data, or the backup is damaged.
         Unavailable: The backup cannot be read now.
     """
     from namestore.server.recovery import restore as recovery  # loads the object stores' library
 
     _check_process()
-    recovery.restore(url, recovery.until_from(until), _config(_checked(path)), _NODE_ID)
+    backup = BackupConfig(url, key_file=None if key_file is None else Path(key_file))
+    config = replace(_config(_checked(path)), backup=backup)
+    recovery.restore(url, recovery.until_from(until), config, _NODE_ID)
 
 
 def _stop_soon(network: LocalNetwork) -> None:

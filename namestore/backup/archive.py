@@ -10,6 +10,9 @@ Committed entries never change, and they determine the state. Therefore, all nod
 content for a moment, and none can damage what another one wrote. Objects never change, except that
 a base with missing pieces is replaced.
 
+With a key, bases and log files end with an HMAC of their path and content. The base lists the
+SHA-256 of its pieces, so this protects them, too.
+
 Invariants: a base is written after its pieces. It shares pieces only with the previous base and
 with later attempts. A piece is deleted only if no remaining base contains it, and no unfinished
 base can contain it.
@@ -19,6 +22,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import hmac
 import json
 import re
 import zlib
@@ -42,7 +46,7 @@ from msgspec import MsgspecError
 from msgspec.msgpack import Decoder
 
 from namestore.backup.objects import ObjectStore
-from namestore.core.backup import Row
+from namestore.core.integrity import Row
 from namestore.core.values import StateMeta, decode_meta, encode, encode_meta
 from namestore.errors import DiskDamaged, InvariantViolation
 from namestore.storage.interfaces import LogEntry
@@ -59,6 +63,10 @@ _BASES, _PIECES, _LOG = "bases", "pieces", "log"
 # Ignore other files. Some file systems add their own.
 _MOMENT = re.compile(r"\d{20}-\d+-\d+-\d+")
 _LOG_FILE = re.compile(rf"{_MOMENT.pattern}-\d+")
+_SHA256 = re.compile("[0-9a-f]{64}")
+# What follows the content of a signed object: this mark, and 64 hexadecimal digits.
+_SIGNATURE_MARK = b"\nhmac-sha256:"
+_SIGNATURE_BYTES = len(_SIGNATURE_MARK) + 64
 # Expired bases are deleted once they are more than a tenth of all bases.
 _EXPIRED_SHARE = 10
 
@@ -140,9 +148,12 @@ class Archive:
     Args:
         store: The object store, which may contain archives of several clusters.
         cluster_id: Id of the cluster.
+        key: Signs what is written. Objects without its signature count as damaged. Empty: nothing
+            is signed, and signatures are not checked.
     """
 
-    def __init__(self, store: ObjectStore, cluster_id: str) -> None:
+    def __init__(self, store: ObjectStore, cluster_id: str, key: bytes = b"") -> None:
+        self._key = key
         self.cluster_id = cluster_id
         self._store = store
 
@@ -202,9 +213,9 @@ class Archive:
                     known[name] = meta.applied_index
                 pieces[name] = known[name]
         base, moment = Base(meta, pieces), Moment.of(meta)
-        path, content = self._base(moment), _encode_base(base)
-        if not await self._store.put_new(path, content) and await self._is_broken(moment, stored):
-            await self._store.put(path, content)
+        # The store may lack conditional writes. If two nodes both write, each base is complete.
+        if moment not in await self.bases() or await self._is_broken(moment, stored):
+            await self._put_signed(self._base(moment), _encode_base(base))
         return base
 
     async def _is_broken(self, moment: Moment, stored: set[str]) -> bool:
@@ -219,7 +230,7 @@ class Archive:
         """Reads the metadata and the list of pieces of a base."""
         path = self._base(moment)
         with _reading(f"{self._store.url}: {path}"):
-            base = _decode_base(await self._store.get(path))
+            base = _decode_base(await self._get_signed(path))
             if Moment.of(base.meta) != moment:
                 raise ValueError("it belongs to another point in time")
             return base
@@ -243,7 +254,7 @@ class Archive:
         """Archives committed entries. `end` is the moment after the last one."""
         content = encode((ARCHIVE_FORMAT, [(entry.term, entry.command) for entry in entries]))
         data = await asyncio.to_thread(zlib.compress, content, _ZLIB_LEVEL)
-        await self._store.put_new(self._log(LogFile(entries[0].index, end)), data)
+        await self._put_signed(self._log(LogFile(entries[0].index, end)), data)
 
     async def entries(self, files: Iterable[LogFile], after: int) -> AsyncGenerator[LogEntry, None]:
         """Yields the entries of consecutive files after index `after`, each once."""
@@ -257,7 +268,7 @@ class Archive:
     async def _read_log(self, file: LogFile) -> list[LogEntry]:
         path = self._log(file)
         with _reading(f"{self._store.url}: {path}"):
-            version, entries = _decode_entries(zlib.decompress(await self._store.get(path)))
+            version, entries = _decode_entries(zlib.decompress(await self._get_signed(path)))
             _check_format(version)
             if file.first + len(entries) != file.end.index + 1:
                 raise ValueError("entries are missing")
@@ -279,10 +290,11 @@ class Archive:
         if len(expired) <= len(bases) // _EXPIRED_SHARE:
             return 0  # not worth reading all remaining bases yet
         kept = bases[len(expired) :]
+        any_key = Archive(self._store, self.cluster_id)  # the key may have changed meanwhile
         needed = {
             self._piece(index, name)
             for moment in kept
-            for name, index in (await self.read_base(moment)).pieces.items()
+            for name, index in (await any_key.read_base(moment)).pieces.items()
         }
         # Delete the bases first. After an interruption, the other objects are unused, and a later
         # call deletes them.
@@ -300,6 +312,32 @@ class Archive:
         await self._store.delete([path for path in log if path < f"{folder}/{oldest:020d}"])
         return len(expired)
 
+    # -- signatures -------------------------------------------------------------------------------
+
+    async def has_unchecked_signatures(self) -> bool:
+        """Whether the newest base is signed, although this object has no key."""
+        if self._key or not (bases := await self.bases()):
+            return False
+        _, signature = _split_signature(await self._store.get(self._base(bases[-1])))
+        return bool(signature)
+
+    async def _put_signed(self, path: str, content: bytes) -> None:
+        await self._store.put(path, content + self._signature(path, content))
+
+    async def _get_signed(self, path: str) -> bytes:
+        content, signature = _split_signature(await self._store.get(path))
+        if self._key and not signature:
+            raise ValueError("it is not signed: it was changed, or written without key_file")
+        if self._key and not hmac.compare_digest(signature, self._signature(path, content)):
+            raise ValueError("its signature is wrong: it was changed, or written with another key")
+        return content
+
+    def _signature(self, path: str, content: bytes) -> bytes:
+        if not self._key:
+            return b""
+        code = hmac.digest(self._key, f"{path}\n".encode() + content, "sha256")
+        return _SIGNATURE_MARK + code.hex().encode()
+
     # -- names ------------------------------------------------------------------------------------
 
     def _base(self, moment: Moment) -> str:
@@ -312,8 +350,10 @@ class Archive:
         return f"{self.cluster_id}/{_LOG}/{file.end}-{file.first}"
 
 
-async def archives(url: str) -> list[Archive]:
+async def archives(url: str, key: bytes = b"") -> list[Archive]:
     """Returns the archives at an address, which can also be the address of a single archive.
+
+    For `key`, see `Archive`.
 
     Raises:
         ConfigError: The address is invalid.
@@ -323,8 +363,8 @@ async def archives(url: str) -> list[Archive]:
     folders = await store.folders()
     if _BASES in folders:
         backup, _, cluster_id = url.rstrip("/").rpartition("/")
-        return [Archive(ObjectStore.open(backup), cluster_id)]
-    return [Archive(store, cluster_id) for cluster_id in folders]
+        return [Archive(ObjectStore.open(backup), cluster_id, key)]
+    return [Archive(store, cluster_id, key) for cluster_id in folders]
 
 
 # -- pieces -----------------------------------------------------------------------------------
@@ -390,7 +430,16 @@ def _decode_base(data: bytes) -> Base:
     values = json.loads(data)
     _check_format(values["format"])
     meta = decode_meta(bytes.fromhex(values["state"]))
-    return Base(meta, {name: int(index) for name, index in values["pieces"]})
+    pieces = {name: int(index) for name, index in values["pieces"]}
+    if not all(map(_SHA256.fullmatch, pieces)):
+        raise ValueError("the name of a piece is not a SHA-256")
+    return Base(meta, pieces)
+
+
+def _split_signature(data: bytes) -> tuple[bytes, bytes]:
+    """Returns the content of an object, and its signature, which is empty if it has none."""
+    content, signature = data[:-_SIGNATURE_BYTES], data[-_SIGNATURE_BYTES:]
+    return (content, signature) if signature.startswith(_SIGNATURE_MARK) else (data, b"")
 
 
 def _check_format(found: object) -> None:

@@ -10,7 +10,7 @@ from datetime import timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
-from obstore.exceptions import AlreadyExistsError, BaseError
+from obstore.exceptions import BaseError
 from obstore.store import AzureStore, from_url
 
 from namestore.errors import ConfigError, DiskDamaged, Unavailable
@@ -70,16 +70,6 @@ class ObjectStore:
             await self._store.put_async(path, data, mode="overwrite", use_multipart=False)
         except (BaseError, OSError) as error:
             raise self._unavailable("written", path, error) from error
-
-    async def put_new(self, path: str, data: bytes) -> bool:
-        """Writes an object, unless it exists. Returns whether it was written."""
-        try:
-            await self._store.put_async(path, data, mode="create", use_multipart=False)
-        except AlreadyExistsError:
-            return False
-        except (BaseError, OSError) as error:
-            raise self._unavailable("written", path, error) from error
-        return True
 
     async def get(self, path: str) -> bytes:
         """Returns the content of an object.

@@ -6,6 +6,7 @@ had.
 
 from __future__ import annotations
 
+import shutil
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import aclosing
@@ -16,8 +17,7 @@ from typing import NamedTuple, Self
 from msgspec.structs import replace
 
 from namestore.backup.archive import Archive, Log, Moment, archives, pieces_of
-from namestore.core import backup, keys
-from namestore.core.backup import Row
+from namestore.core import backup, integrity, keys
 from namestore.core.commands import (
     Command,
     Entry,
@@ -29,6 +29,7 @@ from namestore.core.commands import (
     register,
     rows,
 )
+from namestore.core.integrity import Row
 from namestore.core.state_machine import Applied, apply_entry, apply_nothing
 from namestore.core.values import StateMeta, encode_meta
 from namestore.errors import ConfigError, DiskDamaged, InvariantViolation
@@ -100,6 +101,11 @@ class RebuiltState:
         """Completes the loaded state with its metadata. Entries can be applied from now on."""
         self._state.write({keys.META_KEY: encode_meta(meta)}, meta)
 
+    def check(self) -> None:
+        """Raises `InvariantViolation` unless the rows agree; see `core.integrity.check`."""
+        with self._state.view() as view:
+            integrity.check(view, view.meta)
+
     def apply(self, entry: LogEntry, until: Until = NEWEST) -> bool:
         """Applies the next log entry.
 
@@ -160,17 +166,18 @@ def _parts(command: Command) -> Sequence[Command]:
 # -- from an archive ------------------------------------------------------------------------------
 
 
-async def choose(url: str, until: Until = NEWEST) -> Archive:
+async def choose(url: str, until: Until = NEWEST, key: bytes = b"") -> Archive:
     """Returns the archive to restore from: that of the last cluster that existed at `until`.
 
-    A restored cluster writes a new archive beside that of the old cluster.
+    A restored cluster writes a new archive beside that of the old cluster. For `key`, see
+    `Archive`.
 
     Raises:
         ConfigError: There is no archive, or several clusters wrote to the backup at the same time.
         Unavailable: The store cannot be used now.
     """
     spans = []
-    for archive in await archives(url):
+    for archive in await archives(url, key):
         bases = await archive.bases()
         if bases:
             log = (await archive.log_after(bases[-1].index)).files
@@ -245,16 +252,23 @@ async def _newest_whole(
 
 
 async def load(archive: Archive, moment: Moment, directory: Path) -> RebuiltState:
-    """Loads the base of a moment. See `rebuild` for arguments and errors."""
+    """Loads the base of a moment, and checks it. See `rebuild` for arguments and errors."""
+    base = await archive.read_base(moment)
     state = RebuiltState(directory / str(moment))
     try:
-        base = await archive.read_base(moment)
         async with aclosing(archive.rows(base)) as pieces:
             async for found in pieces:
                 state.add(found)
         state.begin(base.meta)
+        try:
+            state.check()
+        except InvariantViolation as error:
+            raise DiskDamaged(
+                f"{archive.url}: the state at {describe(moment)} is damaged: {error.message}"
+            ) from error
     except BaseException:
         state.close()
+        shutil.rmtree(directory / str(moment), ignore_errors=True)  # another base needs the space
         raise
     return state
 

@@ -15,15 +15,23 @@ import click
 from namestore.cli.options import Session, command
 from namestore.cli.output import DONE, time_text
 from namestore.client.values import time_from_ms
-from namestore.errors import Unavailable
+from namestore.errors import ConfigError, Unavailable
+from namestore.terminal import tell
 
 if TYPE_CHECKING:
     from namestore.backup.archive import Moment
+    from namestore.config import BackupConfig
     from namestore.core.values import StateMeta
 
 T = TypeVar("T")
 
 _URL: Final = click.argument("url", required=False, metavar="[URL]")
+_KEY_FILE: Final = click.option(
+    "--key-file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="The key that signs the backup.  [default: key_file in --config, else none]",
+)
 
 
 @click.group("backup")
@@ -39,9 +47,10 @@ def backup_command() -> None:
 
 @command("create", group=backup_command)
 @_URL
-def create_backup(session: Session, url: str | None) -> int:
+@_KEY_FILE
+def create_backup(session: Session, url: str | None, key_file: Path | None) -> int:
     """Back up the registry as it is now."""
-    place = _place(session, url)
+    place, key = _place(session, url), _key(session, key_file)
     os.umask(0o077)  # a backup in a folder has all names, owners and payloads
     from namestore.backup.archive import Archive  # needs namestore[server], as below
     from namestore.backup.objects import ObjectStore
@@ -50,9 +59,14 @@ def create_backup(session: Session, url: str | None) -> int:
         while (chunk := await asyncio.to_thread(next, chunks, None)) is not None:
             yield chunk
 
+    async def write(archive: Archive, chunks: Iterator[bytes]) -> StateMeta:
+        if await archive.has_unchecked_signatures():
+            raise ConfigError(f"{place}: this backup is signed; give its key with --key-file")
+        return (await archive.write_base(each(chunks), {})).meta
+
     with session.store() as store, store.backup() as chunks:
-        archive = Archive(ObjectStore.open(place, create=True), chunks.cluster_id)
-        meta = _run(archive.write_base(each(chunks), {})).meta
+        archive = Archive(ObjectStore.open(place, create=True), chunks.cluster_id, key)
+        meta = _run(write(archive, chunks))
     session.result(
         f"backed up {meta.name_count:,} names at revision {meta.revision}",
         {"names": meta.name_count, "revision": meta.revision},
@@ -110,13 +124,20 @@ async def _found(url: str) -> list[Archived]:
 
 @command("verify", group=backup_command, reads=True)
 @_URL
-def verify_backup(session: Session, url: str | None) -> int:
-    """Restore a backup into a temporary directory, and compare it with what the cluster had."""
-    place = _place(session, url)
+@_KEY_FILE
+def verify_backup(session: Session, url: str | None, key_file: Path | None) -> int:
+    """Restore a backup into a temporary directory, and check it.
+
+    The counters and indexes must match the names, and the result must match what the cluster had.
+    """
+    place, key = _place(session, url), _key(session, key_file)
     from namestore.backup.rebuild import choose, verify
 
     async def restored(directory: str) -> StateMeta:
-        return await verify(await choose(place), Path(directory))
+        archive = await choose(place, key=key)
+        if await archive.has_unchecked_signatures():
+            tell("warning: the backup is signed; to check the signatures, add --key-file")
+        return await verify(archive, Path(directory))
 
     with tempfile.TemporaryDirectory(prefix="namestore-verify-") as directory:
         meta = _run(restored(directory))
@@ -136,7 +157,8 @@ def verify_backup(session: Session, url: str | None) -> int:
     help="The revision or time to restore, such as 4711 or 2026-12-24T18:30:00Z.  [default: the "
     "newest]",
 )
-def restore_backup(session: Session, url: str, until: str | None) -> int:
+@_KEY_FILE
+def restore_backup(session: Session, url: str, until: str | None, key_file: Path | None) -> int:
     """Restore a backup into a new registry in --data-dir.
 
     For a cluster, use namestore-server --restore URL.
@@ -150,7 +172,7 @@ def restore_backup(session: Session, url: str, until: str | None) -> int:
     from namestore import embedded
 
     _log_warnings()
-    embedded.restore(session.data_dir, url, until=until)
+    embedded.restore(session.data_dir, url, until=until, key_file=key_file)
     with session.store() as store:
         (answer,) = store.status()
     if answer.node is None:
@@ -166,15 +188,28 @@ def _place(session: Session, url: str | None) -> str:
     """Returns the location of the backups: the argument, or else the one in the configuration."""
     if url is not None:
         return url
-    from namestore.config import load
-
     session.select_registry()
-    settings = None if session.config is None else load(session.config).backup
+    settings = _settings(session)
     if settings is None:
         raise click.UsageError(
             "missing URL: give one, such as file:///backups, or --config with a section [backup]."
         )
     return settings.to
+
+
+def _key(session: Session, key_file: Path | None) -> bytes:
+    """Returns the key in the given file, or else in that of the configuration; empty if none."""
+    from namestore.config import backup_key
+
+    if key_file is None and (settings := _settings(session)) is not None:
+        key_file = settings.key_file
+    return backup_key(key_file)
+
+
+def _settings(session: Session) -> BackupConfig | None:
+    from namestore.config import load
+
+    return None if session.config is None else load(session.config).backup
 
 
 def _run(work: Coroutine[Any, Any, T]) -> T:

@@ -12,7 +12,6 @@ policies.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
 
 from msgspec import MsgspecError
 from msgspec.msgpack import Decoder
@@ -28,55 +27,23 @@ from namestore.core.commands import (
     Restore,
     names_count,
 )
-from namestore.core.idempotency import decode_remembered
+from namestore.core.integrity import KINDS, Row
 from namestore.core.keys import StateReader
-from namestore.core.retention import decode_request_ids
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     Decision,
     Outcome,
     StateMeta,
     Verdict,
-    decode_chunk,
-    decode_held_back,
-    decode_holding,
     decode_meta,
-    decode_namespace,
-    decode_policy,
-    decode_record,
     encode,
     encode_meta,
 )
 from namestore.errors import InvalidRequest, InvariantViolation
 
-Row = tuple[bytes, bytes]
-
 CHUNK_ROWS_MAX = 1000
 _CHUNK_BYTES_MAX = 256 * 1024
 
-
-def _check_namespace(data: bytes) -> None:
-    space = decode_namespace(data)
-    decode_policy(space.policy)
-    decode_policy(space.pending)
-
-
-# The decoder of each value by the first byte of its key, to detect invalid values. Chunks contain
-# the keys in this order, names first.
-_CHECKS: dict[bytes, Callable[[bytes], Any]] = {
-    keys.NAME_PREFIX: decode_record,
-    keys.NAMESPACE_PREFIX: _check_namespace,
-    keys.HELD_BACK_PREFIX: decode_held_back,
-    keys.HELD_BACK_END_PREFIX: bytes.decode,
-    keys.UNIQUE_PREFIX: bytes.decode,
-    keys.EXPIRY_PREFIX: keys.read_number,
-    keys.OWNER_COUNT_PREFIX: keys.read_number,
-    keys.NAME_COUNT_PREFIX: keys.read_number,
-    keys.HOLDING_PREFIX: decode_holding,
-    keys.EVENTS_PREFIX: decode_chunk,
-    keys.OUTCOME_PREFIX: decode_remembered,
-    keys.OUTCOME_TIME_PREFIX: decode_request_ids,
-}
 
 _decode: Callable[[bytes], tuple[tuple[Row, ...], bytes, bool]] = Decoder(
     tuple[tuple[Row, ...], bytes, bool]
@@ -92,7 +59,7 @@ def chunks(state: StateReader, meta: StateMeta) -> Iterator[bytes]:
     """
     rows: list[Row] = []
     size_bytes = 0
-    for prefix in _CHECKS:
+    for prefix in KINDS:
         for key, value in state.scan(prefix, prefix):
             rows.append((key, value))
             size_bytes += len(key) + len(value)
@@ -119,7 +86,7 @@ def read_chunk(chunk: bytes) -> tuple[Sequence[Row], StateMeta, bool]:
     try:
         rows, meta, is_last = _decode(chunk)
         for key, value in rows:
-            _CHECKS[key[:1]](value)
+            KINDS[key[:1]].decode(value)
         return rows, decode_meta(meta), is_last
     except (MsgspecError, InvariantViolation, InvalidRequest, ValueError, KeyError) as error:
         raise InvalidRequest(

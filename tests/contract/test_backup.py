@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
 from namestore import NameStore, embedded
+from namestore.backup.archive import Archive
+from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST
 from namestore.cli.main import cli
 from namestore.client.values import Refusal
 from namestore.config import dev_config
+from namestore.core.backup import encode_chunk, read_chunk
+from namestore.core.keys import name_count_key
 from namestore.core.policy import HoldBack, Policy
 from namestore.server.recovery.restore import restore
 from tests.support.served_node import served_node
@@ -96,6 +101,40 @@ def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None
         assert names.register("user:bob", owner="x").refusal is Refusal.HELD_BACK
     code, (refused,) = run(tmp_path / "last", "restore", back)
     assert (code, "has data" in str(refused["message"])) == (3, True)
+
+
+def test_a_backup_without_a_counter_is_refused(tmp_path: Path) -> None:
+    """Its checksums are right. After a restore, the first release would stop every node."""
+    url = (tmp_path / "backups").as_uri()
+    with embedded.open(tmp_path / "registry") as names:
+        use(names)
+        (chunk,) = names.backup()
+    rows, meta, _ = read_chunk(chunk)
+
+    async def chunks() -> AsyncIterator[bytes]:
+        kept = [row for row in rows if row[0] != name_count_key("user")]
+        yield encode_chunk(kept, meta, is_last=True)
+
+    asyncio.run(Archive(ObjectStore.open(url, create=True), "id").write_base(chunks(), {}))
+    for command in ("verify", "restore"):
+        code, (refused,) = run(tmp_path / "new", command, url)
+        assert (code, "counts of names per namespace" in str(refused["message"])) == (3, True)
+
+
+def test_the_commands_use_the_key(tmp_path: Path) -> None:
+    """Without it, a signed backup can be read, but not continued."""
+    url, registry = (tmp_path / "backups").as_uri(), tmp_path / "registry"
+    for name, content in {"right": "r" * 32 + "\n", "wrong": "w" * 32, "short": "s"}.items():
+        (tmp_path / name).write_text(content)
+    right, wrong, short, missing = (
+        ("--key-file", str(tmp_path / name)) for name in ("right", "wrong", "short", "missing")
+    )
+    with embedded.open(registry) as names:
+        use(names)
+    assert [run(registry, "create", url, *key)[0] for key in (short, right, ())] == [2, 0, 2]
+    codes = [run(registry, "verify", url, *key)[0] for key in (right, wrong, missing, ())]
+    assert codes == [0, 3, 2, 0]
+    assert [run(tmp_path / "new", "restore", url, *key)[0] for key in (wrong, right)] == [3, 0]
 
 
 @pytest.mark.parametrize(

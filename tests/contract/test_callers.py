@@ -142,8 +142,8 @@ def test_a_caller_registers_no_faster_than_its_quota(
         assert time.monotonic() - began >= 4
 
 
-def test_each_change_keeps_who_made_it(node: ServedNode, authority: Authority) -> None:
-    """In the history of a name and in the feed."""
+def test_each_change_records_its_caller(node: ServedNode, authority: Authority) -> None:
+    """The caller appears in the history and in the feed."""
     with (
         opened(node, authority, token="page-token") as page,
         opened(node, authority, token="admin-token") as admin,

@@ -104,7 +104,9 @@ async def test_an_undecodable_message_after_valid_items_gets_an_error(running: R
     assert type(error_from_rpc(caught.value)) is errors.InvalidRequest
 
 
-async def test_a_silent_replica_is_answered_for_within_the_deadline(running: RunningNode) -> None:
+async def test_a_node_answers_within_the_deadline_if_its_replica_is_silent(
+    running: RunningNode,
+) -> None:
     """The node's own answer, with details, arrives before the caller's clock runs out."""
     running.replica.switches.drop_answers = True
     request = pb.RegisterRequest(name="user:a")

@@ -147,7 +147,7 @@ def test_the_files_hold_every_command_and_every_kind_of_value() -> None:
 
 
 def test_a_backup_holds_every_kind_of_value() -> None:
-    """A kind that `namestore.core.backup` does not list would be missing after a restore."""
+    """A kind that `namestore.core.integrity` does not list would be missing after a restore."""
     registry = life()
     rows = [row for chunk in chunks(registry.view(), registry.meta) for row in read_chunk(chunk)[0]]
     assert dict(rows).keys() == registry.state.content.keys() - {keys.META_KEY, keys.RESTORE_KEY}

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from namestore.core import keys, queries
+from namestore.core import integrity, keys, queries
 from namestore.core.commands import Command, PutNamespace
 from namestore.core.keys import namespace_of
 from namestore.core.policy import Policy
@@ -194,6 +194,11 @@ class RegistryMachine(RuleBasedStateMachine):
         ends = {keys.held_back_end_key(item.until_ms, name) for name, item in left.items()}
         waiting = {key for key in content if key[:1] == keys.HELD_BACK_END_PREFIX}
         assert waiting == {key for key in ends if any(key[1:9])}
+
+    @invariant()
+    def a_backup_would_be_accepted(self) -> None:
+        """The check of backups refuses no state that commands can reach."""
+        integrity.check(self.registry.state, self.registry.meta)
 
     def _numbers(self, prefix: bytes) -> dict[bytes, int]:
         content = self.registry.state.content

@@ -60,11 +60,6 @@ class DistantStore(ObjectStore):
         await super().put(path, data)
         await asyncio.sleep(random.uniform(0, _ANSWER_SECONDS_MAX))
 
-    async def put_new(self, path: str, data: bytes) -> bool:
-        done = await super().put_new(path, data)
-        await asyncio.sleep(random.uniform(0, _ANSWER_SECONDS_MAX))
-        return done
-
 
 def node() -> None:
     """Runs a node that archives its state without a pause."""

@@ -21,7 +21,7 @@ from namestore.backup.archive import Archive, Moment
 from namestore.backup.log_reader import EntriesGone, LogReader
 from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import describe
-from namestore.config import BackupConfig, ClusterConfig
+from namestore.config import BackupConfig, ClusterConfig, backup_key
 from namestore.core.values import StateMeta
 from namestore.engine import Engine, Role
 from namestore.errors import ConfigError, DiskDamaged, NamestoreError
@@ -158,7 +158,9 @@ class Archiver:
         """
         # In a thread, because a folder on another machine may hang.
         store = await asyncio.to_thread(ObjectStore.open, self._config.to, create=True)
-        archive = Archive(store, self._engine.status().cluster_id)
+        archive = Archive(
+            store, self._engine.status().cluster_id, backup_key(self._config.key_file)
+        )
         bases = await archive.bases()
         self._pieces = {}
         try:

@@ -25,7 +25,7 @@ from pathlib import Path
 from namestore.backup.archive import Moment, archives
 from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST, RebuiltState, Until, choose, describe, rebuild
-from namestore.config import BackupConfig, ClusterConfig
+from namestore.config import BackupConfig, ClusterConfig, backup_key
 from namestore.core.backup import restore_command
 from namestore.core.commands import KeepEvents, decode_command, decode_entry, encode_command
 from namestore.core.values import Verdict
@@ -79,15 +79,18 @@ def until_from(text: str | None) -> Until:
 def restore(url: str, until: Until, config: ClusterConfig, node_id: str) -> None:
     """Makes a new node the only member of a new cluster, with the state of a backup. Blocks.
 
+    If the configuration has a key for backups, the backup must be signed with it.
+
     Raises:
         ConfigError: The backup does not have that moment, or two clusters wrote it at the same
             time.
         StorageError: The node has data, or the backup is damaged.
         Unavailable: The backup cannot be read now.
     """
+    key = backup_key(None if config.backup is None else config.backup.key_file)
     _check_new(config, node_id)
     with temporary(config.node(node_id).data_dir) as directory:
-        state = asyncio.run(_rebuild(url, until, directory))
+        state = asyncio.run(_rebuild(url, until, key, directory))
         with state, restoring(config.node(node_id).data_dir):
             asyncio.run(begin(config, node_id, state))
 
@@ -152,8 +155,10 @@ def _has_data(log: LogStore, state: StateStore) -> bool:
     return False
 
 
-async def _rebuild(url: str, until: Until, directory: Path) -> RebuiltState:
-    archive = await choose(url, until)
+async def _rebuild(url: str, until: Until, key: bytes, directory: Path) -> RebuiltState:
+    archive = await choose(url, until, key)
+    if await archive.has_unchecked_signatures():
+        _log.warning("restore.signature_not_checked", reason="no key_file is configured")
     state = await rebuild(archive, until, directory)
     moment = Moment.of(state.meta)
     _log.info("restore.rebuilt", state=describe(moment), names=state.meta.name_count)

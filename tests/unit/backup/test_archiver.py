@@ -8,6 +8,7 @@ import shutil
 import threading
 import time
 from contextlib import aclosing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +17,12 @@ from obstore.exceptions import GenericError
 
 from namestore import NameStore
 from namestore.backup import objects
-from namestore.backup.archive import Archive, Log, Moment, pieces_of
+from namestore.backup.archive import Archive, Log, Moment, archives, pieces_of
 from namestore.backup.log_reader import LogReader
 from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST, Until, load, rebuild, verify
 from namestore.cli.backup import found
-from namestore.config import ClusterConfig
+from namestore.config import BackupConfig, ClusterConfig
 from namestore.errors import ConfigError, DiskDamaged
 from namestore.raft.raft import KIND_NOTHING
 from namestore.v1.registry_pb2 import RegisterManyRequest
@@ -429,3 +430,30 @@ async def test_a_round_that_was_interrupted_loses_no_changes(
     archive = await registry.archive()
     log = await archive.log_after((await archive.bases())[-1].index)
     assert log.files[-1].end == Moment.of(registry.replica.meta)
+
+
+async def test_a_signed_archive_refuses_every_change(registry: Registry, tmp_path: Path) -> None:
+    """Objects cannot be edited, stripped of their signature, or moved to another cluster."""
+    key_file = tmp_path / "key"
+    key_file.write_bytes(key := b"k" * 32)
+    registry.config = replace(registry.config, backup=BackupConfig(registry.url, key_file=key_file))
+    archiver = await registry.begun()
+    await registry.use(10)
+    await archiver.round()
+    (archive,) = await archives(registry.url, key)
+    assert await verify(archive, tmp_path / "whole") == registry.engine.meta
+    folder = tmp_path / "backups" / archive.cluster_id
+    for number, file in enumerate([*folder.glob("bases/*"), max(folder.glob("log/*"))]):
+        signed = file.read_bytes()
+        content, mark, signature = signed.rpartition(b"\nhmac")
+        # Decoders ignore the added space, so only the signature can reveal it.
+        changes = {"not signed": content, "is wrong": content + b" " + mark + signature}
+        for finding, changed in changes.items():
+            file.write_bytes(changed)
+            with pytest.raises(DiskDamaged, match=finding):
+                await rebuild(archive, NEWEST, tmp_path / f"{number}-{finding}")
+        file.write_bytes(signed)
+    folder.rename(folder.with_name("another"))
+    (moved,) = await archives(registry.url, key)
+    with pytest.raises(DiskDamaged, match="is wrong"):
+        await verify(moved, tmp_path / "moved")

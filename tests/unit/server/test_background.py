@@ -105,7 +105,7 @@ async def test_an_idle_registry_frees_expired_reservations(house: House) -> None
     assert len(house.proposed()) == 1
 
 
-async def test_a_round_is_bounded(house: House) -> None:
+async def test_an_expiry_round_is_bounded(house: House) -> None:
     """Many at once go in several rounds, one soon after the other."""
     house.reserve(*(f"{n:04}" for n in range(EXPIRED_AT_ONCE + 5)))
     house.pass_seconds(60)

@@ -1,0 +1,184 @@
+"""The kinds of rows in a state, and a check that they agree with each other.
+
+The state machine trusts its counters and indexes: a wrong one grants a name twice, or stops every
+node. A state from outside the cluster, such as a backup, must therefore pass `check` first.
+
+The check has no rules of its own for counters and indexes. It lets `lifecycle.begin` enter every
+record into an empty state, and compares what that writes with the stored rows. It compares sums of
+hashes, so it needs constant memory.
+
+Invariant: `KINDS` lists every kind of row. Backups contain exactly these.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
+from typing import NamedTuple
+
+from namestore.core import keys, lifecycle
+from namestore.core.idempotency import decode_remembered
+from namestore.core.keys import StateReader
+from namestore.core.retention import decode_request_ids
+from namestore.core.transaction import Transaction
+from namestore.core.values import (
+    EventKind,
+    StateMeta,
+    decode_chunk,
+    decode_events,
+    decode_held_back,
+    decode_holding,
+    decode_namespace,
+    decode_policy,
+    decode_record,
+)
+from namestore.errors import InvariantViolation
+
+Row = tuple[bytes, bytes]
+
+_RECORDS_AT_ONCE = 1000
+
+
+class Kind(NamedTuple):
+    """A kind of row.
+
+    Attributes:
+        what: Its name in messages.
+        decode: Decodes a value. Raises `InvariantViolation` or `ValueError` if it is invalid.
+        hash_of: For rows that follow from records or hold-backs: the hash of a row, such that a row
+            hashes to the sum of the parts that were merged into it. None: the rows follow from no
+            others.
+    """
+
+    what: str
+    decode: Callable[[bytes], object]
+    hash_of: Callable[[bytes, bytes], int] | None
+
+
+def _entry(key: bytes, value: bytes) -> int:
+    return hash((key, value))
+
+
+def _count(key: bytes, value: bytes) -> int:
+    return hash(key) * keys.read_number(value)
+
+
+def _names(key: bytes, value: bytes) -> int:
+    return sum(hash((key, name)) for name in value.split(b"\0"))
+
+
+def _decode_policies(data: bytes) -> object:
+    space = decode_namespace(data)
+    return decode_policy(space.policy), decode_policy(space.pending)
+
+
+# By the first byte of the key. Backups contain the rows in this order.
+KINDS = {
+    keys.NAME_PREFIX: Kind("the records", decode_record, None),
+    keys.NAMESPACE_PREFIX: Kind("the policies", _decode_policies, None),
+    keys.HELD_BACK_PREFIX: Kind("the hold-backs", decode_held_back, None),
+    keys.HELD_BACK_END_PREFIX: Kind("the index of hold-backs", bytes.decode, _entry),
+    keys.UNIQUE_PREFIX: Kind("the index of look-alikes", bytes.decode, _names),
+    keys.EXPIRY_PREFIX: Kind("the index of reservations", keys.read_number, _entry),
+    keys.OWNER_COUNT_PREFIX: Kind("the counts of names per owner", keys.read_number, _count),
+    keys.NAME_COUNT_PREFIX: Kind("the counts of names per namespace", keys.read_number, _count),
+    keys.HOLDING_PREFIX: Kind("the histories", decode_holding, None),
+    keys.EVENTS_PREFIX: Kind("the feed of changes", decode_chunk, None),
+    keys.OUTCOME_PREFIX: Kind("the remembered requests", decode_remembered, None),
+    keys.OUTCOME_TIME_PREFIX: Kind("the index of remembered requests", decode_request_ids, None),
+}
+
+
+def check(state: StateReader, meta: StateMeta) -> None:
+    """Checks that all rows can be read, and that they agree with each other and with `meta`.
+
+    Args:
+        state: A state without the rows of the engine, such as the members of a Raft cluster.
+        meta: Its metadata.
+
+    Raises:
+        InvariantViolation: They do not. The message says where.
+    """
+    try:
+        counts, sums = _stored(state)
+        for key, value in _derived(state, meta):
+            if hash_of := KINDS[key[:1]].hash_of:
+                sums[key[:1]] -= hash_of(key, value)
+        _check_feed(state, meta)
+    except (ValueError, OverflowError) as error:
+        raise InvariantViolation(f"a row cannot be read: {error}") from error
+    for prefix, difference in sums.items():
+        if difference:
+            raise InvariantViolation(f"the records do not match {KINDS[prefix].what}")
+    stated = {keys.NAME_PREFIX: meta.name_count, keys.NAMESPACE_PREFIX: meta.namespace_count}
+    for prefix, count in stated.items():
+        if counts[prefix] != count:
+            raise InvariantViolation(
+                f"{KINDS[prefix].what} number {counts[prefix]:,}, but should number {count:,}"
+            )
+
+
+def _stored(state: StateReader) -> tuple[Counter[bytes], Counter[bytes]]:
+    """Decodes all rows. Returns their number and the sum of their hashes, by kind."""
+    counts, sums = Counter[bytes](), Counter[bytes]()
+    for key, value in state.scan(b"", b""):
+        if key == keys.META_KEY:
+            continue
+        kind = KINDS.get(prefix := key[:1])
+        if kind is None:
+            raise InvariantViolation(f"the key {key[:40]!r} is of no known kind")
+        kind.decode(value)
+        counts[prefix] += 1
+        if kind.hash_of:
+            sums[prefix] += kind.hash_of(key, value)
+    return counts, sums
+
+
+def _derived(state: StateReader, meta: StateMeta) -> Iterator[Row]:
+    """Yields the rows that follow from records and hold-backs. They may come in parts."""
+    stored = state.scan(keys.NAME_PREFIX, keys.NAME_PREFIX)
+    while some := list(islice(stored, _RECORDS_AT_ONCE)):
+        yield from _rows_of_records(some, meta)
+    for key, value in state.scan(keys.HELD_BACK_PREFIX, keys.HELD_BACK_PREFIX):
+        name, left = key[1:].decode(), decode_held_back(value)
+        if left.until_ms:
+            yield keys.held_back_end_key(left.until_ms, name), b""
+        places = [keys.unique_key(kind, keys.namespace_of(name), text) for kind, text in left.keys]
+        for place, names in zip(places, state.get_many(places), strict=True):
+            if key[1:] in (names or b"").split(b"\0"):  # a full list forgets held-back names
+                yield place, key[1:]
+
+
+def _rows_of_records(stored: Iterable[Row], meta: StateMeta) -> Iterator[Row]:
+    # Unique keys are indexed only in a state that has policies.
+    txn = Transaction(_Empty(), StateMeta(namespace_count=1), 1, meta.time_ms)
+    for key, value in stored:
+        record = decode_record(value)
+        if key != keys.name_key(record.name):
+            raise InvariantViolation(f"the record of {record.name!r} is stored under another name")
+        if not 0 < record.create_revision <= record.mod_revision <= meta.revision:
+            raise InvariantViolation(f"the record of {record.name!r} has an impossible revision")
+        lifecycle.begin(txn, record, EventKind.REGISTERED)
+    return ((key, value) for key, value in txn.changes.items() if value is not None)
+
+
+def _check_feed(state: StateReader, meta: StateMeta) -> None:
+    expected = meta.oldest_revision or meta.revision + 1
+    for key, value in state.scan(keys.EVENTS_PREFIX, keys.EVENTS_PREFIX):
+        if key != keys.events_key(expected):
+            raise InvariantViolation(f"the feed of changes has a gap at revision {expected}")
+        expected += len(decode_events(expected, value))
+    if expected != meta.revision + 1:
+        raise InvariantViolation(f"the feed of changes ends at revision {expected - 1}")
+
+
+class _Empty:
+    """A state without rows."""
+
+    def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        return [None] * len(keys)
+
+    def scan(self, start: bytes, prefix: bytes) -> Iterator[Row]:
+        del start, prefix
+        return iter(())
