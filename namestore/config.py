@@ -19,7 +19,12 @@ from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 from urllib.parse import urlsplit
 
-from namestore.core.limits import BATCH_REQUESTS_MAX, EVENTS_KEPT_MAX, EVENTS_KEPT_MS
+from namestore.core.limits import (
+    BATCH_REQUESTS_MAX,
+    EVENTS_KEPT_MAX,
+    EVENTS_KEPT_MS,
+    EVENTS_KEPT_MS_MIN,
+)
 from namestore.errors import ConfigError
 
 DEV_GRPC_ADDRESS = "127.0.0.1:7101"
@@ -27,7 +32,8 @@ DEV_GRPC_ADDRESS = "127.0.0.1:7101"
 HTTP_PORT_OFFSET = 200
 NODES_MAX = 9
 
-DAY_MS = 24 * 60 * 60 * 1000
+HOUR_MS = 60 * 60 * 1000
+DAY_MS = 24 * HOUR_MS
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +140,8 @@ class IssuerConfig:
         owner_claim: The claim with the only owner that the caller may act for. Empty: any owner.
         console_client_id: Client id of the console. Empty: not offered by the console.
         console_scope: Scope that the console requests.
-        registers_per_second_max: Registrations per caller and node in a second. 0: no limit.
+        registers_per_second_max: Names that each caller may register or change at one node in
+            a second. 0: no limit.
     """
 
     issuer: str
@@ -235,10 +242,12 @@ class HistoryConfig:
     Attributes:
         events_max: Number of events; slightly more may be kept.
         days_max: Days of log time.
+        hours_min: Younger events are kept even beyond `events_max`; at most `days_max` days.
     """
 
     events_max: int = EVENTS_KEPT_MAX
     days_max: int = EVENTS_KEPT_MS // DAY_MS
+    hours_min: int = EVENTS_KEPT_MS_MIN // HOUR_MS
 
 
 @dataclass(frozen=True, slots=True)
@@ -325,7 +334,11 @@ _KEY_BYTES_MIN = 32
 _MAKE_KEY = "name a file with a random key: openssl rand -hex 32 > backup.key"
 _BACKUP_SCHEMES = ("s3", "gs", "az", "file")
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 24 * 3600}
-_HISTORY_RANGES = {"events_max": (1_000, 1_000_000_000), "days_max": (1, 36_500)}
+_HISTORY_RANGES = {
+    "events_max": (1_000, 1_000_000_000),
+    "days_max": (1, 36_500),
+    "hours_min": (0, 24 * 36_500),
+}
 
 _NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _ADDRESS = re.compile(
@@ -366,7 +379,7 @@ def load(path: Path | str) -> ClusterConfig:
     allow_insecure_network = cluster.boolean("allow_insecure_network", False)
     cluster.finish()
     nodes = _nodes(top)
-    limits, history = top.table("limits"), top.table("history")
+    limits = top.table("limits")
     config = ClusterConfig(
         name=name,
         nodes=nodes,
@@ -374,7 +387,7 @@ def load(path: Path | str) -> ClusterConfig:
         limits=LimitsConfig()
         if limits is None
         else _integers(limits, LimitsConfig(), _LIMITS_RANGES),
-        history=None if history is None else _integers(history, HistoryConfig(), _HISTORY_RANGES),
+        history=_history(top.table("history")),
         tls=_tls(top.table("tls")),
         callers=_callers(top.table("callers"), path.absolute()),
         backup=_backup(top.table("backup")),
@@ -606,6 +619,15 @@ def _raft(table: Table | None) -> RaftConfig:
             f"({raft.election_timeout_ms_min}); about twice as much is usual",
         )
     return raft
+
+
+def _history(table: Table | None) -> HistoryConfig | None:
+    if table is None:
+        return None
+    history = _integers(table, HistoryConfig(), _HISTORY_RANGES)
+    if history.hours_min > 24 * history.days_max:
+        table.refuse("hours_min", f"must not be longer than days_max ({history.days_max} days)")
+    return history
 
 
 def _integers(table: Table, default: _Section, ranges: _Ranges) -> _Section:

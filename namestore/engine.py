@@ -216,6 +216,20 @@ class Engine(Protocol):
 
 
 @runtime_checkable
+class MemberTokens(Protocol):
+    """Lets the members of a cluster identify each other at their ports for callers."""
+
+    @property
+    def member_token(self) -> str:
+        """A random token of this process. The other members know only its hash."""
+        ...
+
+    def member_with(self, token_sha256: bytes) -> str | None:
+        """Returns the id of the connected member whose token has this hash, or None."""
+        ...
+
+
+@runtime_checkable
 class RaftControls(Protocol):
     """The calls about members and leadership, which only the Raft engine has."""
 

@@ -299,11 +299,13 @@ class KeepEvents(Command, frozen=True, tag=10):
         request_id: The id of this request.
         count_max: The number of events; slightly more are kept.
         age_ms_max: The age in milliseconds of log time.
+        age_ms_min: Younger events are kept even beyond `count_max`.
     """
 
     request_id: RequestId
     count_max: Revision
     age_ms_max: Annotated[int, Meta(ge=1, le=PERIOD_MS_MAX)]
+    age_ms_min: Annotated[int, Meta(ge=0, le=PERIOD_MS_MAX)] = 0
 
 
 class Restore(Command, frozen=True, tag=11):

@@ -14,3 +14,5 @@ PAGE_SIZE_MAX = 1000
 # How many events the feed keeps by default, and for how long.
 EVENTS_KEPT_MAX = 5_000_000
 EVENTS_KEPT_MS = 90 * 24 * 60 * 60 * 1000
+# Younger events are kept however many there are, so that no caller can push out those of others.
+EVENTS_KEPT_MS_MIN = 24 * 60 * 60 * 1000

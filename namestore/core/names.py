@@ -110,5 +110,5 @@ def _check_code_points(label: str) -> None:
 
 def shown(text: str) -> str:
     """Escapes and shortens a text for an error message."""
-    found = ascii(text)
+    found = ascii(text[:80])
     return found if len(found) <= 80 else found[:77] + "...'"

@@ -117,6 +117,7 @@ def events(txn: Transaction) -> tuple[int, int]:
             break
         if oldest_ms >= horizon_ms and (
             txn.revision - oldest + 1 < txn.events_kept_max + CHUNK_EVENTS_MAX
+            or txn.time_ms - oldest_ms < txn.events_kept_ms_min
         ):
             break
         oldest = _remove_chunk(txn, oldest)

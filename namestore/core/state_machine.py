@@ -88,6 +88,7 @@ def apply_entry(
         oldest_event_ms=oldest_event_ms,
         events_kept_max=txn.events_kept_max,
         events_kept_ms=txn.events_kept_ms,
+        events_kept_ms_min=txn.events_kept_ms_min,
         next_hold_end_ms=next_hold_end_ms,
         namespace_count=txn.namespace_count,
     )
@@ -169,6 +170,7 @@ def _decide_anew(txn: Transaction, command: Command) -> Outcome:
         case KeepEvents():
             txn.events_kept_max = command.count_max
             txn.events_kept_ms = command.age_ms_max
+            txn.events_kept_ms_min = command.age_ms_min
             return Outcome(Verdict.ACCEPTED, txn.revision)
         case _:
             raise InvariantViolation(f"{type(command).__name__} cannot be decided")

@@ -42,6 +42,7 @@ class Transaction:
         namespace_count: Namespaces with an active or pending policy.
         events_kept_max: The number of events that the feed keeps.
         events_kept_ms: The age up to which the feed keeps events, in milliseconds.
+        events_kept_ms_min: The age up to which it keeps events beyond `events_kept_max`.
         next_hold_end_ms: A lower limit of the time at which the next hold-back ends.
         changes: Key to new value; None deletes the key.
         remembered: The request ids whose outcomes are in `changes`.
@@ -59,6 +60,7 @@ class Transaction:
         self.namespace_count = meta.namespace_count
         self.events_kept_max = meta.events_kept_max
         self.events_kept_ms = meta.events_kept_ms
+        self.events_kept_ms_min = meta.events_kept_ms_min
         self.next_hold_end_ms = meta.next_hold_end_ms
         self.changes: dict[bytes, bytes | None] = {}
         self.remembered: list[bytes] = []
@@ -170,6 +172,7 @@ class Transaction:
         self.namespace_count = meta.namespace_count
         self.events_kept_max = meta.events_kept_max
         self.events_kept_ms = meta.events_kept_ms
+        self.events_kept_ms_min = meta.events_kept_ms_min
         self.next_hold_end_ms = meta.next_hold_end_ms
         self._namespaces.clear()
 

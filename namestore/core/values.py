@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import MsgspecError, Struct
 from msgspec.msgpack import Decoder, Encoder
 
-from namestore.core.limits import EVENTS_KEPT_MAX, EVENTS_KEPT_MS
+from namestore.core.limits import EVENTS_KEPT_MAX, EVENTS_KEPT_MS, EVENTS_KEPT_MS_MIN
 from namestore.core.policy import HoldBack, Policy
 from namestore.errors import InvalidRequest, InvariantViolation
 
@@ -484,6 +484,7 @@ class StateMeta(NamedTuple):
         events_kept_ms: The age up to which the feed keeps events, in milliseconds of log time.
         next_hold_end_ms: No hold-back ends earlier; 0 if there is none.
         namespace_count: The number of namespaces with an active or pending policy.
+        events_kept_ms_min: The age up to which the feed keeps events beyond `events_kept_max`.
     """
 
     applied_index: int = 0
@@ -498,6 +499,7 @@ class StateMeta(NamedTuple):
     events_kept_ms: int = EVENTS_KEPT_MS
     next_hold_end_ms: int = 0
     namespace_count: int = 0
+    events_kept_ms_min: int = EVENTS_KEPT_MS_MIN
 
 
 # The format of the whole state. It changes when stored values get other fields or meanings.

@@ -73,6 +73,7 @@ class Hello(_Message, frozen=True, forbid_unknown_fields=False, tag=1):
         membership_index: The log index of the newest committed membership that the node knows, if
             it is a voter in it; otherwise 0.
         founders: A digest of the members in the configuration; see `bootstrap.founders_in`.
+        token_sha256: The hash of the node's token; see `engine.MemberTokens`.
     """
 
     format_min: _Uint
@@ -85,6 +86,7 @@ class Hello(_Message, frozen=True, forbid_unknown_fields=False, tag=1):
     raft_address: _Address = ""
     membership_index: _Uint = 0
     founders: _Hex = ""
+    token_sha256: _Hex = ""
 
 
 class Refused(_Message, frozen=True, forbid_unknown_fields=False, tag=2):

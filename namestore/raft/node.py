@@ -11,6 +11,7 @@ import copy
 import math
 import os
 import random
+import secrets
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -19,6 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
+from hashlib import sha256
 from typing import Any, NoReturn
 
 import pysyncobj
@@ -654,7 +656,7 @@ def _members(answer: AdminAnswer) -> tuple[MemberInfo, ...] | NamestoreError:
 
 
 class RaftEngine(NodeCalls):
-    """One node of the cluster on its own thread; implements `Engine` and `RaftControls`.
+    """One node of the cluster on its own thread; implements the protocols of `engine`.
 
     The thread runs until `stop`, until the node is removed from the cluster, or until an error that
     the process must not survive. In the last two cases it calls `on_fatal`.
@@ -677,6 +679,7 @@ class RaftEngine(NodeCalls):
         self._workers = ThreadPoolExecutor(1, thread_name_prefix=f"raft-jobs-{node_id}")
         self._thread = threading.Thread(target=self._run, name=f"raft-{node_id}", daemon=True)
         self._disk_failed = False
+        self.member_token = secrets.token_hex(32)
         self._transport: TcpTransport | SingleNodeTransport
         self._directory: DataDirectory
 
@@ -742,6 +745,14 @@ class RaftEngine(NodeCalls):
             return
         super().add_member(member, timeout, done)
 
+    def member_with(self, token_sha256: bytes) -> str | None:
+        """See `MemberTokens.member_with`."""
+        for member in self.status().members:
+            hello = self._transport.hello_of(member.node_id)
+            if hello is not None and hello.token_sha256 == token_sha256.hex():
+                return member.node_id
+        return None
+
     def _run(self) -> None:
         raft_node = self._raft_node
         try:
@@ -796,12 +807,13 @@ class RaftEngine(NodeCalls):
         config, node = self._config, self._node
         if len(config.nodes) == 1 and node.raft.endswith(":0"):
             return SingleNodeTransport()
+        token_sha256 = sha256(self.member_token.encode()).hexdigest()
         return TcpTransport(
             self_id=node.id,
             listen=node.raft,
             peers={other.id: other.raft for other in config.nodes if other.id != node.id},
             cluster_name=config.name,
-            hello=lambda: greeting(self._raft_node.raft, config.name, node.raft),
+            hello=lambda: greeting(self._raft_node.raft, config.name, node.raft, token_sha256),
             accept=lambda peer: self._raft_node.raft.reason_to_refuse(peer),
             tls=config.tls,
             connect_retry_ms=config.raft.connect_retry_ms,
@@ -809,7 +821,7 @@ class RaftEngine(NodeCalls):
         )
 
 
-def greeting(raft: Raft, cluster_name: str, raft_address: str) -> Hello:
+def greeting(raft: Raft, cluster_name: str, raft_address: str, token_sha256: str = "") -> Hello:
     """The greeting that a node sends to its peers."""
     identity = raft.settings.identity
     return Hello(
@@ -823,6 +835,7 @@ def greeting(raft: Raft, cluster_name: str, raft_address: str) -> Hello:
         membership_index=raft.agreed_index if raft.is_voter else 0,
         fresh=raft.is_new,
         founders=founders_in(identity.initial),
+        token_sha256=token_sha256,
     )
 
 

@@ -22,7 +22,7 @@ from typing import Any, Protocol
 
 from namestore import logs
 from namestore.config import ClusterConfig, NodeConfig, load, needs_restart
-from namestore.engine import Engine
+from namestore.engine import Engine, MemberTokens
 from namestore.errors import ConfigError, DiskDamaged, MemberRemoved, NamestoreError
 from namestore.server import EXIT_DONE, EXIT_FAILED, EXIT_FATAL, EXIT_REMOVED, EXIT_STORAGE
 from namestore.server.access.callers import Callers
@@ -143,6 +143,8 @@ class ServerProcess:
             )
         # In a thread, because signals must be handled while a long log is replayed.
         await asyncio.to_thread(engine.start)
+        if self._callers is not None and isinstance(engine, MemberTokens):
+            self._callers.members = engine
         access.is_open = True
         self._health.set_serving(node.health()[0])
         await server.start()

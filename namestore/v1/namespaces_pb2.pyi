@@ -213,7 +213,9 @@ class Namespace(_message.Message):
     pending_version: _builtins.int
     """Version of the pending policy. 0: none."""
     pending_through: _builtins.str
-    """Names up to this one have been processed, in byte order. Empty: none yet."""
+    """Names up to this one have been processed, in byte order. Empty: none yet, or the caller may
+    not list the namespace.
+    """
     @_builtins.property
     def policy(self) -> Global___Policy:
         """The policy in force. Absent: none."""
@@ -356,7 +358,7 @@ class PutNamespaceResponse(_message.Message):
 
     @_builtins.property
     def conflicts(self) -> _containers.RepeatedCompositeFieldContainer[Global___PolicyConflict]:
-        """At most 100."""
+        """At most 100, and only names that the caller may list."""
 
     def __init__(
         self,

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import socket
 import ssl
+from hashlib import sha256
 from pathlib import Path
 
+import httpx
 import pytest
 
 from namestore import NameStore
@@ -64,6 +66,27 @@ def test_callers_need_a_token(tmp_path: Path, authority: str) -> None:
         cluster.wait_until_equal(timeout=SERVE_SECONDS)
         with NameStore(cluster.endpoints, timeout=1) as names, pytest.raises(Unavailable):
             names.register("user:bob")
+
+
+def test_the_console_shows_all_nodes_without_sending_its_viewers_token(tmp_path: Path) -> None:
+    """Only n1 knows this token, so the others can only have answered the node's own."""
+    path = tmp_path / "cluster"
+    config = LocalCluster.create(path, base_port=0, tls=True).config_path
+    with LocalCluster(path) as cluster:
+        cluster.start("n2", "n3")
+        viewer = f'name = "viewer"\nmay = ["check"]\nsha256 = "{sha256(b"viewer").hexdigest()}"'
+        config.write_text(f"{config.read_text()}\n[[callers.tokens]]\n{viewer}\n")
+        cluster.start("n1")
+        cluster.wait_until_serving(timeout=SERVE_SECONDS)
+        trusted = ssl.create_default_context(cafile=tls_files(path, "n1").authority)
+        with httpx.Client(verify=trusted, headers={"Authorization": "Bearer viewer"}) as browser:
+            assert browser.get(f"{cluster.http_url('n2').rstrip('/')}/v1/status").status_code == 401
+
+            def shows_all() -> bool:
+                shown = browser.get(f"{cluster.http_url('n1').rstrip('/')}/console/cluster").json()
+                return [node["state"] for node in shown["nodes"]] == ["serving"] * 3
+
+            cluster.wait_until(shows_all, "the console shows all nodes")
 
 
 def _context(files: TlsConfig | None) -> ssl.SSLContext:

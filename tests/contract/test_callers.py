@@ -118,9 +118,7 @@ def test_a_token_gives_its_rights(node: ServedNode, authority: Authority) -> Non
 
 
 @pytest.mark.slow
-def test_a_caller_registers_no_faster_than_its_quota(
-    node: ServedNode, authority: Authority
-) -> None:
+def test_a_caller_writes_no_faster_than_its_quota(node: ServedNode, authority: Authority) -> None:
     """The quota counts names, in batches and single calls, and does not affect other callers."""
     with (
         opened(node, authority, token="import-token") as limited,
@@ -135,8 +133,13 @@ def test_a_caller_registers_no_faster_than_its_quota(
             with pytest.raises(errors.Overloaded, match="2 names per second") as refused:
                 register()
             assert 0 < int(refused.value.metadata["retry_after_ms"]) <= 4000
-        with pytest.raises(errors.Overloaded):
-            limited.rename("user:quota-0", "user:quota-more", "import", timeout=0.3)
+        for change in (
+            lambda: limited.rename("user:quota-0", "user:quota-more", "import", timeout=0.1),
+            lambda: limited.update("user:quota-0", "import", payload=b"x", timeout=0.1),
+            lambda: limited.release("user:quota-0", "import", timeout=0.1),
+        ):
+            with pytest.raises(errors.Overloaded):
+                change()
         assert page.register("user:quota-page", "page")
         assert limited.register("user:quota-more", "import")  # the client waits
         assert time.monotonic() - began >= 4

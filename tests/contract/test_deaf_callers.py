@@ -246,7 +246,8 @@ async def test_one_caller_cannot_use_all_watcher_slots(tmp_path: Path) -> None:
         await until(lambda: says(it, "2 watch streams"))
         async with httpx.AsyncClient(base_url=it.http) as console:
             (own,) = (await console.get("/console/cluster")).json()["nodes"]
-            assert "2 watch streams" in " ".join(own["warnings"])
+            assert "the caller has 2 watch streams" in " ".join(own["warnings"])
+            assert "127.0.0.1" not in " ".join(own["warnings"])  # all callers can read it
         await it.registry.Register(pb.RegisterRequest(name="user:a"))
         for _ in range(2):
             assert (await it.registry.Watch(request).read()).revision == 1  # type: ignore[union-attr]

@@ -105,7 +105,7 @@ async def test_one_node_shows_all_nodes(node: ServedNode) -> None:
         )
         members = [pb.Member(node_id=each, voter=True) for each in nodes]
         own = pb.StatusResponse(node_id="n1", role=pb.FOLLOWER, members=members, has_quorum=True)
-        shown = await ClusterView(config).nodes(own, None)
+        shown = await ClusterView(config).nodes(own)
     assert {each["nodeId"]: each["state"] for each in shown["nodes"]} == {
         "dev": "serving",
         "n1": "serving",

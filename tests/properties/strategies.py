@@ -240,9 +240,12 @@ _targets = st.builds(
     st.booleans(),
 )
 _kept = st.builds(
-    lambda count, hours: lambda request_id, _: KeepEvents(request_id, count, hours * 3_600_000),
+    lambda count, hours, ms_min: (
+        lambda request_id, _: KeepEvents(request_id, count, hours * 3_600_000, ms_min)
+    ),
     st.sampled_from((1, 10)),
     st.sampled_from((1, 100)),
+    st.sampled_from((0, 3_600_000)),
 )
 _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_register, _one, _mostly, st.just(False)),

@@ -51,7 +51,7 @@ def cluster_config(file: Mapping[str, str], plan: Plan) -> ClusterConfig:
         pending_commands_max=max(pending, PAGE_SIZE_MAX) if plan.lives.any else pending,
     )
     nodes = tuple(NodeConfig(i, f"{i}:2", at, Path("nowhere")) for i, at in sorted(file.items()))
-    history = HistoryConfig(plan.lives.events, _DAYS_KEPT) if plan.lives.events else None
+    history = HistoryConfig(plan.lives.events, _DAYS_KEPT, 0) if plan.lives.events else None
     return ClusterConfig("sim", nodes, limits=limits, history=history)
 
 

@@ -167,6 +167,7 @@ def test_load_lets_nodes_on_two_hosts_share_ports_and_paths(tmp_path: Path) -> N
         (GOOD + "[limits]\npending_commands_max = 10\n", ["pending_commands_max", "1000 to"]),
         (GOOD + "[history]\nevents_max = 0\n", ["events_max = 0", "1000 to"]),
         (GOOD + "[history]\ndays_max = 0\n", ["days_max = 0", "1 to"]),
+        (GOOD + "[history]\ndays_max = 1\nhours_min = 25\n", ["hours_min = 25", "days_max"]),
         (GOOD + "[history]\ndays = 9\n", ["days = 9", "did you mean days_max?"]),
         (GOOD + '[http]\nallowed_origins = ["https://a.org/"]\n', ["allowed_origins", "a path"]),
         (GOOD + '[tls]\ncertificate = "c.pem"\nkey = "k.pem"\n', ["[tls] authority", "missing"]),

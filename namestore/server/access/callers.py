@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hmac
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from hashlib import sha256
@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from namestore.config import CallersConfig, IssuerConfig, check_issuers, load
+from namestore.engine import MemberTokens
 from namestore.errors import (
     ConfigError,
     NotInstalled,
@@ -25,7 +26,7 @@ from namestore.errors import (
     Unauthenticated,
 )
 from namestore.logs import get_logger
-from namestore.server.access.limits import RateLimit
+from namestore.server.access.limits import RateLimit, RefusalLog
 from namestore.server.access.rights import Caller, GuardedNode, Rights
 from namestore.server.service.node import Node
 
@@ -56,50 +57,22 @@ class CallContext(Protocol):
         ...
 
 
-class RefusalLog:
-    """Logs refused calls, but at most one per second.
-
-    Args:
-        clock: Returns monotonic seconds.
-
-    Attributes:
-        refused: The number of calls refused so far.
-    """
-
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self.refused = 0
-        self._clock = clock
-        self._next_at = -inf
-        self._left_out = 0
-
-    def note(self, caller: str, reason: str, claims: str = "") -> None:
-        """Counts a refused call, and logs it unless another one was just logged.
-
-        `claims` describes the claims of the caller's token, if it has any.
-        """
-        self.refused += 1
-        now = self._clock()
-        if now < self._next_at:
-            self._left_out += 1
-            return
-        more = {"claims": claims} if claims else {}
-        _log.warning(
-            "caller.refused", caller=caller, reason=reason, **more, left_out=self._left_out
-        )
-        self._next_at, self._left_out = now + 1.0, 0
-
-
 class Callers:
     """The callers that a node knows. Changes of the configuration file apply within a second.
 
     Args:
         config: The tokens and certificates of the callers.
 
+    Attributes:
+        members: Identifies the other nodes, which have no rights but may read the status. None: the
+            engine has no other nodes, or does not run yet.
+
     Raises:
         NotInstalled: The configuration has issuers, whose tokens need another package.
     """
 
     def __init__(self, config: CallersConfig) -> None:
+        self.members: MemberTokens | None = None
         self._log = RefusalLog()
         self._rate_limit = RateLimit()
         self._next_look_at = -inf
@@ -202,7 +175,7 @@ class Callers:
             self._log.note(context.peer(), error.message)
             raise
         # Not even the status: providers such as GitHub give anyone a token for any audience.
-        if caller.rights.is_empty:
+        if caller.rights.is_empty and isinstance(caller.source, IssuerConfig):
             self._log.note(caller.name, "has no rights", caller.claims)
             raise PermissionDenied(
                 f"{caller.name} has no rights; see caller.refused in the log of the node"
@@ -212,10 +185,10 @@ class Callers:
             caller,
             partial(self._log.note, claims=caller.claims),
             partial(self._check, caller),
-            partial(self._count_registers, caller),
+            partial(self._count_writes, caller),
         )
 
-    def _count_registers(self, caller: Caller, names: int) -> None:
+    def _count_writes(self, caller: Caller, names: int) -> None:
         most = 0 if caller.source is None else caller.source.registers_per_second_max
         if most and names:
             try:
@@ -258,6 +231,9 @@ class Callers:
                 found = caller
         if found is not None:
             return found
+        # A JWT has dots, and a member's token has none.
+        if self.members and "." not in token and (member := self.members.member_with(digest)):
+            return Caller(f"the node {member}", Rights(()))
         if self._issuers is None:
             raise Unauthenticated("the token is unknown")
         return await self._issuers.identify(token)

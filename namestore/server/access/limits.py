@@ -2,7 +2,7 @@
 
 gRPC limits each connection (`grpc/server.py`), and admission limits the calls that wait for an
 answer. This module limits what comes before: requests that have not arrived yet, streams that one
-caller keeps open, the duration of calls, and the rate of registrations.
+caller keeps open, the duration of calls, and the rate of writes.
 
 Invariants: a refused call has no effect. The node counts refusals and reports them.
 """
@@ -18,6 +18,7 @@ from math import inf
 from typing import Any
 
 from namestore.errors import Overloaded
+from namestore.logs import get_logger
 from namestore.rpc.methods import Method
 from namestore.server.access.memory import MemoryGuard, finished
 from namestore.server.service.wait import Wait
@@ -41,6 +42,8 @@ _PATIENT_S, _PATIENT_S_MAX = 60.0, 3600.0
 # The part of a caller's deadline that is reserved for the way back, so that the answer arrives,
 # with its details, before the caller's own clock ends the call.
 _WAY_BACK_SHARE, _WAY_BACK_S_MAX = 0.1, 0.1
+
+_log = get_logger(__name__)
 
 
 def time_left(caller_s: float | None, most_s: float, default_s: float | None = None) -> float:
@@ -73,6 +76,39 @@ def _now() -> float:
     return asyncio.get_running_loop().time()
 
 
+class RefusalLog:
+    """Logs refused calls, but at most one per second.
+
+    Args:
+        clock: Returns monotonic seconds.
+
+    Attributes:
+        refused: The number of calls refused so far.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self.refused = 0
+        self._clock = clock
+        self._next_at = -inf
+        self._left_out = 0
+
+    def note(self, caller: str, reason: str, claims: str = "") -> None:
+        """Counts a refused call, and logs it unless another one was just logged.
+
+        `claims` describes the claims of the caller's token, if it has any.
+        """
+        self.refused += 1
+        now = self._clock()
+        if now < self._next_at:
+            self._left_out += 1
+            return
+        more = {"claims": claims} if claims else {}
+        _log.warning(
+            "caller.refused", caller=caller, reason=reason, **more, left_out=self._left_out
+        )
+        self._next_at, self._left_out = now + 1.0, 0
+
+
 class CallerLimits:
     """The limits of one node. Belongs to one event loop.
 
@@ -88,11 +124,15 @@ class CallerLimits:
         self.memory = MemoryGuard(memory_bytes_max, self.refusal)
         self._arriving: dict[asyncio.Timeout, None] = {}  # the oldest first
         self._open: Counter[tuple[str, str]] = Counter()
+        self._log = RefusalLog()
         self.refused = 0
         self._refused_at, self._reason = 0.0, ""
 
     def refusal(self, reason: str) -> Overloaded:
-        """Counts a refused call, and returns its error."""
+        """Counts a refused call, and returns its error.
+
+        `reason` must name no caller, because all callers can read it in the status.
+        """
         self.refused += 1
         self._refused_at, self._reason = _now(), reason
         return Overloaded(reason)
@@ -143,10 +183,9 @@ class CallerLimits:
         """
         key = kind, caller
         if self._open[key] >= most:
-            raise self.refusal(
-                f"{caller} has {most} {kind} streams at this node, which is the maximum for one "
-                "caller; close some, or use another node"
-            )
+            reason = f"{most} {kind} streams at this node, which is the maximum for one caller"
+            self._log.note(caller, f"has {reason}")
+            raise self.refusal(f"the caller has {reason}; close some, or use another node")
         self._open[key] += 1
         try:
             yield
@@ -157,9 +196,9 @@ class CallerLimits:
 
 
 class RateLimit:
-    """Limits how many names each caller may register per second, at one node.
+    """Limits how many names each caller may register or change per second, at one node.
 
-    A caller that has registered nothing for a second may use a whole second's quota at once. A call
+    A caller that has written nothing for a second may use a whole second's quota at once. A call
     begins as soon as earlier names are paid for, however many names it has itself. So a batch can
     be larger than the quota, and a pause follows it. The count never depends on a call's answer.
 
@@ -174,12 +213,12 @@ class RateLimit:
         self._callers_max = _CALLERS_MIN
 
     def take(self, caller: str, names: int, per_second: int) -> None:
-        """Counts names that a caller is about to register.
+        """Counts names that a caller is about to register or change.
 
         Args:
             caller: The caller's name.
             names: The number of names.
-            per_second: The number of names that the caller may register per second.
+            per_second: The number of names that the caller may write per second.
 
         Raises:
             Overloaded: The caller must wait for `retry_after_ms`; nothing was counted.

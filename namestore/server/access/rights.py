@@ -49,11 +49,9 @@ class Rights:
     Attributes:
         is_empty: True if the caller has no right at all.
         reads_all: True if the caller may read every name.
-        is_deep: True if a right applies to a part of a namespace. Which names belong to the part
-            depends on how the namespace's policy spells them.
     """
 
-    __slots__ = ("_prefixes", "is_deep", "is_empty", "reads_all")
+    __slots__ = ("_divided", "_prefixes", "is_empty", "reads_all")
 
     def __init__(self, rights: Iterable[str]) -> None:
         prefixes: dict[str, set[str]] = {verb: set() for verb in VERBS}
@@ -65,9 +63,7 @@ class Rights:
         self._prefixes = {verb: tuple(found) for verb, found in prefixes.items()}
         self.is_empty = not any(prefixes.values())
         self.reads_all = self.allow(("read",), "")
-        self.is_deep = any(
-            prefix.partition(":")[2] for found in prefixes.values() for prefix in found
-        )
+        self._divided: dict[tuple[str, ...], tuple[str, ...]] = {}
 
     @property
     def granted(self) -> dict[str, tuple[str, ...]]:
@@ -78,6 +74,15 @@ class Rights:
     def allow(self, verbs: Iterable[str], name: str) -> bool:
         """Returns True if a verb is allowed for a name, or for all names with that prefix."""
         return not self.beyond(verbs, (name,))
+
+    def divided(self, verbs: tuple[str, ...]) -> tuple[str, ...]:
+        """Returns the namespaces, each with its colon, of which the verbs allow only a part."""
+        if verbs not in self._divided:
+            found = {
+                each.partition(":")[0] + ":" for verb in verbs for each in self._prefixes[verb]
+            }
+            self._divided[verbs] = tuple(each for each in found if not self.allow(verbs, each))
+        return self._divided[verbs]
 
     def beyond(self, verbs: Iterable[str], names: Iterable[str]) -> list[int]:
         """Returns the places of the names for which none of the verbs is allowed."""
@@ -226,6 +231,11 @@ RULES = {
     "preview_policy": Rule(("policy",), _policy_scope),
 }
 _STREAMS = {method.call for method in METHODS.values() if method.streams}
+_ABOUT_POLICIES = (
+    namespaces_pb2.PutNamespaceResponse,
+    namespaces_pb2.GetNamespaceResponse,
+    namespaces_pb2.ListNamespacesResponse,
+)
 _WRITES = {method.call for method in METHODS.values() if method.records_caller}
 
 
@@ -241,8 +251,8 @@ class GuardedNode:
         note_refusal: Called with the name of the caller, and with what it may not do.
         check_caller: For streams. Raises `Unauthenticated` once the caller's rights have changed,
             or its token has expired. Receives False if the stream may outlive the token.
-        count_registers: Called with the number of names that the caller is about to take.
-            Raises `Overloaded` if there are too many.
+        count_writes: Called with the number of names that the caller is about to register or
+            change. Raises `Overloaded` if there are too many.
     """
 
     def __init__(
@@ -251,7 +261,7 @@ class GuardedNode:
         caller: Caller,
         note_refusal: Callable[[str, str], None] = lambda caller, reason: None,
         check_caller: Callable[[bool], None] = lambda is_endless: None,
-        count_registers: Callable[[int], None] = lambda names: None,
+        count_writes: Callable[[int], None] = lambda names: None,
     ) -> None:
         self.check_caller = check_caller
         self.caller_name, self.account = caller.name, caller.account
@@ -259,7 +269,7 @@ class GuardedNode:
         self.rights = caller.rights
         self._node = node
         self._note_refusal = note_refusal
-        self._count_registers = count_registers
+        self._count_writes = count_writes
 
     def __getattr__(self, call: str) -> Callable[..., Any]:
         """Returns the call of `Node` with that name, with its check."""
@@ -277,7 +287,7 @@ class GuardedNode:
             for place, row in enumerate(rows(command)):
                 if row.owner != self._caller.owner:
                     refused[place] = self._not_for(row.owner)
-        self._count_registers(len(ids) - len(refused))
+        self._count_writes(len(ids) - len(refused))
         _log.debug("caller.writes", caller=self._caller.name, call="register", names=command.names)
         if not refused:
             response = await self._node.register_columns(ids, command, timeout)
@@ -376,10 +386,8 @@ class GuardedNode:
             present = (await self._node.get_namespace(asked, timeout)).namespace
             if present.policy.exclusion_group or present.pending_policy.exclusion_group:
                 raise self._lacks(rule, "")
-        if rule.verbs == _REGISTER:
-            self._count_registers(len(names))
-        elif call == "rename":
-            self._count_registers(1)
+        if call in _WRITES:
+            self._count_writes(1 if call == "rename" else len(names))
         if rule.is_logged:
             self._log_operation("caller.operates", call, request)
         elif call in _WRITES:
@@ -406,8 +414,16 @@ class GuardedNode:
         rights = self._caller.rights
         if not rule.verbs or rights.allow(rule.verbs, ""):
             return []
-        if rule.are_names and rights.is_deep:
-            names = await self._node.stored_names(list(map(_plain, names)), timeout)
+        # A policy can change the spelling of a label, but not of its namespace. That is expensive,
+        # so it is done only for the names whose label decides.
+        if rule.are_names and (divided := rights.divided(rule.verbs)):
+            places = [place for place, name in enumerate(names) if name.startswith(divided)]
+            if places:
+                stored = await self._node.stored_names(
+                    [_plain(names[at]) for at in places], timeout
+                )
+                spelled = dict(zip(places, stored, strict=True))
+                names = [spelled.get(place, name) for place, name in enumerate(names)]
         return rights.beyond(rule.verbs, names)
 
     def _lacks(self, rule: Rule, name: str) -> PermissionDenied:
@@ -429,6 +445,9 @@ class GuardedNode:
         These are the records that a look-up finds, and those that conflict with a register or a
         rename.
         """
+        if isinstance(answer, _ABOUT_POLICIES):
+            self._redact_policies(answer)
+            return
         if self._caller.rights.reads_all:
             return
         for result in getattr(answer, "results", (answer,)):
@@ -436,6 +455,17 @@ class GuardedNode:
                 for field in ("record", "redirect"):
                     self._redact_record(result, field)
                 self._redact_in_way(result)
+
+    def _redact_policies(self, answer: Any) -> None:
+        """Removes the existing names that the caller may not list. Their number stays."""
+        rights = self._caller.rights
+        for space in answer.namespaces if hasattr(answer, "namespaces") else (answer.namespace,):
+            if not rights.allow(("list",), f"{space.name}:"):
+                space.ClearField("pending_through")
+        conflicts = getattr(answer, "conflicts", [])
+        for place, each in reversed(list(enumerate(conflicts))):
+            if rights.beyond(("list",), filter(None, (each.name, each.other))):
+                del conflicts[place]
 
     def _redact_answers(self, response: pb.SessionResponse) -> None:
         if not self._caller.rights.reads_all:

@@ -1,9 +1,10 @@
 """The view of the whole cluster that each node's console shows.
 
-A node only knows its own speed and warnings. So it asks the other nodes, with its caller's token.
+A node only knows its own speed and warnings. So it asks the other nodes, with its own token.
 If one does not answer, the view contains what the others report about it.
 
-Invariant: the node asks the others at most once a second, however many people watch.
+Invariants: a viewer's token never leaves the node. The node asks the others at most once a second,
+however many people watch.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from namestore.client.async_client import NameStore
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, NodeStatus, status_from
 from namestore.config import ClusterConfig
 from namestore.errors import NamestoreError, Unreachable
+from namestore.server.access.callers import Callers
 from namestore.v1 import cluster_pb2 as pb
 
 # Healthy nodes answer in milliseconds.
@@ -29,25 +31,22 @@ class ClusterView:
 
     Args:
         config: The configuration of this node.
+        callers: The known callers. None: anyone may call.
     """
 
-    def __init__(self, config: ClusterConfig) -> None:
+    def __init__(self, config: ClusterConfig, callers: Callers | None = None) -> None:
+        self._callers = callers
         self._config = config
         self._configured = {node.id: node for node in config.nodes}
         self._asked: asyncio.Task[list[EndpointStatus]] | None = None
         self._asked_at = 0.0
 
-    async def nodes(self, own: pb.StatusResponse, token: str | None) -> dict[str, Any]:
-        """Returns what the console shows of the cluster, as JSON.
-
-        Args:
-            own: The status of this node.
-            token: The token of the caller, whom this node has identified.
-        """
+    async def nodes(self, own: pb.StatusResponse) -> dict[str, Any]:
+        """Returns what the console shows of the cluster, as JSON. `own` is this node's status."""
         me = status_from(own)
         addresses = {member.node_id: self._address(member) for member in me.members}
         others = {node_id: each for node_id, each in addresses.items() if node_id != me.node_id}
-        answers = await self._ask([each for each in others.values() if each], token)
+        answers = await self._ask([each for each in others.values() if each])
         found = {me.node_id: me}
         errors: dict[str, str] = {}
         for answer in answers:
@@ -89,21 +88,23 @@ class ClusterView:
         node = self._configured.get(member.node_id)
         return member.grpc_address if node is None else node.grpc
 
-    async def _ask(self, addresses: list[str], token: str | None) -> list[EndpointStatus]:
+    async def _ask(self, addresses: list[str]) -> list[EndpointStatus]:
         now = asyncio.get_running_loop().time()
         if not addresses:
             return []
         if self._asked is None or now - self._asked_at > _FRESH_S:
             self._asked_at = now
-            self._asked = asyncio.create_task(self._statuses(addresses, token))
+            self._asked = asyncio.create_task(self._statuses(addresses))
         # If one viewer leaves, the others still get the answer.
         return await asyncio.shield(self._asked)
 
-    async def _statuses(self, addresses: list[str], token: str | None) -> list[EndpointStatus]:
+    async def _statuses(self, addresses: list[str]) -> list[EndpointStatus]:
         try:
-            uses_tls = self._config.callers is not None
-            tls = await asyncio.to_thread(self._tls) if uses_tls else None
-            async with NameStore(addresses, tls=tls, token=token if uses_tls else None) as others:
+            tls = token = None
+            if self._callers is not None:
+                tls = await asyncio.to_thread(self._tls)
+                token = self._callers.members.member_token if self._callers.members else None
+            async with NameStore(addresses, tls=tls, token=token) as others:
                 return await others.status(timeout=_PATIENCE_S)
         except (NamestoreError, OSError) as error:  # such as a certificate that is being replaced
             stated = error if isinstance(error, NamestoreError) else Unreachable(str(error))

@@ -98,7 +98,7 @@ def routes(
         Route("/", _file(_PAGE, files.pop(_PAGE))),
         *(Route(f"/console/{name}", _file(name, data)) for name, data in files.items()),
         _route("GET", "session", known(partial(_session, config.name))),
-        _route("GET", "cluster", known(partial(_cluster, ClusterView(config)))),
+        _route("GET", "cluster", known(partial(_cluster, ClusterView(config, callers)))),
         _route("GET", "preview", known(_preview)),
         _route("POST", "policy", known(_policy)),
         _route("GET", "providers", sign_in.providers),
@@ -151,9 +151,8 @@ async def _session(cluster_name: str, node: Any, request: Request, timeout: floa
 
 async def _cluster(view: ClusterView, node: Any, request: Request, timeout: float) -> Any:
     """Returns the state of all nodes."""
-    status = await node.status(cluster_pb2.StatusRequest(), timeout)
-    kind, _, token = request.headers.get("Authorization", "").partition(" ")
-    return await view.nodes(status, token.strip() if kind.lower() == "bearer" else None)
+    del request
+    return await view.nodes(await node.status(cluster_pb2.StatusRequest(), timeout))
 
 
 async def _preview(node: Any, request: Request, timeout: float) -> Any:

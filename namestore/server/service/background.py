@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from namestore.config import DAY_MS, HistoryConfig
+from namestore.config import DAY_MS, HOUR_MS, HistoryConfig
 from namestore.core.commands import Expire, KeepEvents, encode_command
 from namestore.core.queries import due_expirations, namespaces, next_expiration
 from namestore.core.values import NamespaceState, Verdict
@@ -167,10 +167,11 @@ class Housekeeping:
     def _keep(self, view: StateView) -> KeepEvents | None:
         if self._history is None:
             return None
-        events_max, age_ms_max = self._history.events_max, self._history.days_max * DAY_MS
-        if (view.meta.events_kept_max, view.meta.events_kept_ms) == (events_max, age_ms_max):
+        history, meta = self._history, view.meta
+        wanted = history.events_max, history.days_max * DAY_MS, history.hours_min * HOUR_MS
+        if (meta.events_kept_max, meta.events_kept_ms, meta.events_kept_ms_min) == wanted:
             return None
-        return KeepEvents(draw_request_id(), events_max, age_ms_max)
+        return KeepEvents(draw_request_id(), *wanted)
 
     async def _expire(self, due: _Due, now_ms: int) -> float:
         if due.expire is None:

@@ -44,6 +44,18 @@ def test_old_events_and_their_holdings_are_trimmed_by_count() -> None:
     assert len(queries.history(view, "user:a")) == kept // 2
 
 
+def test_many_changes_do_not_push_out_young_events() -> None:
+    """Otherwise any writer could erase the history of all others."""
+    registry = RegistryDriver()
+    registry.apply(KeepEvents(b"keep", 10, 1000 * HOUR_MS, HOUR_MS))
+    for number in range(400):
+        registry.apply(register(f"r{number}", "user:a"), release(f"s{number}", "user:a"))
+    assert registry.meta.oldest_revision == 1
+    registry.pass_hours(2)
+    registry.apply()
+    assert registry.meta.oldest_revision > 1
+
+
 def test_old_events_are_trimmed_by_age_in_small_steps() -> None:
     """A long silence does not make the next entry expensive."""
     registry = RegistryDriver()

@@ -239,7 +239,7 @@ async def test_failed_background_work_is_retried(
 async def test_a_leader_sets_the_history_retention(house: House) -> None:
     await house.keeping.round()
     assert house.proposed() == []
-    history = HistoryConfig(events_max=5000, days_max=7)
+    history = HistoryConfig(events_max=5000, days_max=7, hours_min=2)
     keeping = Housekeeping(house.replica, house.node, history, clock=lambda: house.now)
     await keeping.round()
     await keeping.round()
@@ -247,6 +247,7 @@ async def test_a_leader_sets_the_history_retention(house: House) -> None:
     assert (keep.count_max, keep.age_ms_max) == (5000, 7 * 24 * 3600 * 1000)
     meta = house.replica.meta
     assert (meta.events_kept_max, meta.events_kept_ms) == (5000, 7 * 24 * 3600 * 1000)
+    assert meta.events_kept_ms_min == 2 * 3600 * 1000
 
 
 async def test_a_drain_waits_for_background_work(house: House) -> None:

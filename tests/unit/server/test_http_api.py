@@ -208,7 +208,7 @@ async def test_a_slug_search_waits_for_the_rate_limit(node: Node) -> None:
     quota = RateLimit()
     quota.take("page", 5, per_second=5)
     caller = Caller("page", Rights(["register"]))
-    limited = GuardedNode(node, caller, count_registers=partial(quota.take, "page", per_second=5))
+    limited = GuardedNode(node, caller, count_writes=partial(quota.take, "page", per_second=5))
     await node.register(pb.RegisterRequest(name="post:deadbeef"), 5)
     async with serving(limited) as client:
         answer = await client.post("/v1/names?prefix=post:&slug=deadbeef", json=ANN)

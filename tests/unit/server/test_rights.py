@@ -384,9 +384,16 @@ async def test_a_caller_may_be_bound_to_one_owner(node: Node) -> None:
     """It cannot take, change or hand over names for others."""
     ann = guarded(node, "*", owner="ann")
     assert (await ann.register(pb.RegisterRequest(name="user:a", owner="ann"), 5)).registered
+    batch = [pb.RegisterRequest(name=f"user:{owner}", owner=owner) for owner in ("ann", "bob")]
+    columns = register([Wanted(each.name, each.name.encode(), each.owner) for each in batch])
+    answers = (await ann.register_columns([7, 8], columns, 5)).answers
+    assert [(each.id, each.error.code) for each in answers if each.HasField("error")] == [
+        (8, Code.PERMISSION_DENIED)
+    ]
     for call, request in (
         ("register", pb.RegisterRequest(name="user:b", owner="bob")),
         ("register_many", pb.RegisterManyRequest(names=["user:b"], owner="bob")),
+        ("register_many", pb.RegisterManyRequest(requests=batch)),
         ("update", pb.UpdateRequest(name="user:a", owner="ann", new_owner="bob")),
         ("release", pb.ReleaseRequest(name="user:a", owner="")),
     ):
@@ -436,3 +443,29 @@ def test_changes_of_the_file_apply_or_cause_a_warning(tmp_path: Path) -> None:
         assert [warning in each for each in callers.warnings()] == ([True] if warning else [])
     with pytest.raises(Unauthenticated):
         asyncio.run(callers.identify(Context("anonymous")))
+
+
+async def test_labels_are_examined_only_where_they_decide_a_right() -> None:
+    """That is expensive, and the namespace decides for all other names."""
+    node: Any = SimpleNamespace(stored_names=AsyncMock(return_value=["post:2026-a"]))
+    request = pb.LookupManyRequest(names=["page:a", "post:2026-A", "user:a"])
+    with pytest.raises(PermissionDenied, match="user:a"):
+        await guarded(node, "check:post:2026-", "check:page:a", "read:page:").lookup_many(
+            request, 5
+        )
+    node.stored_names.assert_awaited_once_with(["post:2026-A"], 5)
+
+
+async def test_a_policy_shows_existing_names_only_to_callers_that_may_list(node: Node) -> None:
+    """Otherwise a dry run with a policy that refuses every name would list them."""
+    await node.register(pb.RegisterRequest(name="user:secret"), 5)
+    space = namespaces_pb2.Namespace(name="user", policy=namespaces_pb2.Policy(length_max=1))
+    request = namespaces_pb2.PutNamespaceRequest(namespace=space, check_only=True)
+    for more, names in (("read", []), ("list:post:", []), ("list:user:", ["user:secret"])):
+        answer = await guarded(node, "policy", more).put_namespace(request, 5)
+        assert (answer.conflict_count, [each.name for each in answer.conflicts]) == (1, names)
+    space.pending_through = "user:secret"
+    pending = namespaces_pb2.GetNamespaceResponse(namespace=space)
+    busy: Any = SimpleNamespace(get_namespace=AsyncMock(return_value=pending))
+    asked = namespaces_pb2.GetNamespaceRequest(name="user")
+    assert not (await guarded(busy, "policy").get_namespace(asked, 5)).namespace.pending_through

@@ -200,8 +200,8 @@ function putInForce(space, form) {
       const timeout = 10 + Math.ceil((performance.now() - began) / 500);
       if (Number(conflictCount)) {
         result.replaceChildren(h("p", { class: "problem" }, `${count(Number(conflictCount), "existing name")} would break these rules, so they cannot be applied:`),
-          table("Conflicting names", [{ label: "Name" }, { label: "Why", long: true }], conflicts.slice(0, CONFLICTS_SHOWN_MAX).map((each) => [link(each.name), sentence(each.message)])),
-          Number(conflictCount) > CONFLICTS_SHOWN_MAX ? h("p", { class: "hint" }, `The first ${CONFLICTS_SHOWN_MAX} are shown.`) : "");
+          conflicts.length ? table("Conflicting names", [{ label: "Name" }, { label: "Why", long: true }], conflicts.slice(0, CONFLICTS_SHOWN_MAX).map((each) => [link(each.name), sentence(each.message)])) : "",
+          Number(conflictCount) > Math.min(conflicts.length, CONFLICTS_SHOWN_MAX) ? h("p", { class: "hint" }, `At most ${CONFLICTS_SHOWN_MAX} are shown, and only those that you may list.`) : "");
         return;
       }
       result.replaceChildren(h("p", null, "All existing names satisfy these rules."));
