@@ -441,7 +441,7 @@ async def test_a_signed_archive_refuses_every_change(registry: Registry, tmp_pat
     await registry.use(10)
     await archiver.round()
     (archive,) = await archives(registry.url, key)
-    assert await verify(archive, tmp_path / "whole") == registry.engine.meta
+    assert await verify(archive, tmp_path / "whole") == registry.replica.meta
     folder = tmp_path / "backups" / archive.cluster_id
     for number, file in enumerate([*folder.glob("bases/*"), max(folder.glob("log/*"))]):
         signed = file.read_bytes()
