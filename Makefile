@@ -68,7 +68,7 @@ simulate: env ## Run simulated clusters under faults; SEEDS= FIRST_SEED= JOBS=
 torture: env ## Run a real cluster under faults; MINUTES= SEED= NODES=3|5
 	$(PYTHON) -m tests.torture --minutes $(MINUTES) --nodes $(NODES) $(if $(SEED),--seed $(SEED))
 
-bench: env $(VENV)/.installed-bench ## Compare with etcd, ZooKeeper, PostgreSQL, Redis; ARGS=--quick
+bench: env $(VENV)/.installed-bench ## Compare with etcd and PostgreSQL; ARGS=--help lists options
 	$(PYTHON) -m benchmarks $(ARGS)
 
 simulate-coverage: env ## Report which lines of the engine and the core the simulation reaches

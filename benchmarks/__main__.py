@@ -1,8 +1,8 @@
 """Measures namestore beside its alternatives: `python -m benchmarks`, or `make bench`.
 
-Responsible for the command line and the order of a run. A peer that is not installed is left out
-and named, with what it would need: nothing is installed here. Invariant: every process that was
-started is ended, also on Ctrl-C, and nothing is left but the results.
+This module has the command line and the order of a run. It skips peers that are not installed, and
+says what they need. Invariant: every process that it starts is stopped, also on Ctrl-C. A report
+always comes from a single run.
 """
 
 from __future__ import annotations
@@ -16,49 +16,43 @@ from pathlib import Path
 from benchmarks import interruption, machine
 from benchmarks.fleet import Fleet, choose
 from benchmarks.peers.catalogue import PEERS
-from benchmarks.peers.interface import BenchmarkError, failures_of_peers
-from benchmarks.peers.namestore import TlsNamestore
-from benchmarks.peers.postgres import ReplicatedPostgres
-from benchmarks.report import publish
+from benchmarks.peers.interface import BenchmarkError, failures_of_peers, renew
+from benchmarks.report import comparison, publish
 from benchmarks.samples import PeerNote, Results
-from benchmarks.workloads import calls, growth, outage, unary
+from benchmarks.workloads import calls, growth, outage
 from benchmarks.workloads.context import Context, Plan, say
 from benchmarks.workloads.loading import load_names
 from benchmarks.workloads.verify import verify
 
 _ROOT = Path(__file__).resolve().parents[1]
+_SCRATCH = _ROOT / "build" / "benchmarks"
 _DISK = Path("/var/tmp")  # noqa: S108 - on a disk, unlike /tmp on many systems; mkdtemp inside
 _CALLS = {workload.name: workload for workload in calls.WORKLOADS}
-_KINDS = (*_CALLS, "unary", "outage", "growth")
-_QUICK = Plan(rounds=2, seconds=1.0, warm_seconds=0.3, sizes=(0, 20_000))
-_QUICK_PEERS = tuple(
-    name for name in PEERS if name not in (ReplicatedPostgres.name, TlsNamestore.name)
-)
-_QUICK_KINDS = ("one", "64", "256", "batch", "lookup", "unary")
+_KINDS = (*_CALLS, "outage", "growth")
+_DEFAULT_KINDS = (*_CALLS, "outage")
+_DEFAULT_PEERS = ("namestore", "namestore-no-policy", "etcd", "postgres")
+_QUICK = Plan(rounds=1, seconds=0.5, warm_seconds=0.2, sizes=(0, 20_000))
 
 
 def parse(arguments: Sequence[str]) -> argparse.Namespace:
     """The command line; see --help."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__.split(":")[0])
     add = parser.add_argument
-    add("--quick", action="store_true", help="a minute or two; goes to build/benchmarks")
-    add(
-        "--peers", type=_words, help=f"of {', '.join(PEERS)} [all; --quick: one PostgreSQL, no TLS]"
-    )
-    add("--workloads", type=_words, help=f"of {', '.join(_KINDS)} [all]")
-    add("--rounds", type=int, help="of each workload [5]")
-    add("--seconds", type=float, help="of each round of each peer [5]")
+    add("--quick", action="store_true", help="one short round, to see that everything works")
+    add("--peers", type=_words, help=f"of {', '.join(PEERS)} [{','.join(_DEFAULT_PEERS)}]")
+    add("--workloads", type=_words, help=f"of {', '.join(_KINDS)} [all except growth]")
+    add("--rounds", type=int, help=f"of each workload [{Plan().rounds}]")
+    add("--seconds", type=float, help=f"of each round of each peer [{Plan().seconds}]")
     add("--processes", type=int, default=1, help="of callers, for each peer [1]")
     add("--preload", type=_numbers, help="names already there, in growth [0,1000000]")
     add("--growth-peers", type=_words, default=("namestore", "etcd"), help="[namestore,etcd]")
     add("--directory", type=Path, default=_DISK, help=f"where the data goes [{_DISK}]")
-    add("--output", type=Path, help="where the report goes [docs]")
-    add("--from-results", type=Path, help="write the report anew from an earlier benchmarks.json")
     add(
-        "--into",
+        "--output",
         type=Path,
-        help="put the workloads in place of those in an earlier benchmarks.json",
+        help="where the report goes [docs; build/benchmarks if --quick, --peers or --workloads]",
     )
+    add("--from-results", type=Path, help="write the report again from a benchmarks.json")
     return parser.parse_args(arguments)
 
 
@@ -82,15 +76,12 @@ def plan_of(options: argparse.Namespace) -> Plan:
     )
 
 
-def measure(options: argparse.Namespace, output: Path) -> Results:
-    """The whole run. What is done so far is saved after each workload."""
+def measure(options: argparse.Namespace) -> Results:
+    """Runs the benchmarks. The samples so far are saved in build/benchmarks after each workload."""
     plan, kinds = plan_of(options), _kinds(options)
-    able, skipped = choose(options.peers or (_QUICK_PEERS if options.quick else tuple(PEERS)))
+    able, skipped = choose(options.peers or _DEFAULT_PEERS)
     for name, needed in skipped.items():
-        say(f"SKIPPED: {name} is not installed here. It needs: {needed}")
-    if "unary" in kinds and not unary.available():
-        say(f"SKIPPED: unary calls. They need: apt install {unary.PACKAGE}")
-        skipped["h2load"] = f"apt install {unary.PACKAGE}"
+        say(f"SKIPPED: {name} is not installed. To install it: {needed}")
     with Fleet(options.directory) as fleet:
         if machine.is_memory(fleet.path):
             raise BenchmarkError(f"{fleet.path} is memory: syncs cost nothing there (--directory)")
@@ -106,12 +97,12 @@ def measure(options: argparse.Namespace, output: Path) -> Results:
         for kind in kinds:
             say(f"{kind}:")
             _run(context, kind, options)
-            results.save(output / "benchmarks.json")
+            results.save(_SCRATCH / "benchmarks.json")
     return results
 
 
 def _kinds(options: argparse.Namespace) -> tuple[str, ...]:
-    kinds: tuple[str, ...] = options.workloads or (_QUICK_KINDS if options.quick else _KINDS)
+    kinds: tuple[str, ...] = options.workloads or _DEFAULT_KINDS
     unknown = sorted(set(kinds) - set(_KINDS))
     if unknown:
         raise BenchmarkError(f"no workload {unknown[0]!r}; there are {', '.join(_KINDS)}")
@@ -120,7 +111,7 @@ def _kinds(options: argparse.Namespace) -> tuple[str, ...]:
 
 
 def _warnings(options: argparse.Namespace) -> list[str]:
-    quick = "A quick run: rounds are too few and too short for the figures to stand."
+    quick = "This was a quick run: its rounds are too few and too short for reliable figures."
     return [text for text in (options.quick and quick, machine.busy()) if text]
 
 
@@ -129,7 +120,7 @@ def _options(plan: Plan) -> dict[str, str]:
         "rounds": f"{plan.rounds} of {plan.seconds:g} s, after {plan.warm_seconds:g} s of warm-up",
         "processes of callers": str(plan.processes),
         "names in a batch": str(plan.batch),
-        "names present for look-ups": f"{plan.seen:,}; half of the look-ups ask for one of them",
+        "names loaded first": f"{plan.seen:,}; half of the look-ups ask for one of them",
     }
 
 
@@ -143,9 +134,10 @@ def _start(context: Context, name: str) -> None:
             interruption.check()
             asyncio.run(verify(peer))
             asyncio.run(load_names(peer, context.plan.seen, context.plan.batch))
+            renew([peer])
     except BenchmarkError as error:
         say(f"SKIPPED: {name}: {error}")
-        results.skipped[name] = f"it did not start or did not do its job: {error}"
+        results.skipped[name] = f"it did not start, or gave a wrong answer: {error}"
         context.fleet.drop(name)
         return
     facts = kind.facts
@@ -159,9 +151,6 @@ def _run(context: Context, kind: str, options: argparse.Namespace) -> None:
     if kind in _CALLS:
         results.workloads[kind] = _CALLS[kind].title
         calls.run(context, _CALLS[kind])
-    elif kind == "unary" and unary.available():
-        results.workloads.update(unary.WORKLOADS)
-        unary.run(context)
     elif kind == "outage":
         _end_all(context)
         results.workloads[outage.NAME] = outage.TITLE
@@ -179,24 +168,25 @@ def _end_all(context: Context) -> None:
 
 def main() -> int:
     options = parse(sys.argv[1:])
-    output = options.output or (_ROOT / "build" / "benchmarks" if options.quick else _ROOT / "docs")
-    output.mkdir(parents=True, exist_ok=True)
+    is_partial = options.quick or options.peers or options.workloads
+    output = options.output or (_SCRATCH if is_partial else _ROOT / "docs")
+    for directory in (output, _SCRATCH):
+        directory.mkdir(parents=True, exist_ok=True)
     interruption.listen()
     try:
-        if options.from_results:
-            results = Results.load(options.from_results)
-        else:
-            earlier = Results.load(options.into) if options.into else None
-            results = measure(options, output)
-            results = earlier.renewed(results) if earlier else results
+        results = Results.load(options.from_results) if options.from_results else measure(options)
     except BenchmarkError as error:
         say(f"error: {error}")
         return 1
     except KeyboardInterrupt:
-        say("interrupted; what was started has been ended")
+        say("interrupted; all servers were stopped")
         interruption.leave()
+    print("\n".join(comparison(results)))
     for path in publish(results, output):
         say(f"wrote {path}")
+    if failed := sum(bool(sample.error) for sample in results.samples):
+        say(f"error: {failed} rounds failed; the report lists them")
+        return 1
     return 0
 
 

@@ -87,10 +87,7 @@ def choose(wanted: Iterable[str]) -> tuple[list[str], dict[str, str]]:
     for name in wanted:
         if name not in PEERS:
             raise BenchmarkError(f"no peer {name!r}; there are {', '.join(PEERS)}")
-        debian, python = missing(PEERS[name].needs)
-        steps = [f"apt install {' '.join(debian)}"] * bool(debian)
-        steps += [f"pip install {' '.join(python)}"] * bool(python)
-        if steps:
+        if steps := missing(PEERS[name].needs):
             skipped[name] = "; ".join(steps)
         else:
             able.append(name)

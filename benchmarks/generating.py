@@ -93,9 +93,8 @@ def figures(outcomes: Sequence[Outcome], server_seconds: float) -> dict[str, flo
 class Generator:
     """One process of callers.
 
-    Whoever makes one waits until it is ready, says when it shall begin to count, lets it go when
-    that is over, takes what it found, and ends it whatever happened. Each of these raises
-    `BenchmarkError` when the process has ended, or says nothing for a minute longer than it should.
+    Call `wait_ready`, `begin`, `let_go` and `outcome` in this order, and always `end`. The first
+    four raise `BenchmarkError` if the process has exited, or is a minute late.
     """
 
     def __init__(self, task: Task) -> None:
@@ -108,7 +107,7 @@ class Generator:
             text=True,
             cwd=_ROOT,
         )
-        # Whoever waits for it below then hears that it ended.
+        # Killing the process also ends every wait for its output.
         self._watchdog = threading.Timer(self._seconds + _GRACE_SECONDS, self._process.kill)
         self._watchdog.daemon = True
         self._watchdog.start()

@@ -1,15 +1,13 @@
 """One process of callers: `python -m benchmarks.load`, with its task on standard input.
 
-It calls a system through its Python client and times each call. Every answer is checked: a new name
-that is refused, or an existing one that is not found, ends the run with an error. Failed calls are
-counted.
+It calls a system and times each call. Every answer is checked, and a wrong one ends the round with
+an error. Failed calls are counted.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
-import hashlib
 import json
 import random
 import resource
@@ -22,11 +20,21 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field
 from typing import Any, cast
 
+from benchmarks.names import RESERVED, NewNames, seen_name
 from benchmarks.peers.catalogue import PEERS
-from benchmarks.peers.interface import Address, AsyncPeer, BenchmarkError, BlockingPeer
+from benchmarks.peers.interface import (
+    PLAIN_KINDS,
+    Address,
+    AsyncPeer,
+    BenchmarkError,
+    BlockingPeer,
+    PlainPeer,
+)
 
-_WRITES_IN_MIX = 0.1
+_WRITES_IN_READ_MOSTLY = 0.1
 _ABSENT = 0.5
+_TAKEN, _NOT_ASCII, _RESERVED = 0.05, 0.02, 0.01  # shares of the mixed workload
+_STOCK_BATCH, _STOCK_CALLERS = 500, 8
 _AFTER_FAILURE_SECONDS = 0.01
 
 
@@ -37,12 +45,13 @@ class Task:
     Attributes:
         peer: By its name in the catalogue.
         address: Where it is.
-        kind: register, each, all (names at once), lookup, mix.
+        kind: register; mixed (some names are taken, reserved or not ASCII); sign-up; release;
+            each and all (batches); lookup; read-mostly; grpc and http (plain calls).
         callers: Asyncio tasks, or threads.
         batch: Names in one call, of `each` and `all`.
         seconds: Timed.
-        prefix: What new names are drawn by: another one in each run.
-        seen: So many names are there for look-ups; see `seen_name`.
+        prefix: The seed of new names; it must differ between rounds.
+        seen: The number of names that were loaded; see `seen_name`.
     """
 
     peer: str
@@ -76,11 +85,6 @@ class Outcome:
     failure: str = ""
 
 
-def seen_name(number: int) -> str:
-    """Of the names that are there for look-ups. In no order, so that no store can just append."""
-    return f"user:{hashlib.sha1(b'%d' % number, usedforsecurity=False).hexdigest()[:16]}"
-
-
 class Call:
     """A call of the client, and what it must answer."""
 
@@ -103,36 +107,68 @@ class Calls:
     def __init__(self, client: Any, task: Task) -> None:
         self._client, self._task = client, task
         self._random = random.Random(task.prefix)
+        self._names = NewNames(f"{task.prefix}/names")
+        self._held: list[str] = []
         # Made before: what is done between two calls is done at the cost of the servers.
         self._seen = [seen_name(number) for number in range(task.seen)]
         makers = {
-            "register": lambda: Call(client.register, self._new(), True),
-            "each": lambda: Call(client.register_each, self._batch(), task.batch),
-            "all": lambda: Call(client.register_all, self._batch(), True),
-            "lookup": lambda: Call(client.lookup, *self._known()),
-            "mix": self._mixed,
+            "register": self._register,
+            "grpc": self._register,
+            "http": self._register,
+            "mixed": self._mixed,
+            "sign-up": lambda: Call(client.sign_up, self._names.ascii(), True),
+            "release": self._release,
+            "each": lambda: Call(client.register_each, self._batch(task.batch), task.batch),
+            "all": lambda: Call(client.register_all, self._batch(task.batch), True),
+            "lookup": self._lookup,
+            "read-mostly": self._read_mostly,
         }
         self.next: Callable[[], Call] = makers[task.kind]
 
-    def _new(self) -> str:
-        """Cheap: it is drawn between two calls. Two of millions of 64 bits do not meet."""
-        return f"user:{self._random.getrandbits(64):016x}"
+    async def stock(self, seconds: float) -> None:
+        """Registers names in batches for that long, so that they can be released."""
+        ends = time.monotonic() + seconds
 
-    def _batch(self) -> list[str]:
-        return [self._new() for _ in range(self._task.batch)]
+        async def caller() -> None:
+            while time.monotonic() < ends:
+                names = self._batch(_STOCK_BATCH)
+                call = Call(self._client.register_each, names, len(names))
+                call.check(await call())
+                self._held += names
 
-    def _known(self) -> tuple[str, bool]:
-        """A name, and whether it is there."""
-        drawn = self._random.random()
-        if drawn < _ABSENT:
-            return self._new(), False
-        place = (drawn - _ABSENT) / (1 - _ABSENT) * len(self._seen)
-        return self._seen[int(place)], True
+        await asyncio.gather(*(caller() for _ in range(_STOCK_CALLERS)))
+
+    def _batch(self, size: int) -> list[str]:
+        return [self._names.ascii() for _ in range(size)]
+
+    def _register(self) -> Call:
+        return Call(self._client.register, self._names.ascii(), True)
 
     def _mixed(self) -> Call:
-        if self._random.random() < _WRITES_IN_MIX:
-            return Call(self._client.register, self._new(), True)
-        return Call(self._client.lookup, *self._known())
+        drawn = self._random.random()
+        if drawn < _TAKEN:
+            return Call(self._client.register, self._random.choice(self._seen), False)
+        if drawn < _TAKEN + _RESERVED:
+            return Call(self._client.register, self._random.choice(RESERVED), False)
+        if drawn < _TAKEN + _RESERVED + _NOT_ASCII:
+            return Call(self._client.register, self._names.not_ascii(), True)
+        return self._register()
+
+    def _release(self) -> Call:
+        if not self._held:
+            raise BenchmarkError("all names were released before the end of the round")
+        return Call(self._client.release, self._held.pop(), True)
+
+    def _lookup(self) -> Call:
+        drawn = self._random.random()
+        if drawn < _ABSENT:
+            return Call(self._client.lookup, self._names.ascii(), False)
+        place = (drawn - _ABSENT) / (1 - _ABSENT) * len(self._seen)
+        return Call(self._client.lookup, self._seen[int(place)], True)
+
+    def _read_mostly(self) -> Call:
+        is_write = self._random.random() < _WRITES_IN_READ_MOSTLY
+        return self._register() if is_write else self._lookup()
 
 
 class Meter:
@@ -173,9 +209,17 @@ class Meter:
 
 async def run_async(task: Task) -> Outcome:
     """Callers that are asyncio tasks of one loop."""
-    peer = cast("type[AsyncPeer]", PEERS[task.peer])
-    client = await peer.connect(task.address, task.callers)
+    client: Any
+    if task.kind in PLAIN_KINDS:
+        plain = cast("type[PlainPeer]", PEERS[task.peer])
+        client = await plain.connect_plain(task.address, task.callers, task.kind)
+    else:
+        peer = cast("type[AsyncPeer]", PEERS[task.peer])
+        client = await peer.connect(task.address, task.callers)
     calls, clock = Calls(client, task), time.monotonic
+    if task.kind == "release":
+        # Batches are several times as fast as releases, so this also covers the warm-up.
+        await calls.stock(max(task.seconds / 2, 0.5))
     meter = Meter(task, await asyncio.to_thread(agree_on_begin))
 
     async def caller() -> None:

@@ -42,7 +42,7 @@ def busy(stat: Path = Path("/proc/stat"), seconds: float = 2.0) -> str | None:
         return None
     return (
         f"The machine was busy with other work ({share:.0%} of its processor time before the run): "
-        "no figure stands, and ratios say little."
+        "the figures and ratios are unreliable."
     )
 
 

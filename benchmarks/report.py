@@ -23,21 +23,25 @@ from benchmarks.samples import (
     spread,
 )
 
-OURS = "namestore"
+OURS, NO_POLICY, ETCD = "namestore", "namestore-no-policy", "etcd"
 NOTHING = ""
 
 _INTRODUCTION = """\
 # Benchmarks
 
-`make bench` compares namestore with other systems on one machine and writes this page. The table
-below shows the commit.
+`make bench` compares namestore with other systems on one machine and writes this page. All figures
+come from one run, at the commit in the table below.
 
-- All systems run at the same time. The benchmark calls them in turn, in short rounds, and computes
-  ratios within a round, so a disturbance of the machine affects both sides.
+- namestore runs with the recommended [policy for usernames](policies.md): it normalizes each name,
+  refuses reserved words and look-alikes, and holds released names back. The other systems only
+  compare bytes, and so does `namestore-no-policy`.
+- Names look like `Maria.Lopez` or `tom_kim`, followed by twelve digits. Three in five have capital
+  letters.
 - Every system acknowledges a name only after a majority of its nodes has synced it to disk. See
   [Systems](#systems) for exceptions.
-- The benchmark calls each system through its usual Python client.
-- It first checks that each system grants a name once and refuses it afterwards.
+- The benchmark checks every answer. It first checks that each system grants a name only once.
+- All systems run at the same time. The benchmark calls them in turn, in short rounds, and computes
+  ratios within a round, so a disturbance of the machine affects both sides.
 
 Nodes and callers share the machine's cores. With a separate machine for each node, all systems are
 faster, and the ratios can differ. Cells contain the median of all rounds and, in brackets, the
@@ -45,18 +49,40 @@ lowest and the highest round.
 """
 
 _RUNNING = """\
+## How the systems are called
+
+Most workloads use each system's usual Python client. namestore's client combines concurrent calls
+into one message, which explains much of its lead with many callers. The rows for unary gRPC and
+HTTP show what other clients get: a minimal load generator sends one call for each new name.
+
+| workload | namestore | etcd |
+|---|---|---|
+| register | `register` | a transaction that creates a key if it does not exist |
+| reserved names | the policy refuses them | they are registered before the run |
+| reserve, then confirm | `register(ttl=…)`, then `confirm` | that transaction with a lease that \
+all callers share, then one that checks the owner and removes the lease |
+| release | `release` | a transaction that checks the owner and deletes the key |
+| unary gRPC | `Register` | `Txn` |
+| HTTP | `PUT /v1/names/NAME` | `POST /v3/kv/txn` |
+
 ## Running the benchmarks
 
-    make bench                       # three quarters of an hour; writes this page
-    make bench ARGS=--quick          # two minutes; writes to build/benchmarks
+    make bench                       # about eight minutes; writes this page
+    make bench ARGS=--quick          # checks that everything works
 
-The benchmark skips systems that are not installed. To install all of them on Debian:
+The benchmark skips systems that are not installed. It needs etcd 3.5 or newer. On Debian 12 and 13,
+`tools/get_etcd.sh` unpacks etcd into `build/` without installing it. For the other systems:
 
-    apt install etcd-server etcd-client zookeeper default-jre-headless libslf4j-java \\
-        postgresql-15 redis-server nghttp2-client
+    apt install postgresql-15 zookeeper default-jre-headless libslf4j-java redis-server
 
-Stop the services that these packages start. The benchmark writes its data to `/var/tmp`, or to the
-directory given with `--directory`. `python -m benchmarks --help` lists all options.
+Stop the services that these packages start. These runs write their reports to `build/benchmarks`:
+
+    make bench ARGS="--peers namestore,zookeeper,postgres-sync,redis"    # other replicated systems
+    make bench ARGS="--peers namestore,namestore-tls"                    # the cost of TLS
+    make bench ARGS="--peers namestore,etcd --workloads growth"          # with a million names
+
+For steadier figures, add `--rounds 5 --seconds 5`. The benchmark writes its data to `/var/tmp`, or
+to the directory given with `--directory`. `python -m benchmarks --help` lists all options.
 """
 
 _FIGURES = {
@@ -77,7 +103,7 @@ def page(results: Results) -> str:
     """The whole page."""
     sections = [
         _introduction(results),
-        _ratios(results),
+        comparison(results),
         _outage(results),
         _growth(results),
         _figures(results),
@@ -94,11 +120,39 @@ def _introduction(results: Results) -> list[str]:
     return [*lines, "| | |", "|---|---|", *(f"| {topic} | {text} |" for topic, text in rows)]
 
 
-def _ratios(results: Results) -> list[str]:
-    if not workloads_with(results, RATE):
+def comparison(results: Results) -> list[str]:
+    """The ratios of throughput, and for each other system the workloads in which it is faster."""
+    workloads = workloads_with(results, RATE)
+    others = [name for name in results.peers if name not in (OURS, NO_POLICY)]
+    if not workloads or not others or OURS not in results.peers:
         return []
-    told = "Throughput relative to the other system. Above 1, namestore is faster."
-    return ["## Throughput compared", "", told, "", *ratio_table(results, RATE)]
+    columns = {f"to {name} {results.peers[name].version}": (OURS, name) for name in others}
+    if NO_POLICY in results.peers and ETCD in others:
+        columns[f"without a policy, to {ETCD}"] = (NO_POLICY, ETCD)
+    rows = [
+        [
+            results.workloads[name],
+            *_cells(results, name, OURS, {RATE: NOTHING}),
+            *(_marked(ratio_of(results, name, *pair)) for pair in columns.values()),
+        ]
+        for name in workloads
+    ]
+    text = "namestore's throughput, and its ratio to other systems. **Bold**: namestore is slower."
+    lines = ["## Throughput compared", "", text, "", *table(["", "names/s", *columns], rows)]
+    for other in others:
+        ratios = {name: ratio_of(results, name, OURS, other) for name in workloads}
+        lost = [
+            f"- {results.workloads[name]}: {1 / found.median:.1f} times as fast"
+            for name, found in ratios.items()
+            if found and found.median < 1
+        ]
+        if lost:
+            lines += ["", f"{other} is faster in these workloads:", "", *lost]
+    return lines
+
+
+def _marked(found: Spread | None) -> str:
+    return f"**{show(found)}**" if found and found.median < 1 else show(found)
 
 
 def _outage(results: Results) -> list[str]:
@@ -175,7 +229,7 @@ def _systems(results: Results) -> list[str]:
     for name, note in results.peers.items():
         row = (name, f"{note.title}, {note.version}", note.durable, note.client, note.batch)
         lines.append(f"| {' | '.join((*row, note.lookup))} |")
-    left_out = [f"- {name} was left out: {why}" for name, why in results.skipped.items()]
+    left_out = [f"- {name} was skipped: {why}" for name, why in results.skipped.items()]
     return [*lines, "", *left_out] if left_out else lines
 
 
@@ -231,10 +285,9 @@ def figure_of(results: Results, workload: str, peer: str, figure: str) -> Spread
     return spread(values) if values else None
 
 
-def ratio_of(results: Results, workload: str, peer: str, figure: str) -> Spread | None:
-    """Ours over theirs, round by round."""
-    ours, theirs = (results.by_round(workload, name, figure) for name in (OURS, peer))
-    return ratio(ours, theirs)
+def ratio_of(results: Results, workload: str, ours: str, theirs: str) -> Spread | None:
+    """The throughput of one peer divided by that of another, round by round."""
+    return ratio(*(results.by_round(workload, name, RATE) for name in (ours, theirs)))
 
 
 def peers_in(results: Results, workload: str) -> list[str]:
@@ -248,16 +301,3 @@ def workloads_with(results: Results, figure: str) -> list[str]:
     """Of those that ran side by side, in the order of the report."""
     found = {sample.workload for sample in results.samples if figure in sample.values}
     return [name for name in results.workloads if name in found and "@" not in name]
-
-
-def ratio_table(results: Results, figure: str) -> list[str]:
-    """Workloads down, other peers across: namestore's figure over theirs."""
-    workloads = workloads_with(results, figure)
-    peers = {peer for name in workloads for peer in peers_in(results, name)} - {OURS}
-    across = [name for name in results.peers if name in peers]
-    across += sorted(peers - set(across))
-    rows = [
-        [results.workloads[name], *(show(ratio_of(results, name, peer, figure)) for peer in across)]
-        for name in workloads
-    ]
-    return table(["", *across], rows)

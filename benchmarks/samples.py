@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 # The figures of a sample.
@@ -20,8 +20,6 @@ FAILED = "failed_calls_percent"
 OUTAGE = "outage_s"
 MEMORY, DISK = "memory_bytes_per_name_and_node", "disk_bytes_per_name_and_node"
 LOADING = "loading_names_per_s"
-
-_LATER = "measured again later"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,29 +83,6 @@ class Results:
             if (sample.workload, sample.peer) == (workload, peer) and figure in sample.values
         }
 
-    def renewed(self, later: Results) -> Results:
-        """This run, with the workloads of a later one in place of its own; both are named."""
-        titles = ", ".join(
-            dict.fromkeys(
-                "with many names" if "@" in name else title
-                for name, title in later.workloads.items()
-            )
-        )
-        machine, rounds = later.machine, later.options.get("rounds")
-        said = f"{titles}: {machine.get('date')}, commit {machine.get('commit')}, rounds: {rounds}"
-        before = [
-            told
-            for told in self.machine.get(_LATER, "").split("; ")
-            if told and not told.startswith(f"{titles}: ")
-        ]
-        return replace(
-            self,
-            machine=self.machine | {_LATER: "; ".join([*before, said])},
-            warnings=list(dict.fromkeys([*self.warnings, *later.warnings])),
-            workloads=self.workloads | later.workloads,
-            samples=[s for s in self.samples if s.workload not in later.workloads] + later.samples,
-        )
-
     def save(self, path: Path) -> None:
         path.write_text(json.dumps(asdict(self), indent=1, ensure_ascii=False) + "\n")
 
@@ -117,9 +92,6 @@ class Results:
         peers = {name: PeerNote(**note) for name, note in raw.pop("peers").items()}
         samples = [Sample(**sample) for sample in raw.pop("samples")]
         return cls(**raw, peers=peers, samples=samples)
-
-
-Record = Callable[[Sample], None]
 
 
 # -- statistics ---------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 """Measures memory, disk, restarts and snapshots with very many names.
 
-    python -m benchmarks.ten_million [--names 10000000] [--directory DIR] [--callers 4]
+    python -m benchmarks.ten_million [--names 10000000] [--directory DIR] [--no-policy]
 
 It runs three nodes on this machine. The directory needs 2 KB for each name. Takes minutes for a
 million.
@@ -9,7 +9,6 @@ million.
 from __future__ import annotations
 
 import argparse
-import hashlib
 import itertools
 import multiprocessing
 import os
@@ -23,6 +22,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from benchmarks import interruption
+from benchmarks.names import NAMESPACE, POLICY, seen_name
 from benchmarks.processes import disk_bytes, wait_for_rest
 from namestore import NameStore
 from namestore.errors import OutcomeUnknown, Unavailable
@@ -48,17 +48,12 @@ class Table:
         self.add(what, f"{seconds:,.3f} s")
 
 
-def name_of(number: int) -> str:
-    """Names in no order, so that the store cannot just append."""
-    return f"user:{hashlib.sha1(b'%d' % number, usedforsecurity=False).hexdigest()[:16]}"
-
-
 def fill(endpoints: str, start: int, stop: int, step: int) -> int:
     """Registers every `step`-th batch between; in a process of its own. How many were granted."""
     granted = 0
     with NameStore(endpoints, timeout=_CALL_SECONDS) as store:
         for first in range(start, stop, step):
-            names = [name_of(number) for number in range(first, min(first + _BATCH, stop))]
+            names = [seen_name(number) for number in range(first, min(first + _BATCH, stop))]
             granted += _register(store, names)
     return granted
 
@@ -211,6 +206,7 @@ def main() -> None:
     parser.add_argument("--names", type=int, default=10_000_000)
     parser.add_argument("--callers", type=int, default=4, help="processes that import")
     parser.add_argument("--directory", type=Path, help="where the data goes [default: temporary]")
+    parser.add_argument("--no-policy", action="store_true", help="omit the username policy")
     arguments = parser.parse_args()
     with interruption.heeded():
         measure_all(arguments)
@@ -225,6 +221,9 @@ def measure_all(arguments: argparse.Namespace) -> None:
         with LocalCluster.create(path / "c", nodes=3, base_port=0, settings=settings) as cluster:
             cluster.start()
             cluster.wait_until_serving(timeout=60)
+            if not arguments.no_policy:
+                with cluster.connect() as store:
+                    assert store.put_namespace(NAMESPACE, POLICY)
             import_names(cluster, table, arguments.names, arguments.callers)
             report_memory(cluster, table, "after the import")
             report_disk(cluster, table, arguments.names, "after the import")

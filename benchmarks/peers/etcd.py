@@ -4,26 +4,50 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import grpc
 
-from benchmarks.peers import etcd_client
+from benchmarks.peers import etcd_client, plain
 from benchmarks.peers.etcd_client import EtcdClient, PersistentEtcdClient
-from benchmarks.peers.interface import Address, BenchmarkError, Facts, Needs
-from benchmarks.processes import Servers, run
+from benchmarks.peers.interface import (
+    BASIC_KINDS,
+    LIFECYCLE_KINDS,
+    PLAIN_KINDS,
+    Address,
+    BenchmarkError,
+    Facts,
+    Needs,
+)
+from benchmarks.processes import Servers, find_program, run
 from namestore.localcluster.process import HOST, free_ports
 
 SERVERS = ("e1", "e2", "e3")
 _QUOTA_BYTES = 16 * 1024**3  # the default of 2 GiB would end a run of millions of names
+_DOWNLOADED = Path(__file__).resolve().parents[2] / "build" / "etcd"  # by tools/get_etcd.sh
+_VERSION_MIN = (3, 5)  # 3.4 is no longer maintained
+
+
+def _program() -> str:
+    return str(_DOWNLOADED) if _DOWNLOADED.exists() else "etcd"
+
+
+def _version() -> str:
+    return run([_program(), "--version"]).splitlines()[0].removeprefix("etcd Version: ")
+
+
+def _check_version() -> str:
+    if find_program(_program()) and tuple(map(int, _version().split(".")[:2])) >= _VERSION_MIN:
+        return ""
+    return "put etcd 3.5 or newer on the PATH; on Debian 12 or 13, run tools/get_etcd.sh"
 
 
 class Etcd:
     """A cluster of its own."""
 
     name = "etcd"
-    needs = Needs({"etcd": "etcd-server", "etcdctl": "etcd-client"}, {"grpc_tools": "grpcio-tools"})
+    needs = Needs({}, {"grpc_tools": "grpcio-tools"}, _check_version)
+    kinds = BASIC_KINDS | LIFECYCLE_KINDS | PLAIN_KINDS
     facts = Facts(
         title="etcd, 3 nodes",
         durable="after a majority's fsync (etcd's default; unsafe-no-fsync is off)",
@@ -40,7 +64,7 @@ class Etcd:
         self._election_ms = 1000  # etcd's default
 
     def version(self) -> str:
-        return run(["etcd", "--version"]).splitlines()[0].removeprefix("etcd Version: ")
+        return _version()
 
     def set_election_timeout(self, least_ms: int) -> None:
         self._election_ms = least_ms
@@ -74,6 +98,12 @@ class Etcd:
         return await EtcdClient.connect(address)
 
     @staticmethod
+    async def connect_plain(address: Address, callers: int, kind: str) -> plain.PlainClient:
+        if kind == "grpc":
+            return await plain.connect_grpc(address["endpoints"], callers, etcd_client.GRPC)
+        return await plain.connect_http(address["endpoints"], callers, etcd_client.HTTP)
+
+    @staticmethod
     async def connect_persistent(address: Address) -> PersistentEtcdClient:
         return PersistentEtcdClient(address)
 
@@ -89,8 +119,7 @@ class Etcd:
         deadline = time.monotonic() + 10.0
         while time.monotonic() < deadline:
             for server in SERVERS:
-                status = self._status(server)
-                if status is not None and status[0]:
+                if self._is_leader(server):
                     return server
             time.sleep(0.05)
         raise BenchmarkError("etcd has no leader")
@@ -105,54 +134,22 @@ class Etcd:
             return False
         return True
 
-    def applied_index(self, server: str) -> int:
-        """How far its log is applied; 0: it does not answer."""
-        status = self._status(server)
-        return status[1] if status is not None else 0
-
-    def db_bytes(self, server: str) -> tuple[int, int]:
-        """Of its database file: the size, and what of it is in use."""
-        with grpc.insecure_channel(self.endpoint(server)) as channel:
-            status = etcd_client.Api(channel).status(etcd_client.pb.StatusRequest(), timeout=10.0)
-        return int(status.db_size), int(status.db_size_in_use)
-
     def kill(self, server: str) -> None:
         self._running().kill(server)
 
-    def end(self, server: str) -> None:
-        self._running().end(server)
-
-    def restart(self, server: str, state: str = "existing") -> None:
-        """Starts it again. `state` only counts for an empty directory."""
-        self._spawn(server, state)
+    def restart(self, server: str) -> None:
+        self._spawn(server, "existing")
         self._running().wait_until(lambda: self.serves(server), f"{server} serving", 1800.0)
 
-    def restart_all(self) -> None:
-        """Starts all, which need one another to serve."""
-        for server in SERVERS:
-            self._spawn(server, "existing")
-        self.wait_until(lambda: all(map(self.serves, SERVERS)), "serving", 1800.0)
-
     def renew(self) -> None:
-        """Without the buffer that large transactions leave behind.
+        """Restarts all nodes, to drop the write buffer that large transactions have enlarged.
 
-        etcd 3.4 copies its buffer of writes for each transaction and each read, at the size that
-        it once had: after batches it does a third of what it did before.
+        etcd copies that buffer for reads, so earlier batches would slow down later workloads.
         """
         self._running().end_all()
-        self.restart_all()
-
-    def wait_until(self, condition: Callable[[], bool], what: str, seconds: float) -> None:
-        self._running().wait_until(condition, what, seconds)
-
-    def etcdctl(self, server: str, *arguments: str) -> str:
-        return run(
-            [
-                *("env", "ETCDCTL_API=3", "etcdctl", "--command-timeout=1800s"),
-                *(f"--endpoints={self.endpoint(server)}", *arguments),
-            ],
-            seconds=1800.0,
-        )
+        for server in SERVERS:
+            self._spawn(server, "existing")
+        self._running().wait_until(lambda: all(map(self.serves, SERVERS)), "serving", 1800.0)
 
     # -- inside ---------------------------------------------------------------------------------
 
@@ -161,17 +158,14 @@ class Etcd:
             raise BenchmarkError("etcd was not started")
         return self._servers
 
-    def _status(self, server: str) -> tuple[bool, int] | None:
-        """Whether it leads, and how far it is; None: no answer."""
+    def _is_leader(self, server: str) -> bool:
         try:
             with grpc.insecure_channel(self.endpoint(server)) as channel:
                 call = etcd_client.Api(channel).status
                 status = call(etcd_client.pb.StatusRequest(), timeout=1.0)
         except grpc.RpcError:
-            return None
-        return status.leader != 0 and status.leader == status.header.member_id, int(
-            status.raft_applied_index
-        )
+            return False
+        return bool(status.leader != 0 and status.leader == status.header.member_id)
 
     def _spawn(self, server: str, state: str) -> None:
         client = f"http://{self.endpoint(server)}"
@@ -193,6 +187,6 @@ class Etcd:
             "logger": "zap",
             "log-level": "warn",
         }
-        command = ["etcd", *(f"--{option}={value}" for option, value in options.items())]
+        command = [_program(), *(f"--{option}={value}" for option, value in options.items())]
         unset = {key: "" for key in os.environ if key.startswith("ETCD_")}
         self._running().start(server, command, environment=unset)

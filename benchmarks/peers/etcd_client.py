@@ -7,12 +7,15 @@ taken by a transaction that creates a key if it does not exist.
 from __future__ import annotations
 
 import asyncio
+import json
+from base64 import b64encode
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 
 import grpc
 import grpc.aio
 
+from benchmarks.peers import plain
 from benchmarks.peers.interface import OWNER, Address
 
 # Compiled when imported, by grpcio-tools: no generated file to keep up to date.
@@ -27,6 +30,7 @@ _VALUE = OWNER.encode()
 # Of an attempt while the leader may be dead. A server without a leader waits seconds to say so.
 _ATTEMPT_SECONDS = 0.25
 _PAUSE_SECONDS = 0.01
+_LEASE_SECONDS = 600
 
 
 def key_of(name: str) -> bytes:
@@ -34,18 +38,44 @@ def key_of(name: str) -> bytes:
     return b"names/" + name.encode()
 
 
-def take(names: Sequence[str]) -> Any:
-    """The transaction that takes all of these names, or none."""
+def take(names: Sequence[str], lease: int = 0) -> Any:
+    """The transaction that takes all of these names, or none. With a lease, they expire."""
     keys = [key_of(name) for name in names]
     return pb.TxnRequest(
         compare=[pb.Compare(target=pb.Compare.CREATE, key=k, create_revision=0) for k in keys],
-        success=[pb.RequestOp(request_put=pb.PutRequest(key=k, value=_VALUE)) for k in keys],
+        success=[
+            pb.RequestOp(request_put=pb.PutRequest(key=k, value=_VALUE, lease=lease)) for k in keys
+        ],
     )
+
+
+def if_owner(key: bytes, **operation: Any) -> Any:
+    """The transaction that runs an operation if `OWNER` holds the key."""
+    is_owner = pb.Compare(target=pb.Compare.VALUE, key=key, value=_VALUE)
+    return pb.TxnRequest(compare=[is_owner], success=[pb.RequestOp(**operation)])
 
 
 def take_each(names: Sequence[str]) -> Any:
     """The transaction that takes those of these names that are free: one in it for each."""
     return pb.TxnRequest(success=[pb.RequestOp(request_txn=take([name])) for name in names])
+
+
+def _take_by_http(name: str) -> tuple[str, bytes]:
+    """The transaction of `take`, for etcd's JSON gateway."""
+    key, value = b64encode(key_of(name)).decode(), b64encode(_VALUE).decode()
+    transaction = {
+        "compare": [{"target": "CREATE", "key": key, "createRevision": "0"}],
+        "success": [{"requestPut": {"key": key, "value": value}}],
+    }
+    return "POST /v3/kv/txn", json.dumps(transaction).encode()
+
+
+GRPC = plain.GrpcCall(
+    "/etcdserverpb.KV/Txn",
+    lambda name: take([name]).SerializeToString(),
+    lambda data: pb.TxnResponse.FromString(data).succeeded,
+)
+HTTP = plain.HttpCall(_take_by_http, lambda _, body: json.loads(body).get("succeeded", False))
 
 
 class Api:
@@ -62,6 +92,11 @@ class Api:
             request_serializer=pb.RangeRequest.SerializeToString,
             response_deserializer=pb.RangeResponse.FromString,
         )
+        self.lease_grant = channel.unary_unary(
+            "/etcdserverpb.Lease/LeaseGrant",
+            request_serializer=pb.LeaseGrantRequest.SerializeToString,
+            response_deserializer=pb.LeaseGrantResponse.FromString,
+        )
         self.status = channel.unary_unary(
             "/etcdserverpb.Maintenance/Status",
             request_serializer=pb.StatusRequest.SerializeToString,
@@ -70,16 +105,21 @@ class Api:
 
 
 class EtcdClient:
-    """Callers of one process share one channel, to the leader: no hop from a follower to it."""
+    """Callers of one process share one channel to the leader, and one lease for reservations.
+
+    Both favour etcd: no call is forwarded, and a reservation needs no call to create a lease.
+    """
 
     def __init__(self, endpoint: str) -> None:
         self._channel = grpc.aio.insecure_channel(endpoint, OPTIONS)
         self._api = Api(self._channel)
+        self._lease = 0
 
     @classmethod
     async def connect(cls, address: Address) -> EtcdClient:
         client = cls(address["endpoints"][0])
         await client._channel.channel_ready()
+        client._lease = (await client._api.lease_grant(pb.LeaseGrantRequest(ttl=_LEASE_SECONDS))).id
         return client
 
     async def register(self, name: str) -> bool:
@@ -91,6 +131,18 @@ class EtcdClient:
 
     async def register_all(self, names: Sequence[str]) -> bool:
         return bool((await self._api.txn(take(names))).succeeded)
+
+    async def sign_up(self, name: str) -> bool:
+        if not (await self._api.txn(take([name], self._lease))).succeeded:
+            return False
+        key = key_of(name)
+        without_lease = pb.PutRequest(key=key, value=_VALUE)
+        return bool((await self._api.txn(if_owner(key, request_put=without_lease))).succeeded)
+
+    async def release(self, name: str) -> bool:
+        key = key_of(name)
+        delete = pb.DeleteRangeRequest(key=key)
+        return bool((await self._api.txn(if_owner(key, request_delete_range=delete))).succeeded)
 
     async def lookup(self, name: str) -> bool:
         return bool((await self._api.range(pb.RangeRequest(key=key_of(name)))).kvs)

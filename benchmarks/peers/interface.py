@@ -5,13 +5,19 @@ Every system acknowledges a name only after a majority of its nodes has synced i
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
 OWNER = "account-17"
+# The kinds of call (see `load.Task`) that every peer supports.
+BASIC_KINDS = frozenset({"register", "mixed", "each", "all", "lookup", "read-mostly"})
+# A peer with these has a `LifecycleClient`.
+LIFECYCLE_KINDS = frozenset({"sign-up", "release"})
+# A peer with these is a `PlainPeer`.
+PLAIN_KINDS = frozenset({"grpc", "http"})
 
 # What a process of callers needs to find the servers; goes to it as JSON.
 Address = dict[str, list[str]]
@@ -39,10 +45,12 @@ class Needs:
     Attributes:
         programs: Absolute paths, or names searched on PATH; each with its Debian package.
         modules: Importable Python modules; each with its package on the index.
+        check: Returns what else to install, or "".
     """
 
     programs: dict[str, str]
     modules: dict[str, str]
+    check: Callable[[], str] = str
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +96,19 @@ class Client(Registering, Protocol):
         ...
 
     async def lookup(self, name: str) -> bool:
-        """Whether somebody holds the name, as strictly as the peer can say."""
+        """Whether the name is held, by the peer's most consistent read."""
+        ...
+
+
+class LifecycleClient(Client, Protocol):
+    """A client that can also reserve and release names."""
+
+    async def sign_up(self, name: str) -> bool:
+        """Reserves a name and confirms it in a second call. Returns whether it was free."""
+        ...
+
+    async def release(self, name: str) -> bool:
+        """Releases a name of `OWNER`. Returns whether it was held."""
         ...
 
 
@@ -113,11 +133,13 @@ class Peer(Protocol):
         name: One word, as on the command line.
         needs: Of this machine.
         facts: For the report.
+        kinds: The kinds of call that it supports.
     """
 
     name: str
     needs: Needs
     facts: Facts
+    kinds: frozenset[str]
 
     def version(self) -> str:
         """Of the servers, as they say themselves."""
@@ -174,6 +196,15 @@ class AsyncPeer(Peer, Protocol):
     @staticmethod
     async def connect(address: Address, callers: int) -> Client:
         """For as many callers as said, in whatever process this is called."""
+        ...
+
+
+class PlainPeer(Peer, Protocol):
+    """A peer that is also called without its Python client; see `peers.plain`."""
+
+    @staticmethod
+    async def connect_plain(address: Address, callers: int, kind: str) -> Registering:
+        """Connects to all nodes. `kind` is one of `PLAIN_KINDS`."""
         ...
 
 

@@ -2,22 +2,48 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from urllib.parse import quote
 
 import namestore
-from benchmarks.peers.interface import OWNER, Address, BenchmarkError, Facts, Needs
+from benchmarks.names import NAMESPACE, POLICY
+from benchmarks.peers import plain
+from benchmarks.peers.interface import (
+    BASIC_KINDS,
+    LIFECYCLE_KINDS,
+    OWNER,
+    PLAIN_KINDS,
+    Address,
+    BenchmarkError,
+    Facts,
+    Needs,
+)
 from benchmarks.processes import as_user, family
 from namestore import aio
 from namestore.client.credentials import Credentials
+from namestore.errors import NameNotFound
 from namestore.localcluster import LocalCluster
 from namestore.localcluster.process import SERVER_COMMAND
+from namestore.v1.registry_pb2 import RegisterRequest, RegisterResponse
 
 _CALL_SECONDS = 30.0
 _LONG_SECONDS = 1800.0
 # The fields of `Credentials` that the benchmark uses.
 _FILES = ("ca", "token_file")
+_RESERVATION_SECONDS = 600.0
+_BODY = json.dumps({"owner": OWNER}).encode()
+_GRPC = plain.GrpcCall(
+    "/namestore.v1.NameRegistry/Register",
+    lambda name: RegisterRequest(name=name, owner=OWNER).SerializeToString(),
+    lambda data: RegisterResponse.FromString(data).registered,
+)
+_HTTP = plain.HttpCall(
+    lambda name: (f"PUT /v1/names/{quote(name, safe=':')}", _BODY),
+    lambda status, _: status == 201,
+)
 
 
 class NamestoreClient:
@@ -40,6 +66,18 @@ class NamestoreClient:
     async def register_all(self, names: Sequence[str]) -> bool:
         return all(await self._store.register_many(names, OWNER, all_or_nothing=True))
 
+    async def sign_up(self, name: str) -> bool:
+        if not await self._store.register(name, OWNER, ttl=_RESERVATION_SECONDS):
+            return False
+        return (await self._store.confirm(name, OWNER)).expire_time is None
+
+    async def release(self, name: str) -> bool:
+        try:
+            await self._store.release(name, OWNER)
+        except NameNotFound:
+            return False
+        return True
+
     async def lookup(self, name: str) -> bool:
         return await self._store.lookup(name) is not None
 
@@ -51,14 +89,17 @@ class Namestore:
     """A new local cluster.
 
     Attributes:
+        has_policy: Whether the namespace has the recommended policy for usernames.
         has_tls: Whether nodes and callers use TLS, and callers use a token.
     """
 
     name = "namestore"
+    has_policy = True
     has_tls = False
+    kinds = BASIC_KINDS | LIFECYCLE_KINDS | PLAIN_KINDS
     needs = Needs({}, {})
     facts = Facts(
-        title="namestore, 3 nodes",
+        title="namestore, 3 nodes, with the username policy",
         durable="after a majority's sync (there is no other mode)",
         client="namestore.aio, one NameStore for all callers",
         batch="register_many; all or nothing: all_or_nothing=True",
@@ -92,6 +133,10 @@ class Namestore:
         )
         self._cluster.start()
         self._cluster.wait_until_serving(timeout=60.0)
+        if self.has_policy:
+            with self._cluster.connect() as store:
+                if not store.put_namespace(NAMESPACE, POLICY):
+                    raise BenchmarkError("the policy was refused")
 
     def stop(self) -> None:
         if self._cluster is not None:
@@ -101,9 +146,11 @@ class Namestore:
         cluster = self._running()
         leader = self.leader()
         others = [node for node in cluster.node_ids if node != leader]
+        nodes = (leader, *others)
         files = {name: getattr(cluster.credentials, name, None) for name in _FILES}
         return {
-            "endpoints": [cluster.endpoint(node) for node in (leader, *others)],
+            "endpoints": [cluster.endpoint(node) for node in nodes],
+            "http": [str(cluster.config.node(node).http) for node in nodes],
             **{name: [str(path)] for name, path in files.items() if path is not None},
         }
 
@@ -121,17 +168,18 @@ class Namestore:
         return NamestoreClient(address)
 
     @staticmethod
+    async def connect_plain(address: Address, callers: int, kind: str) -> plain.PlainClient:
+        if kind == "grpc":
+            return await plain.connect_grpc(address["endpoints"], callers, _GRPC)
+        return await plain.connect_http(address["http"], callers, _HTTP)
+
+    @staticmethod
     async def connect_persistent(address: Address) -> NamestoreClient:
-        """As ever: that is how its client works."""
+        """The ordinary client already retries at other nodes."""
         return NamestoreClient(address)
 
     def leader(self) -> str:
         return self._running().wait_for_leader()
-
-    def term(self) -> int:
-        """Of the leader: each election makes it greater."""
-        leader = self.leader()
-        return self._running().statuses()[leader].term
 
     def kill(self, server: str) -> None:
         self._running().kill(server)
@@ -146,10 +194,19 @@ class Namestore:
         return self._cluster
 
 
+class NoPolicyNamestore(Namestore):
+    """A local cluster without a policy, which compares names exactly, as the other systems do."""
+
+    name = "namestore-no-policy"
+    has_policy = False
+    facts = replace(Namestore.facts, title="namestore, 3 nodes, without a policy")
+
+
 class TlsNamestore(Namestore):
     """A local cluster with TLS and tokens."""
 
     name = "namestore-tls"
     has_tls = True
+    kinds = BASIC_KINDS | LIFECYCLE_KINDS
     needs = Needs({}, {"cryptography": "cryptography"})
-    facts = replace(Namestore.facts, title="namestore, 3 nodes, with TLS and tokens")
+    facts = replace(Namestore.facts, title="namestore, 3 nodes, with the policy, TLS and tokens")

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks.peers.interface import OWNER, Address, Facts, Needs
+from benchmarks.peers.interface import BASIC_KINDS, OWNER, Address, Facts, Needs
 from benchmarks.processes import Servers, run
 from namestore.localcluster.process import HOST, free_ports
 
@@ -82,6 +82,7 @@ class Postgres:
     """A server of its own, without replication."""
 
     name = "postgres"
+    kinds = BASIC_KINDS
     needs = Needs({f"{_BIN}/postgres": f"postgresql-{_VERSION}"}, {"psycopg": "psycopg[binary]"})
     facts = Facts(
         title="PostgreSQL, 1 node",

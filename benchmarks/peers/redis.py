@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks.peers.interface import OWNER, Address, BenchmarkError, Facts, Needs
+from benchmarks.peers.interface import BASIC_KINDS, OWNER, Address, BenchmarkError, Facts, Needs
 from benchmarks.processes import Servers, run
 from namestore.localcluster.process import HOST, free_ports
 
@@ -68,6 +68,7 @@ class Redis:
     """A primary with replicas of its own."""
 
     name = "redis"
+    kinds = BASIC_KINDS
     needs = Needs({"redis-server": "redis-server"}, {"redis": "redis"})
     facts = Facts(
         title="Redis, 1 + 2 replicas",

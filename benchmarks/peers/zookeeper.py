@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks.peers.interface import OWNER, Address, BenchmarkError, Facts, Needs
+from benchmarks.peers.interface import BASIC_KINDS, OWNER, Address, BenchmarkError, Facts, Needs
 from benchmarks.processes import Servers, run
 from namestore.localcluster.process import HOST, free_ports
 
@@ -81,6 +81,7 @@ class ZooKeeper:
     """An ensemble of its own."""
 
     name = "zookeeper"
+    kinds = BASIC_KINDS
     needs = Needs(
         {"java": "default-jre-headless", _JAR: "zookeeper", _LOGGING_JAR: "libslf4j-java"},
         {"kazoo": "kazoo"},

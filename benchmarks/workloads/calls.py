@@ -1,4 +1,4 @@
-"""Callers through each system's Python client. All systems run and are called in turn."""
+"""Concurrent callers. All systems run at the same time and are called in turn."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from functools import partial
 
 from benchmarks.generating import generate
 from benchmarks.load import Task
-from benchmarks.peers.interface import Peer, renew
+from benchmarks.peers.interface import Peer
 from benchmarks.workloads.context import Context, in_turn
 
 
@@ -35,24 +35,29 @@ class Calls:
         )
 
 
+# Workloads that send batches come last, because etcd is slower afterwards: see `Etcd.renew`.
 WORKLOADS = (
     Calls("one", "one caller registers", "register", 1),
     Calls("64", "64 callers register", "register", 64),
     Calls("256", "256 callers register", "register", 256),
+    Calls("mixed", "256 callers register; 5 % taken, 2 % not ASCII, 1 % reserved", "mixed", 256),
+    Calls("sign-up", "256 callers reserve, then confirm", "sign-up", 256),
+    Calls("grpc", "63 unary gRPC calls, over all nodes", "grpc", 63),
+    Calls("http", "63 HTTP requests, over all nodes", "http", 63),
+    Calls("lookup", "256 callers look up, linearizable", "lookup", 256),
+    Calls("read-mostly", "256 callers, 90 % look-ups and 10 % registrations", "read-mostly", 256),
+    Calls("release", "256 callers release", "release", 256),
     Calls("batch", "8 callers register batches, independent", "each", 8, batched=True),
     Calls("batch-all", "8 callers register batches, all or nothing", "all", 8, batched=True),
-    Calls("lookup", "256 callers look up, linearizable", "lookup", 256),
-    Calls("mix", "256 callers, 90 % look-ups and 10 % registrations", "mix", 256),
 )
 
 
 def run(context: Context, workload: Calls) -> None:
-    """All rounds of one workload."""
+    """Runs all rounds of one workload on the peers that support it."""
     plan = context.plan
-    renew(context.fleet.running.values())
+    peers = [peer for peer in context.fleet.running.values() if workload.kind in peer.kinds]
     for number in range(plan.rounds):
-        for name in in_turn(list(context.fleet.running), number):
-            peer = context.fleet.running[name]
+        for peer in in_turn(peers, number):
             task = workload.task(
                 peer,
                 seconds=plan.seconds,
@@ -60,9 +65,5 @@ def run(context: Context, workload: Calls) -> None:
                 prefix=f"{workload.name}/{number}",
                 seen=plan.seen,
             )
-            context.take(
-                workload.name,
-                name,
-                number,
-                partial(generate, peer, task, plan.processes, plan.warm_seconds),
-            )
+            measure = partial(generate, peer, task, plan.processes, plan.warm_seconds)
+            context.take(workload.name, peer.name, number, measure)

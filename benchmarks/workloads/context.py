@@ -31,9 +31,9 @@ class Plan:
         election_ms: The least election timeout, where a leader is killed.
     """
 
-    rounds: int = 5
-    seconds: float = 5.0
-    warm_seconds: float = 1.0
+    rounds: int = 3
+    seconds: float = 1.5
+    warm_seconds: float = 0.5
     processes: int = 1
     batch: int = 500
     seen: int = 10_000

@@ -80,7 +80,7 @@ def _give_up(context: Context, name: str, size: int, why: str) -> None:
 
 
 def _measure(context: Context, kind: str, peers: dict[int, Peer]) -> None:
-    """All rounds of one kind of call. Who does not serve again is left out from then on."""
+    """All rounds of one kind of call. A peer that fails to restart is dropped."""
     plan = context.plan
     for size, peer in list(peers.items()):
         try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 
-from benchmarks.load import seen_name
+from benchmarks.names import RESERVED, seen_name
 from benchmarks.peers.interface import BenchmarkError, Peer
 from benchmarks.workloads.context import say
 from benchmarks.workloads.verify import connect
@@ -16,6 +16,8 @@ _SAY_EACH = 1_000_000
 
 async def load_names(peer: Peer, count: int, batch: int) -> None:
     """Registers the names `seen_name(0)` to `seen_name(count - 1)`.
+
+    It also requests the reserved names, so that every system refuses them from then on.
 
     Raises:
         BenchmarkError: One of them was not granted.
@@ -33,6 +35,7 @@ async def load_names(peer: Peer, count: int, batch: int) -> None:
                 say(f"  {peer.name}: {start:,} names")
 
     try:
+        await client.register_each(RESERVED)
         await asyncio.gather(*(caller() for _ in range(_CALLERS)))
     finally:
         await client.close()

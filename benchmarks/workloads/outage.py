@@ -13,6 +13,7 @@ import time
 from collections.abc import Sequence
 from functools import partial
 
+from benchmarks.names import NewNames
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.interface import BenchmarkError, FailoverPeer, Registering
 from benchmarks.peers.namestore import Namestore
@@ -78,9 +79,9 @@ async def _outage(cluster: FailoverPeer, leader: str) -> float:
 
 
 async def _call(client: Registering, answered: list[float]) -> None:
-    mine = secrets.token_hex(8)
-    for number in itertools.count():
-        await client.register(f"user:{mine}-{number}")
+    names = NewNames(secrets.token_hex(8))
+    while True:
+        await client.register(names.ascii())
         answered.append(time.monotonic())
 
 

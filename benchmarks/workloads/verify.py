@@ -8,11 +8,15 @@ from typing import Any, cast
 
 from benchmarks.peers.catalogue import PEERS
 from benchmarks.peers.interface import (
+    LIFECYCLE_KINDS,
+    PLAIN_KINDS,
     BenchmarkError,
     BlockingClient,
     BlockingPeer,
     Client,
+    LifecycleClient,
     Peer,
+    PlainPeer,
 )
 
 _RACERS = 8
@@ -51,6 +55,10 @@ async def verify(peer: Peer) -> None:
     try:
         await _grants_once(clients)
         await _batches(clients[0])
+        if peer.kinds >= LIFECYCLE_KINDS:
+            await _lifecycle(cast("LifecycleClient", clients[0]))
+        for kind in sorted(peer.kinds & PLAIN_KINDS):
+            await _plain(cast("PlainPeer", peer), kind, clients[0])
     finally:
         for client in clients:
             await client.close()
@@ -74,8 +82,29 @@ async def _batches(client: Client) -> None:
     _same("granted of a batch half of which is taken", await client.register_each(half), _BATCH / 2)
     together = [f"user:verify-all-{n}" for n in range(_BATCH)]
     _same("all or none, all free", await client.register_all(together), True)
-    _same("all or none, one taken", await client.register_all(["user:x", together[0]]), False)
-    _same("a name of a batch that was refused is taken", await client.lookup("user:x"), False)
+    free = "user:verify-free"
+    _same("all or none, one taken", await client.register_all([free, together[0]]), False)
+    _same("a name of a refused batch is taken", await client.lookup(free), False)
+
+
+async def _lifecycle(client: LifecycleClient) -> None:
+    name = "user:verify-life"
+    _same("a sign-up with a free name succeeds", await client.sign_up(name), True)
+    _same("a sign-up with a taken name succeeds", await client.sign_up(name), False)
+    _same("a held name is released", await client.release(name), True)
+    _same("a released name is found", await client.lookup(name), False)
+    _same("a free name is released", await client.release(name), False)
+
+
+async def _plain(peer: PlainPeer, kind: str, reader: Client) -> None:
+    name = f"user:verify-{kind}"
+    client = await peer.connect_plain(await asyncio.to_thread(peer.address), _RACERS, kind)
+    try:
+        answers = await asyncio.gather(*(client.register(name) for _ in range(_RACERS)))
+    finally:
+        await client.close()
+    _same(f"callers that were granted the same name by {kind}", sum(answers), 1)
+    _same(f"a name that was granted by {kind} is found", await reader.lookup(name), True)
 
 
 def _same(what: str, found: object, expected: object) -> None:

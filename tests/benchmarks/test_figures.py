@@ -7,24 +7,21 @@ import pytest
 from benchmarks.generating import figures
 from benchmarks.load import Outcome
 from benchmarks.peers.interface import BenchmarkError
+from benchmarks.report import comparison
 from benchmarks.samples import (
     CLIENT_CPU,
     P50,
     P99,
     RATE,
     SERVER_CPU,
+    PeerNote,
+    Results,
+    Sample,
     Spread,
     percentile,
     ratio,
 )
 from benchmarks.workloads.outage import longest_gap
-from benchmarks.workloads.unary import rate_of
-
-_H2LOAD = """\
-finished in 2.00s, 1664.50 req/s, 140.80KB/s
-requests: 3329 total, 3329 started, 3329 done, 3329 succeeded, 0 failed, 0 errored, 0 timeout
-traffic: 375.44KB (384450) total, 77.93KB (79800) headers (space savings 88.63%), {data}
-"""
 
 
 @pytest.mark.parametrize(
@@ -77,10 +74,21 @@ def test_outage_is_the_longest_pause_after_the_kill() -> None:
     assert longest_gap(answered, killed=5.3) == pytest.approx(1.8)
 
 
-def test_h2load_rate_counts_only_whole_answers() -> None:
-    """A gRPC error is an HTTP success without a message, so only the byte count reveals it."""
-    assert rate_of(_H2LOAD.format(data="113.79KB (116515) data"), message_bytes=30) == 1664.5
-    with pytest.raises(BenchmarkError):
-        rate_of(_H2LOAD.format(data="100.00KB (102400) data"), message_bytes=30)
-    with pytest.raises(BenchmarkError):
-        rate_of("h2load: cannot connect", message_bytes=30)
+def test_the_report_lists_the_workloads_that_namestore_loses() -> None:
+    rates = {("one", "namestore"): 50, ("one", "etcd"): 100}
+    rates |= {("many", "namestore"): 300, ("many", "etcd"): 100}
+    results = Results(
+        {},
+        {},
+        peers=dict.fromkeys(("namestore", "etcd"), PeerNote("", "3.5", "", "", "", "")),
+        workloads={"one": "one caller", "many": "many callers"},
+        samples=[Sample(*key, 0, {RATE: rate}) for key, rate in rates.items()],
+    )
+    assert comparison(results)[-6:] == [
+        "| one caller | 50 | **0.5** |",
+        "| many callers | 300 | 3 |",
+        "",
+        "etcd is faster in these workloads:",
+        "",
+        "- one caller: 2.0 times as fast",
+    ]

@@ -51,15 +51,16 @@ def test_benchmarks_of_namestore_alone(tmp_path: Path) -> None:
         pytest.skip("this machine keeps temporary files in memory, which the benchmarks refuse")
     (tmp_path / "data").mkdir()
     places = ["--directory", str(tmp_path / "data"), "--output", str(tmp_path / "out")]
-    size = ["--peers", "namestore", "--workloads", "64,lookup", "--rounds", "1", "--seconds", "0.3"]
+    workloads = ("mixed", "sign-up", "grpc", "http", "lookup")
+    size = ["--peers=namestore", f"--workloads={','.join(workloads)}", "--rounds=1", "--seconds=1"]
     run = run_program(sys.executable, "-m", "benchmarks", *places, *size, cwd=CLONE)
     assert run.returncode == 0, run.stdout + run.stderr
     results = Results.load(tmp_path / "out" / "benchmarks.json")
     assert not any(sample.error for sample in results.samples)
-    for workload in ("64", "lookup"):
+    for workload in workloads:
         for figure in (RATE, P50):
             assert results.by_round(workload, "namestore", figure)[0] > 0
-    assert "64 callers register" in (tmp_path / "out" / "benchmarks.md").read_text()
+    assert "256 callers register" in (tmp_path / "out" / "benchmarks.md").read_text()
     assert list((tmp_path / "data").iterdir()) == []
     assert _left_behind(str(tmp_path / "data")) == []
 

@@ -1,0 +1,86 @@
+"""Usernames as people type them, and the policy that the documents recommend for them.
+
+A name is a person's name in one of several styles, followed by digits that make it unique.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import random
+import tomllib
+from importlib.resources import files
+
+from namestore.policy import policy_from
+
+NAMESPACE = "user"
+POLICY = policy_from(
+    tomllib.loads(files("namestore.cli").joinpath("policy.example.toml").read_text())
+)
+# The policy refuses these. Systems without a policy refuse them because they are registered first.
+RESERVED = tuple(f"{NAMESPACE}:{word}" for word in ("admin", "Support", "root", "Help", "www"))
+
+_FIRST = (
+    *("Aisha", "Ali", "Amir", "Anna", "Carlos", "Chloe", "David", "Elena", "Emma", "Fatima"),
+    *("Hiro", "Ian", "Ivan", "James", "Julia", "Kofi", "Lars", "Leila", "Liam", "Lucia"),
+    *("Maria", "Mei", "Noah", "Olga", "Omar", "Priya", "Ravi", "Sofia", "Tom", "Yuki"),
+)
+_LAST = (
+    *("Ahmed", "Brown", "Chen", "Cohen", "Costa", "Dubois", "Garcia", "Haddad", "Ivanov", "Jones"),
+    *("Khan", "Kim", "Kumar", "Larsen", "Lee", "Lopez", "Meyer", "Miller", "Nguyen", "Novak"),
+    *("Okafor", "Patel", "Rossi", "Sato", "Silva", "Singh", "Smith", "Turner", "Wang", "Yilmaz"),
+)
+# Three of the five styles have capital letters.
+_STEMS = tuple(
+    f"{NAMESPACE}:{stem}"
+    for first in _FIRST
+    for last in _LAST
+    for stem in (
+        f"{first}{last}",
+        f"{first}.{last}",
+        f"{first[0]}{last}_",
+        f"{first}_{last}".lower(),
+        f"{first}-{last[0]}".lower(),
+    )
+)
+_OTHER_SCRIPTS = tuple(
+    f"{NAMESPACE}:{stem}"
+    for stem in (
+        "José",
+        "Müller_",
+        "Zoë.",
+        "Łukasz",
+        "Nguyễn",
+        "Дмитрий",
+        "Ελένη",
+        "王伟",
+        "さくら",
+    )
+)
+# With so many numbers, a run of a few million names is very unlikely to draw one twice.
+_NUMBERS = 10**12
+
+
+def _name(stems: tuple[str, ...], bits: int) -> str:
+    rest, number = divmod(bits, _NUMBERS)
+    return f"{stems[rest % len(stems)]}{number:012}"
+
+
+def seen_name(number: int) -> str:
+    """Returns one of the names that are loaded before a workload. They are in no order."""
+    digest = hashlib.sha1(b"%d" % number, usedforsecurity=False).digest()
+    return _name(_STEMS, int.from_bytes(digest[:8]))
+
+
+class NewNames:
+    """Generates names that are still free. Each seed gives different names."""
+
+    def __init__(self, seed: str) -> None:
+        self._bits = random.Random(seed).getrandbits
+
+    def ascii(self) -> str:
+        """Returns a name in ASCII, usually with capital letters."""
+        return _name(_STEMS, self._bits(64))
+
+    def not_ascii(self) -> str:
+        """Returns a name with accents or in another script."""
+        return _name(_OTHER_SCRIPTS, self._bits(64))
