@@ -17,6 +17,7 @@ from namestore import errors
 if TYPE_CHECKING:
     from namestore.client.sync_client import Backup, Export, Feed, NameStore
     from namestore.client.values import (
+        CheckResult,
         ConflictKind,
         Ending,
         EndpointStatus,
@@ -52,6 +53,7 @@ __all__ = [
     "NotGranted",
     "NoRecord",
     "Refusal",
+    "CheckResult",
     "LookupResult",
     # Changes and streams
     "NameEvent",

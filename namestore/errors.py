@@ -78,7 +78,7 @@ class Refused(NamestoreError):
 
 
 class NameNotFound(Refused):
-    """The name is free."""
+    """The name is not held."""
 
     REASON = "NAME_NOT_FOUND"
 

@@ -15,7 +15,7 @@ import click
 from click.shell_completion import BashComplete, FishComplete, ZshComplete
 
 from namestore import __version__
-from namestore.cli import backup, cluster, name_files, names, namespaces
+from namestore.cli import backup, cluster, name_files, names, namespaces, reconcile
 from namestore.cli.options import Session, command, owner_option, shared_options
 from namestore.cli.output import (
     BAD_USAGE,
@@ -109,6 +109,7 @@ for _command in (
     *names.group.commands.values(),
     name_files.import_command,
     name_files.export_command,
+    reconcile.reconcile_command,
     backup.backup_command,
     cluster.status_command,
     namespaces.namespace_command,

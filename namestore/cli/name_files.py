@@ -39,7 +39,16 @@ from namestore.cli.output import (
     refusal_word,
     shown,
 )
-from namestore.client.values import NameRecord, NewName, Refusal, RegisterResult, value
+from namestore.client.values import (
+    Granted,
+    NameRecord,
+    NewName,
+    NoRecord,
+    NotGranted,
+    Refusal,
+    RegisterResult,
+    value,
+)
 from namestore.core.limits import BATCH_REQUESTS_MAX, OWNER_BYTES_MAX
 from namestore.core.names import normalized_name
 from namestore.errors import InvalidName, NamestoreError, Unavailable
@@ -67,6 +76,9 @@ name_column_option = click.option(
     metavar="HEADING",
     help=f"The column with the names.  [default: {' or '.join(_NAME_HEADINGS)}]",
 )
+owner_column_option = click.option(
+    "--owner-column", metavar="HEADING", help="The column with the owners."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +101,14 @@ class Layout:
     unused: tuple[str, ...] = ()
     is_exact: bool = False
     is_export: bool = False
+
+    def require_owners(self, owner: str | None) -> None:
+        """Raises `DamagedFile` if the owners may be in an unused column, and `owner` is None."""
+        if self.unused and not self.owner and owner is None:
+            raise DamagedFile(
+                f"cannot tell which column has the owners: {shown(', '.join(self.unused))}. "
+                "Give its heading with --owner-column, or one --owner for all names."
+            )
 
     def __str__(self) -> str:
         """Describes the file for users."""
@@ -313,6 +333,7 @@ _BATCH_SECONDS: Final = 60.0
 _SHOWN_NAMES: Final = 3
 # The import stops if this many names are invalid before the first valid one.
 _INVALID_MAX: Final = 20
+_BY_A_HOLDER: Final = (Refusal.TAKEN, Refusal.CONFUSABLE, Refusal.EXCLUDED)
 # The results counted in the summary.
 _COUNTED: Final = ("granted", "already_yours", "taken", "refused", "invalid")
 
@@ -322,10 +343,10 @@ _COUNTED: Final = ("granted", "already_yours", "taken", "refused", "invalid")
 @click.option(
     "--prefix", default="", metavar="TEXT", help="Put TEXT in front of every name, such as user:"
 )
-@click.option("--dry-run", is_flag=True, help="Check the file, and register nothing.")
+@click.option("--dry-run", is_flag=True, help="Show the results, and register nothing.")
 @format_option
 @name_column_option
-@click.option("--owner-column", metavar="HEADING", help="The column with the owners.")
+@owner_column_option
 @owner_option
 def import_command(
     session: Session,
@@ -344,22 +365,17 @@ def import_command(
     """
     with seekable(file) as stream:
         layout = understand(stream, file_format, name_column, owner_column)
-        if layout.unused and not layout.owner and session.owner is None:
-            raise DamagedFile(
-                f"cannot tell which column has the owners: {shown(', '.join(layout.unused))}. "
-                "Give its heading with --owner-column, or one --owner for all names."
-            )
+        layout.require_owners(session.owner)
         tell(f"reading {layout}")
 
         def rows() -> Iterator[Row]:
             return (_checked(row, prefix) for row in read_rows(stream, layout))
 
-        importing = _Import(session)
+        importing = _Import(session, dry_run=dry_run)
         lines = importing.check(rows())
-        if not dry_run:
-            with session.store(timeout=_BATCH_SECONDS) as store:
-                importing.send(store, (row for row in rows() if not row.problem), lines)
-    return importing.finish(dry_run=dry_run)
+        with session.store(timeout=_BATCH_SECONDS) as store:
+            importing.send(store, (row for row in rows() if not row.problem), lines)
+    return importing.finish()
 
 
 def _checked(row: Row, prefix: str) -> Row:
@@ -382,8 +398,11 @@ def _checked(row: Row, prefix: str) -> Row:
 class _Import:
     """The import of one file, and its results so far."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, *, dry_run: bool) -> None:
         self._session = session
+        self._dry_run = dry_run
+        # In a dry run: the records that earlier lines would have got, by canonical name.
+        self._would_hold: dict[str, NameRecord] = {}
         self._owner = session.owner or ""
         self._start = monotonic()
         self._counts = Counter(dict.fromkeys(_COUNTED, 0))
@@ -420,7 +439,10 @@ class _Import:
         progress, decided = Progress(), 0
         try:
             while batch := list(islice(rows, BATCH_REQUESTS_MAX)):
-                results = store.register_many(batch, self._owner)
+                if self._dry_run:
+                    results = list(self._predict(store, batch))
+                else:
+                    results = store.register_many(batch, self._owner)
                 for row, result in zip(batch, results, strict=True):
                     self._decided(row, result)
                 decided = batch[-1].line
@@ -431,6 +453,35 @@ class _Import:
                 "again"
             )
             raise
+
+    def _predict(self, store: NameStore, rows: Sequence[Row]) -> Iterator[RegisterResult]:
+        """Yields the results that the rows would get, and writes nothing."""
+        now = datetime.now(UTC)
+        checks = store.check_many([row.name for row in rows])
+        in_way = [each.in_way for each in checks if each.in_way and each.refusal in _BY_A_HOLDER]
+        records = dict(zip(in_way, store.lookup_many(in_way), strict=True))
+        for row, check in zip(rows, checks, strict=True):
+            owner, name = row.owner or self._owner, check.canonical or row.name
+            if check.refusal is Refusal.HELD_BACK:  # but not for its last owner
+                check = store.check(row.name, owner)
+            if earlier := self._would_hold.get(name):
+                yield NotGranted(row.name, Refusal.TAKEN, earlier, 0, b"")
+            elif check:
+                record = NameRecord(name, row.name, owner, b"", 0, 0, now, None)
+                self._would_hold[name] = record
+                yield Granted(row.name, record, 0, b"")
+            else:
+                holder = records.get(check.in_way or "") or NoRecord()
+                yield NotGranted(
+                    row.name,
+                    check.refusal,
+                    holder,
+                    0,
+                    b"",
+                    check.until,
+                    None if holder else check.in_way,
+                    check.message or "",
+                )
 
     def _decided(self, row: Row, result: RegisterResult) -> None:
         if result:
@@ -467,13 +518,13 @@ class _Import:
         counts = (f"{result} {count:,}" for result, count in self._counts.items())
         return ", ".join(counts).replace("_", " ")
 
-    def finish(self, *, dry_run: bool) -> int:
+    def finish(self) -> int:
         """Prints the counts, and returns the exit code."""
         seconds = monotonic() - self._start
         line = f"imported {self._names:,} names in {seconds:.1f} s: {self._tally()}"
-        if dry_run:
-            line = f"would import {self._names:,} names, invalid {self._counts['invalid']:,}"
-        summary = {"dry_run": dry_run, "names": self._names, **self._counts}
+        if self._dry_run:
+            line = f"would import {self._names:,} names: {self._tally()}"
+        summary = {"dry_run": self._dry_run, "names": self._names, **self._counts}
         self._session.result(line, {"summary": summary | {"seconds": round(seconds, 3)}})
         return self._code
 

@@ -30,13 +30,14 @@ from namestore.cli.output import (
     in_words,
     record_line,
     refusal_line,
+    refusal_word,
     shown,
     shown_owner,
     time_text,
 )
 from namestore.client.values import (
+    CheckResult,
     Holding,
-    LookupResult,
     NameEvent,
     NameRecord,
     Refusal,
@@ -156,39 +157,80 @@ def _granted_line(record: NameRecord) -> str:
     return f"{line}  until {time_text(record.expire_time)}" if record.expire_time else line
 
 
+@command("check", group=group, reads=True)
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@_stale_option
+@owner_option
+def check_command(session: Session, names: tuple[str, ...], stale: bool) -> int:
+    """Say whether each NAME would be granted, and register nothing.
+
+    The exit code is 1 if a name would be refused, also if it is invalid.
+    """
+    with session.store() as store:
+        results = store.check_many(names, session.owner or "", stale=stale)
+    for result in results:
+        value = {"name": result.name, "available": result.available} | fields_of(result)
+        session.result(_check_line(result), value)
+    return DONE if all(results) else REFUSED
+
+
+def _check_line(result: CheckResult) -> str:
+    if result:
+        return f"free  {shown(result.name)}"
+    return f"{refusal_word(result)}  {shown(result.name)}  {shown(result.message or '')}"
+
+
+@command("suggest", group=group, reads=True)
+@click.argument("name")
+@click.option("--count", type=int, default=3, show_default=True, help="How many; at most 100.")
+@owner_option
+def suggest_command(session: Session, name: str, count: int) -> int:
+    """List available alternatives to NAME.
+
+    The exit code is 1 if there are none.
+    """
+    with session.store() as store:
+        others = store.suggest(name, count, owner=session.owner or "")
+    for other in others:
+        session.result(shown(other), {"name": other})
+    if not others:
+        tell(f"no name like {shown(name)} is available; to see why, run: {PROGRAM} check NAME")
+    return DONE if others else REFUSED
+
+
 @command("lookup", group=group, reads=True)
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @_stale_option
 def lookup_command(session: Session, names: tuple[str, ...], stale: bool) -> int:
     """Show who holds each NAME.
 
-    If the holder renamed it, the new name is shown if the namespace's policy allows that. The exit
-    code is 1 if a name is free.
+    If the holder renamed it, the new name is shown if the namespace's policy allows that. For other
+    names without a holder, it shows whether they are free. The exit code is 1 unless all are held.
     """
 
     def look_up(name: str) -> int:
         canonical = normalized_name(name)
         found = store.resolve(name, stale=stale)
+        if found.record is not None:
+            line, available = f"held  {record_line(found.record)}", False
+        else:
+            check = store.check(canonical, stale=stale)
+            line, available = _check_line(check), check.available
+            if found.redirect is not None:
+                line = f"renamed  {shown(canonical)}  now {record_line(found.redirect)}"
         value = {
             "name": canonical,
             "found": found.record is not None,
             "record": found.record,
             "redirect": found.redirect,
             "revision": found.revision,
+            "available": available,
         }
-        session.result(_lookup_line(canonical, found), value)
+        session.result(line, value)
         return DONE if found.record else REFUSED
 
     with session.store() as store:
         return _each_name(session, names, look_up)
-
-
-def _lookup_line(canonical: str, found: LookupResult) -> str:
-    if found.record is not None:
-        return f"held  {record_line(found.record)}"
-    if found.redirect is not None:
-        return f"renamed  {shown(canonical)}  now {record_line(found.redirect)}"
-    return f"free  {shown(canonical)}"
 
 
 # -- changing --------------------------------------------------------------------------------------

@@ -20,7 +20,7 @@ from enum import Enum
 from typing import Any, Final, TypeVar
 
 from namestore import errors
-from namestore.client.values import EndpointStatus, NameRecord, NotGranted, Refusal
+from namestore.client.values import CheckResult, EndpointStatus, NameRecord, NotGranted, Refusal
 from namestore.errors import NamestoreError
 from namestore.policy import Policy, policy_to
 from namestore.terminal import tell
@@ -207,7 +207,7 @@ _REFUSAL_WORDS: Final = {
 _DESCRIBED: Final = {Refusal.TAKEN, Refusal.CONFUSABLE, Refusal.EXCLUDED, Refusal.HELD_BACK}
 
 
-def refusal_word(result: NotGranted) -> str:
+def refusal_word(result: NotGranted | CheckResult) -> str:
     """Returns the beginning of a line that reports a refusal, such as "held back"."""
     refusal = result.refusal or Refusal.OTHER
     return _REFUSAL_WORDS.get(refusal) or in_words(refusal.name)

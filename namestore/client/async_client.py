@@ -40,7 +40,9 @@ from namestore.client.streams import (
     RecordExport,
     RecordList,
 )
+from namestore.client.suggestions import alternatives
 from namestore.client.values import (
+    CheckResult,
     EndpointStatus,
     Granted,
     LookupResult,
@@ -52,6 +54,7 @@ from namestore.client.values import (
     NotGranted,
     PutResult,
     RegisterResult,
+    check_result_from,
     history_from,
     members_from,
     namespace_from,
@@ -65,6 +68,7 @@ from namestore.client.values import (
     time_from,
 )
 from namestore.core.limits import BATCH_REQUESTS_MAX, PAGE_SIZE_MAX, REQUEST_ID_BYTES_MAX
+from namestore.core.names import normalized_name
 from namestore.core.policy import Policy
 from namestore.errors import (
     ClientMisuse,
@@ -82,7 +86,7 @@ from namestore.errors import (
     Unreachable,
 )
 from namestore.rpc import methods
-from namestore.rpc.refusals import Refusal
+from namestore.rpc.refusals import Refusal, sentence
 from namestore.rpc.request_ids import REQUEST_ID_BYTES, draw_request_id
 from namestore.v1 import cluster_pb2 as cluster
 from namestore.v1 import namespaces_pb2 as namespaces
@@ -255,6 +259,43 @@ class NameStore:
             if ends_search(candidate, slug, result.refusal or Refusal.OTHER, short=short):
                 raise refused(result)
         raise SlugsExhausted(f"all {tried} slugs that were tried are taken", attempts=str(tried))
+
+    async def check(
+        self, name: str, owner: str = "", *, stale: bool = False, timeout: float | None = None
+    ) -> CheckResult:
+        """Says whether a name would be granted; see `namestore.NameStore.check`."""
+        return (await self.check_many([name], owner, stale=stale, timeout=timeout))[0]
+
+    async def check_many(
+        self,
+        names: Iterable[str],
+        owner: str = "",
+        *,
+        stale: bool = False,
+        timeout: float | None = None,
+    ) -> builtins.list[CheckResult]:
+        """Checks many names; see `namestore.NameStore.check_many`."""
+        wanted, owner, channel = several(names), _checked_text(owner), self._channel()
+        deadline = channel.loop.time() + self._seconds(timeout)
+        results = {each.name: each for each in map(_unsendable, wanted) if each is not None}
+        asked = [name for name in wanted if name not in results]
+        for start in range(0, len(asked), BATCH_REQUESTS_MAX):
+            part = asked[start : start + BATCH_REQUESTS_MAX]
+            request = registry.CheckRequest(
+                names=part, owner=owner, consistency=_consistency(stale)
+            )
+            response = await self._call(request, max(deadline - channel.loop.time(), 0.001))
+            results.update(zip(part, map(check_result_from, part, response.results), strict=True))
+        return [results[name] for name in wanted]
+
+    async def suggest(
+        self, name: str, count: int = 3, *, owner: str = "", timeout: float | None = None
+    ) -> builtins.list[str]:
+        """Returns available names like this one; see `namestore.NameStore.suggest`."""
+        normalized_name(_checked_name(name))
+        others = alternatives(name, count, self._random)
+        results = await self.check_many(others, owner, timeout=timeout)
+        return [result.name for result in results if result][:count]
 
     async def lookup(
         self, name: str, *, stale: bool = False, timeout: float | None = None
@@ -856,6 +897,18 @@ def _batch_failure(error: NamestoreError, decided: int, identity: bytes) -> Name
 
 def _checked_name(name: object) -> str:
     return _checked_text(name, "name", InvalidName)
+
+
+def _unsendable(name: object) -> CheckResult | None:
+    """Returns the answer to `check` for a text that cannot be sent, or None."""
+    try:
+        _checked_name(name)
+    except InvalidName as error:
+        if not isinstance(name, str):
+            raise
+        refusal = Refusal.INVALID_BY_POLICY
+        return CheckResult(name, None, refusal, sentence(error.message), policy_reason="BAD_FORM")
+    return None
 
 
 def _checked_text(

@@ -15,6 +15,7 @@ from namestore.client.connection import Path, Tls, Token
 from namestore.client.portal import portal, warn_inside_event_loop
 from namestore.client.streams import AsyncBackup, AsyncExport, AsyncFeed, AsyncItems
 from namestore.client.values import (
+    CheckResult,
     EndpointStatus,
     LookupResult,
     MemberState,
@@ -201,10 +202,60 @@ class NameStore:
             timeout=timeout,
         )
 
+    def check(
+        self, name: str, owner: str = "", *, stale: bool = False, timeout: float | None = None
+    ) -> CheckResult:
+        """Says whether `register` would grant a name now. The result is falsy if it would not.
+
+        It writes nothing, so another caller can still register the name first. An invalid name is
+        an answer, not an error. The result never shows who holds a name.
+
+        Args:
+            name: As for `register`.
+            owner: The owner who would register it. This matters for names that are held back, and
+                for limits. Empty: an owner who never had a name.
+            stale: See `lookup`.
+            timeout: See the class.
+        """
+        return _run(self._names.check, name, owner, stale=stale, timeout=timeout)
+
+    def check_many(
+        self,
+        names: Iterable[str],
+        owner: str = "",
+        *,
+        stale: bool = False,
+        timeout: float | None = None,
+    ) -> builtins.list[CheckResult]:
+        """Like `check`, for many names. Returns one result for each, in order.
+
+        Each name is checked by itself: two available names can still exclude each other. The client
+        checks at most 1000 names at a time, each batch at one revision.
+        """
+        return _run(self._names.check_many, several(names), owner, stale=stale, timeout=timeout)
+
+    def suggest(
+        self, name: str, count: int = 3, *, owner: str = "", timeout: float | None = None
+    ) -> builtins.list[str]:
+        """Returns available alternatives to a name, such as "user:alice2", in one round trip.
+
+        It returns fewer than `count`, or none, if the policy refuses names like this one. It
+        reserves nothing.
+
+        Args:
+            name: As for `register`.
+            count: How many to return, from 1 to 100.
+            owner: See `check`.
+            timeout: See the class.
+        """
+        return _run(self._names.suggest, name, count, owner=owner, timeout=timeout)
+
     def lookup(
         self, name: str, *, stale: bool = False, timeout: float | None = None
     ) -> NameRecord | None:
-        """Returns the record of a name, or None if the name is free.
+        """Returns the record of a name, or None if the name is not held.
+
+        A name that is not held can still be refused. To ask whether it is available, use `check`.
 
         Args:
             name: As for `register`.
@@ -219,8 +270,8 @@ class NameStore:
     ) -> LookupResult:
         """Like `lookup`, but also follows a rename if the namespace's policy allows it.
 
-        The result is falsy if the name is free. If its last holder renamed it, `redirect` is the
-        record under the new name.
+        The result is falsy if the name is not held. If its last holder renamed it, `redirect` is
+        the record under the new name.
         """
         return _run(self._names.resolve, name, stale=stale, timeout=timeout)
 

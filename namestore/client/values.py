@@ -190,14 +190,48 @@ RegisterResult: TypeAlias = Granted | NotGranted
 
 
 @value
+class CheckResult:
+    """The result of `check`. Its truth value is True if the name would be granted.
+
+    It never contains an owner.
+
+    Attributes:
+        name: As requested.
+        canonical: The form in which the name is stored. None: no namespace allows the name.
+        refusal: The reason. None: the name is available.
+        message: An explanation that an application can show to its user. None: it is available.
+        in_way: The name or reserved word that prevents the request, if the caller may know it. For
+            TAKEN, the name itself.
+        until: HELD_BACK: when the name becomes free, by the cluster's clock.
+        policy_reason: INVALID_BY_POLICY: the reason for programs, such as TOO_SHORT.
+    """
+
+    name: str
+    canonical: str | None
+    refusal: Refusal | None
+    message: str | None = None
+    in_way: str | None = None
+    until: datetime | None = None
+    policy_reason: str | None = None
+
+    @property
+    def available(self) -> bool:
+        """The same as the truth value."""
+        return self.refusal is None
+
+    def __bool__(self) -> bool:
+        return self.available
+
+
+@value
 class LookupResult:
     """The result of `resolve`. Its truth value is True if the name is held.
 
     Attributes:
         name: As requested.
-        record: None: the name is free.
-        redirect: The record under the new name, if the name is free because its holder renamed it,
-            and the namespace's policy allows redirects.
+        record: None: the name is not held.
+        redirect: The record under the new name, if its holder renamed the name, and the namespace's
+            policy allows redirects.
         revision: The registry's revision at the time of the answer.
     """
 
@@ -339,6 +373,19 @@ def _not_granted(
         time_from(message.until) if message.HasField("until") else None,
         message.in_way or None,
         message.message,
+        message.policy_reason or None,
+    )
+
+
+def check_result_from(name: str, message: registry_pb2.CheckResponse.Result) -> CheckResult:
+    """Converts the answer to a check of `name`."""
+    return CheckResult(
+        name,
+        message.name or None,
+        None if message.available else _known(registry_pb2.Refusal, message.refusal, Refusal.OTHER),
+        message.message or None,
+        message.in_way or None,
+        time_from(message.until) if message.HasField("until") else None,
         message.policy_reason or None,
     )
 

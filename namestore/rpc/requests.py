@@ -300,6 +300,14 @@ def lookup_names(request: pb.LookupManyRequest) -> list[str]:
     return [checked_name(name, f"names[{place}]") for place, name in enumerate(request.names)]
 
 
+def check_names(request: pb.CheckRequest) -> list[str]:
+    """Returns the names to check, as written. Raises `InvalidRequest` for the other fields."""
+    check_consistency(request.consistency)
+    _check_count(len(request.names), "names")
+    checked_owner(request.owner, "owner")
+    return list(request.names)
+
+
 def lookup_columns(lookups: pb.SessionRequest.Lookups) -> list[str] | None:
     """Returns the names of look-ups in columns, or None if `lookup_calls` must handle them."""
     names = list(lookups.names)

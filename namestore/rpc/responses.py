@@ -363,7 +363,7 @@ def _refused(outcome: Outcome) -> NamestoreError:
         fence = {"create_revision": str(outcome.record.create_revision)}
     match outcome.verdict:
         case Verdict.NAME_NOT_FOUND:
-            return NameNotFound("the name is free")
+            return NameNotFound("the name is not held")
         case Verdict.NOT_OWNER:
             return NotOwner("another owner holds the name", **fence)
         case Verdict.STALE_FENCE:

@@ -45,7 +45,7 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_INVALID_ARGUMENT: _ErrorReason.ValueType  # 2
     """INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`."""
     ERROR_REASON_NAME_NOT_FOUND: _ErrorReason.ValueType  # 3
-    """NOT_FOUND. The name is free."""
+    """NOT_FOUND. The name is not held."""
     ERROR_REASON_NOT_OWNER: _ErrorReason.ValueType  # 4
     """FAILED_PRECONDITION. Another owner holds the name."""
     ERROR_REASON_STALE_FENCE: _ErrorReason.ValueType  # 5
@@ -90,7 +90,7 @@ ERROR_REASON_INVALID_NAME: ErrorReason.ValueType  # 1
 ERROR_REASON_INVALID_ARGUMENT: ErrorReason.ValueType  # 2
 """INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`."""
 ERROR_REASON_NAME_NOT_FOUND: ErrorReason.ValueType  # 3
-"""NOT_FOUND. The name is free."""
+"""NOT_FOUND. The name is not held."""
 ERROR_REASON_NOT_OWNER: ErrorReason.ValueType  # 4
 """FAILED_PRECONDITION. Another owner holds the name."""
 ERROR_REASON_STALE_FENCE: ErrorReason.ValueType  # 5
@@ -491,6 +491,107 @@ class GrantedInOrder(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GrantedInOrder: _TypeAlias = GrantedInOrder  # noqa: Y015
+
+@_typing.final
+class CheckRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMES_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    CONSISTENCY_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
+    """The owner who would register them, which matters for HELD_BACK and OWNER_LIMIT. Empty: an owner
+    who never had a name.
+    """
+    consistency: Global___Consistency.ValueType
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """1 to 1000. An invalid name is an answer, not an error."""
+
+    def __init__(
+        self,
+        *,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+        owner: _builtins.str = ...,
+        consistency: Global___Consistency.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "names", b"names", "owner", b"owner"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckRequest: _TypeAlias = CheckRequest  # noqa: Y015
+
+@_typing.final
+class CheckResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Result(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        NAME_FIELD_NUMBER: _builtins.int
+        AVAILABLE_FIELD_NUMBER: _builtins.int
+        REFUSAL_FIELD_NUMBER: _builtins.int
+        IN_WAY_FIELD_NUMBER: _builtins.int
+        UNTIL_FIELD_NUMBER: _builtins.int
+        MESSAGE_FIELD_NUMBER: _builtins.int
+        POLICY_REASON_FIELD_NUMBER: _builtins.int
+        name: _builtins.str
+        """The canonical form. Empty if no namespace allows the name."""
+        available: _builtins.bool
+        """True if Register would grant the name."""
+        refusal: Global___Refusal.ValueType
+        """Unset when available. INVALID_BY_POLICY also stands for a name that no namespace allows."""
+        in_way: _builtins.str
+        """The name or reserved word that prevents the registration, if callers may know it. For TAKEN,
+        the name itself.
+        """
+        message: _builtins.str
+        policy_reason: _builtins.str
+        @_builtins.property
+        def until(self) -> _timestamp_pb2.Timestamp:
+            """The other fields: see RegisterResponse."""
+
+        def __init__(
+            self,
+            *,
+            name: _builtins.str = ...,
+            available: _builtins.bool = ...,
+            refusal: Global___Refusal.ValueType = ...,
+            in_way: _builtins.str = ...,
+            until: _timestamp_pb2.Timestamp | None = ...,
+            message: _builtins.str = ...,
+            policy_reason: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["until", b"until"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["available", b"available", "in_way", b"in_way", "message", b"message", "name", b"name", "policy_reason", b"policy_reason", "refusal", b"refusal", "until", b"until"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    RESULTS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """The revision of this answer."""
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___CheckResponse.Result]:
+        """One per name, in order."""
+
+    def __init__(
+        self,
+        *,
+        results: _abc.Iterable[Global___CheckResponse.Result] | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckResponse: _TypeAlias = CheckResponse  # noqa: Y015
 
 @_typing.final
 class LookupRequest(_message.Message):

@@ -44,6 +44,11 @@ class NameRegistryStub(object):
                 request_serializer=namestore_dot_v1_dot_registry__pb2.RegisterManyRequest.SerializeToString,
                 response_deserializer=namestore_dot_v1_dot_registry__pb2.RegisterManyResponse.FromString,
                 _registered_method=True)
+        self.Check = channel.unary_unary(
+                '/namestore.v1.NameRegistry/Check',
+                request_serializer=namestore_dot_v1_dot_registry__pb2.CheckRequest.SerializeToString,
+                response_deserializer=namestore_dot_v1_dot_registry__pb2.CheckResponse.FromString,
+                _registered_method=True)
         self.Lookup = channel.unary_unary(
                 '/namestore.v1.NameRegistry/Lookup',
                 request_serializer=namestore_dot_v1_dot_registry__pb2.LookupRequest.SerializeToString,
@@ -119,8 +124,17 @@ class NameRegistryServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Check(self, request, context):
+        """Says for up to 1000 names whether Register would grant them now, and writes nothing. Each name
+        is checked by itself, at one revision. The answer never contains an owner. It is only advice:
+        another caller can register the name first.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Lookup(self, request, context):
-        """Returns the holder of a name.
+        """Returns the holder of a name. A name without a holder can still be refused: see Check.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -239,6 +253,11 @@ def add_NameRegistryServicer_to_server(servicer, server):
                     request_deserializer=namestore_dot_v1_dot_registry__pb2.RegisterManyRequest.FromString,
                     response_serializer=namestore_dot_v1_dot_registry__pb2.RegisterManyResponse.SerializeToString,
             ),
+            'Check': grpc.unary_unary_rpc_method_handler(
+                    servicer.Check,
+                    request_deserializer=namestore_dot_v1_dot_registry__pb2.CheckRequest.FromString,
+                    response_serializer=namestore_dot_v1_dot_registry__pb2.CheckResponse.SerializeToString,
+            ),
             'Lookup': grpc.unary_unary_rpc_method_handler(
                     servicer.Lookup,
                     request_deserializer=namestore_dot_v1_dot_registry__pb2.LookupRequest.FromString,
@@ -349,6 +368,33 @@ class NameRegistry(object):
             '/namestore.v1.NameRegistry/RegisterMany',
             namestore_dot_v1_dot_registry__pb2.RegisterManyRequest.SerializeToString,
             namestore_dot_v1_dot_registry__pb2.RegisterManyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Check(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/namestore.v1.NameRegistry/Check',
+            namestore_dot_v1_dot_registry__pb2.CheckRequest.SerializeToString,
+            namestore_dot_v1_dot_registry__pb2.CheckResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -49,8 +49,13 @@ class NameRegistryStub:
     """
     RegisterMany: _grpc.UnaryUnaryMultiCallable[_registry_pb2.RegisterManyRequest, _registry_pb2.RegisterManyResponse]
     """Registers up to 1000 names, independently or all or nothing."""
+    Check: _grpc.UnaryUnaryMultiCallable[_registry_pb2.CheckRequest, _registry_pb2.CheckResponse]
+    """Says for up to 1000 names whether Register would grant them now, and writes nothing. Each name
+    is checked by itself, at one revision. The answer never contains an owner. It is only advice:
+    another caller can register the name first.
+    """
     Lookup: _grpc.UnaryUnaryMultiCallable[_registry_pb2.LookupRequest, _registry_pb2.LookupResponse]
-    """Returns the holder of a name."""
+    """Returns the holder of a name. A name without a holder can still be refused: see Check."""
     LookupMany: _grpc.UnaryUnaryMultiCallable[_registry_pb2.LookupManyRequest, _registry_pb2.LookupManyResponse]
     """Returns the holders of up to 1000 names, all at one revision."""
     Release: _grpc.UnaryUnaryMultiCallable[_registry_pb2.ReleaseRequest, _registry_pb2.ReleaseResponse]
@@ -118,8 +123,13 @@ class NameRegistryAsyncStub(NameRegistryStub):
     """
     RegisterMany: _aio.UnaryUnaryMultiCallable[_registry_pb2.RegisterManyRequest, _registry_pb2.RegisterManyResponse]  # type: ignore[assignment]
     """Registers up to 1000 names, independently or all or nothing."""
+    Check: _aio.UnaryUnaryMultiCallable[_registry_pb2.CheckRequest, _registry_pb2.CheckResponse]  # type: ignore[assignment]
+    """Says for up to 1000 names whether Register would grant them now, and writes nothing. Each name
+    is checked by itself, at one revision. The answer never contains an owner. It is only advice:
+    another caller can register the name first.
+    """
     Lookup: _aio.UnaryUnaryMultiCallable[_registry_pb2.LookupRequest, _registry_pb2.LookupResponse]  # type: ignore[assignment]
-    """Returns the holder of a name."""
+    """Returns the holder of a name. A name without a holder can still be refused: see Check."""
     LookupMany: _aio.UnaryUnaryMultiCallable[_registry_pb2.LookupManyRequest, _registry_pb2.LookupManyResponse]  # type: ignore[assignment]
     """Returns the holders of up to 1000 names, all at one revision."""
     Release: _aio.UnaryUnaryMultiCallable[_registry_pb2.ReleaseRequest, _registry_pb2.ReleaseResponse]  # type: ignore[assignment]
@@ -198,12 +208,23 @@ class NameRegistryServicer(metaclass=_abc_1.ABCMeta):
         """Registers up to 1000 names, independently or all or nothing."""
 
     @_abc_1.abstractmethod
+    def Check(
+        self,
+        request: _registry_pb2.CheckRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_registry_pb2.CheckResponse, _abc.Awaitable[_registry_pb2.CheckResponse]]:
+        """Says for up to 1000 names whether Register would grant them now, and writes nothing. Each name
+        is checked by itself, at one revision. The answer never contains an owner. It is only advice:
+        another caller can register the name first.
+        """
+
+    @_abc_1.abstractmethod
     def Lookup(
         self,
         request: _registry_pb2.LookupRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_registry_pb2.LookupResponse, _abc.Awaitable[_registry_pb2.LookupResponse]]:
-        """Returns the holder of a name."""
+        """Returns the holder of a name. A name without a holder can still be refused: see Check."""
 
     @_abc_1.abstractmethod
     def LookupMany(

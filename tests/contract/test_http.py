@@ -111,7 +111,7 @@ def test_metrics_count_calls_and_names(node: ServedNode) -> None:
         assert not names.register("user:alice", owner="b")
         names.register_many([*(f"post:{each}" for each in range(20)), "user:bob"], owner="a")
         names.register_many(["user:alice", "post:new"], owner="b")
-        with pytest.raises(Exception, match="is free"):
+        with pytest.raises(Exception, match="is not held"):
             names.release("user:carol", owner="a")
         names.release("user:bob", owner="a")
     # A node that is too busy to count them leaves them out.

@@ -166,6 +166,7 @@ _WISHES = (
     (8, "again"),
     (16, "lookup"),
     (6, "lookup_many"),
+    (6, "check"),
     (9, "page"),
     (6, "history"),
     (3, "namespaces"),
@@ -366,6 +367,14 @@ class Wishes:
         request = pb.LookupManyRequest(names=names, consistency=self._consistency())
         return Wish(methods.LOOKUP_MANY, request)
 
+    def _check(self) -> Wish:
+        request = pb.CheckRequest(
+            names=[self._name() for _ in range(3)],
+            owner=self._rng.choice(("", *_OWNERS)),
+            consistency=self._consistency(),
+        )
+        return Wish(methods.METHODS[pb.CheckRequest], request)
+
     def _page(self) -> Wish:
         prefix, token, last = self._reached
         if not token:
@@ -417,7 +426,7 @@ def _write_large(request: Any) -> None:
     for each in ("name", "from_name", "to_name"):
         if each in request.DESCRIPTOR.fields_by_name:
             setattr(request, each, _large(getattr(request, each)))
-    if isinstance(request, pb.RegisterManyRequest | pb.LookupManyRequest):
+    if isinstance(request, pb.RegisterManyRequest | pb.LookupManyRequest | pb.CheckRequest):
         request.names[:] = map(_large, request.names)
     if isinstance(request, pb.RegisterManyRequest):
         for one in request.requests:

@@ -165,16 +165,23 @@ class Judge:
         # Refusals by policy are not remembered. Under a later policy, a retry may be granted.
         if decided is not None and decided.answers[0].revision <= result.revision:
             return "it was decided before a policy refused it"
+        if _refusal(result) in self._refusals_by_policy(name, result.revision, result.in_way):
+            return ""
+        return "no policy of that moment refuses it"
+
+    def _refusals_by_policy(self, name: str, revision: int, word: str) -> set[str]:
+        """Returns the refusals that the policies have for a name. `word` may be reserved."""
         namespace, _, label = name.partition(":")
-        space = self._ledger.space(namespace, result.revision)
+        space = self._ledger.space(namespace, revision)
         policies = [policy for policy in (space.policy, space.pending) if policy is not None]
-        if result.refusal == pb.RESERVED_WORD:
-            fits = any(result.in_way in policy.reserved for policy in policies)
-        else:
-            fits = any(policy.profile is Profile.SLUG for policy in policies) and "_" in label
-            both = {spelled(policy, name) for policy in (space.policy, space.pending)}
-            fits = fits or (space.pending is not None and len(both) > 1)
-        return "" if fits else f"no policy of that moment refuses it: {space}"
+        found = set()
+        if any(word in policy.reserved for policy in policies):
+            found.add("RESERVED_WORD")
+        is_no_slug = any(policy.profile is Profile.SLUG for policy in policies) and "_" in label
+        both = {spelled(policy, name) for policy in (space.policy, space.pending)}
+        if is_no_slug or (space.pending is not None and len(both) > 1):
+            found.add("INVALID_BY_POLICY")
+        return found
 
     # -- policies ---------------------------------------------------------------------------
 
@@ -217,6 +224,12 @@ class Judge:
                 pairs = zip(request.names, heard.results, strict=True)
                 problems = (self._problem_of_lookup(n, r, revision, time_ms) for n, r in pairs)
                 return next(filter(None, problems), "")
+            case pb.CheckRequest():
+                problems = (
+                    self._problem_of_check(name, request.owner, result, revision, time_ms)
+                    for name, result in zip(request.names, heard.results, strict=True)
+                )
+                return next(filter(None, problems), "")
             case pb.ListRequest():
                 every = self._ledger.with_prefix(request.prefix, revision, time_ms)
                 rest = [holding for holding in every if holding.name.encode() > each.after.encode()]
@@ -243,6 +256,63 @@ class Judge:
         leads = as_shown(ledger.redirected(name, revision, time_ms))
         redirect = shown(heard.redirect) if heard.HasField("redirect") else None
         return "" if redirect == leads else f"{name} led to {leads} then"
+
+    def _problem_of_check(
+        self, asked: str, owner: str, heard: Any, revision: int, time_ms: int
+    ) -> str:
+        """Checks the answer for one name.
+
+        The node's own clock decides whether a reservation or a hold-back has ended. So a refusal
+        needs a cause at the log's time, and a name is available only if no permanent cause exists.
+        """
+        name = self._stored(asked, revision)
+        if heard.name != name or heard.available == bool(heard.refusal):
+            return f"{name} has a wrong name, or is both available and refused"
+        held = self._ledger.with_prefix("", revision, time_ms)
+        word = name.partition(":")[2] if heard.available else heard.in_way
+        causes = self._refusals_by_policy(asked, revision, word)
+        if heard.available:
+            permanent = [holding for holding in held if not holding.expire_ms]
+            causes |= self._conflicts(name, owner, permanent, revision, is_sure=True)
+            return f"{name} was refused then: {causes}" if causes else ""
+        if heard.refusal == pb.HELD_BACK:
+            stood = self._ledger.stood(heard.in_way or name, revision)
+            was_left = stood.left is not None and stood.left.owner != owner
+            if (was_left or stood.holding is not None) and milliseconds(heard.until) > time_ms:
+                return ""
+        if heard.refusal in (pb.NAMESPACE_FULL, pb.OWNER_LIMIT):  # they count until they are ended
+            held = self._ledger.with_prefix("", revision, 0)
+        causes |= self._conflicts(name, owner, held, revision, is_sure=False)
+        return "" if _refusal(heard) in causes else f"{name} had only these refusals: {causes}"
+
+    def _conflicts(
+        self, name: str, owner: str, held: list[Holding], revision: int, *, is_sure: bool
+    ) -> set[str]:
+        """Returns the refusals that these holdings cause for a name.
+
+        With `is_sure`, it ignores pending policies, which know only some of the names so far.
+        """
+
+        def places(name: str) -> set[object]:
+            space = self._ledger.space(name.partition(":")[0], revision)
+            policies = [space.policy] if is_sure else [space.policy, space.pending]
+            return {place_of(name, key) for p in policies if p for key in keys_of(p, name)}
+
+        namespace = name.partition(":")[0]
+        policy = self._ledger.space(namespace, revision).in_force
+        own = [holding for holding in held if holding.name.startswith(f"{namespace}:")]
+        causes = {
+            "CONFUSABLE" if holding in own else "EXCLUDED"
+            for holding in held
+            if places(holding.name) & places(name)
+        }
+        if any(holding.name == name for holding in own):
+            causes.add("TAKEN")
+        if 0 < policy.names_max <= len(own):
+            causes.add("NAMESPACE_FULL")
+        if 0 < policy.names_per_owner_max <= sum(holding.owner == owner for holding in own):
+            causes.add("OWNER_LIMIT")
+        return causes
 
     def _stored(self, name: str, revision: int) -> str:
         """Returns the canonical form of a name at a revision."""

@@ -203,6 +203,7 @@ _OPERATE = Rule(("operate",), is_logged=True)
 RULES = {
     "register": Rule(_REGISTER, _name, are_names=True, owners=_owner),
     "register_many": Rule(_REGISTER, _batch_names, are_names=True, owners=_batch_owners),
+    "check": Rule(("check", "read", "register"), lambda request: request.names, are_names=True),
     "lookup": Rule(_LOOK_UP, _name, are_names=True),
     "lookup_many": Rule(_LOOK_UP, lambda request: request.names, are_names=True),
     "release": _CHANGE,
@@ -227,7 +228,6 @@ RULES = {
     "transfer_leadership": _OPERATE,
     "backup": _OPERATE,
     # For the console.
-    "preview_register": Rule(("check", "read", "register"), _name, are_names=True),
     "preview_policy": Rule(("policy",), _policy_scope),
 }
 _STREAMS = {method.call for method in METHODS.values() if method.streams}

@@ -15,7 +15,7 @@ from hashlib import sha256
 from importlib import resources
 from typing import Any
 
-from google.protobuf.json_format import MessageToDict, ParseDict
+from google.protobuf.json_format import ParseDict
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
@@ -34,7 +34,6 @@ from namestore.server.http.operations import LONG_BODY_BYTES_MAX
 from namestore.server.service.node import stated_error
 from namestore.server.service.preview import PolicyTrial
 from namestore.v1 import cluster_pb2, namespaces_pb2
-from namestore.v1 import registry_pb2 as pb
 
 _TYPES = {
     "html": "text/html",
@@ -99,7 +98,7 @@ def routes(
         *(Route(f"/console/{name}", _file(name, data)) for name, data in files.items()),
         _route("GET", "session", known(partial(_session, config.name))),
         _route("GET", "cluster", known(partial(_cluster, ClusterView(config, callers)))),
-        _route("GET", "preview", known(_preview)),
+        _route("GET", "characters", known(_characters)),
         _route("POST", "policy", known(_policy)),
         _route("GET", "providers", sign_in.providers),
         _route("POST", "token", sign_in.token),
@@ -155,19 +154,10 @@ async def _cluster(view: ClusterView, node: Any, request: Request, timeout: floa
     return await view.nodes(await node.status(cluster_pb2.StatusRequest(), timeout))
 
 
-async def _preview(node: Any, request: Request, timeout: float) -> Any:
-    """Returns whether a name would be granted now and, if not, what prevents it."""
-    name, owner = request.query_params.get("name", ""), request.query_params.get("owner", "")
-    answer = await node.preview_register(pb.RegisterRequest(name=name, owner=owner), timeout)
-    other = answer.record.display_name or answer.record.name or answer.in_way
-    return {
-        **MessageToDict(answer, always_print_fields_with_no_presence=True),
-        "characters": {text: _characters(text) for text in (name, other) if text},
-    }
-
-
-def _characters(name: str) -> list[dict[str, str]]:
+async def _characters(node: Any, request: Request, timeout: float) -> Any:
     """Describes the characters of a name's label or a reserved word, because some look the same."""
+    del node, timeout
+    name = request.query_params.get("name", "")
     return [
         {
             "character": char,

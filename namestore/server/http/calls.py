@@ -252,7 +252,7 @@ def _refused(message: Any, answer: Any) -> dict[str, Any] | None:
         case pb.LookupResponse() if not answer.found:
             return problems.problem(
                 HTTPStatus.NOT_FOUND,
-                f"{shown(message.name)} is free",
+                f"{shown(message.name)} is not held",
                 "NAME_NOT_FOUND",
                 problems.NEVER,
                 problems.fields_of(answer),

@@ -10,11 +10,10 @@ generated.
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
-from functools import partial
+import re
 from hashlib import sha1
-from http import HTTPStatus
 from itertools import count
+from random import SystemRandom
 from typing import Any
 from urllib.parse import quote
 
@@ -22,15 +21,17 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute
 
 from namestore.client.slugs import ends_search, slug_candidates
+from namestore.client.suggestions import alternatives
 from namestore.core.commands import member_ids
 from namestore.errors import InvalidRequest, Overloaded
 from namestore.rpc.refusals import Refusal
+from namestore.rpc.requests import checked_name
 from namestore.server.http.calls import Call, Calls, Serve, answered, boolean
 from namestore.server.http.operations import (
     CREATE_SLUG,
     OPERATIONS,
-    REGISTER,
     REGISTER_MANY,
+    SUGGEST,
     WATCH,
     Operation,
 )
@@ -45,18 +46,22 @@ def routes(calls: Calls) -> list[BaseRoute]:
     served: dict[Operation, Serve] = {
         operation: calls.forward for operation in OPERATIONS if operation is not WATCH
     }
-    served[REGISTER] = partial(_register, calls)
+    served[SUGGEST] = _suggest
     served[CREATE_SLUG] = _create_slug
     served[REGISTER_MANY] = _register_many
     return [*calls.routes(served)]
 
 
-async def _register(calls: Calls, operation: Operation, call: Call) -> Response:
-    """Registers a name. With `check_only`, only answers as if it had been registered, with 200."""
-    if not boolean("check_only", call.query.get("check_only", "false")):
-        return await calls.forward(operation, call)
-    answer = await call.node.preview_register(call.message, call.timeout)
-    return await answered(replace(operation, status=HTTPStatus.OK), call.message, answer)
+async def _suggest(operation: Operation, call: Call) -> Response:
+    """Checks alternatives to a name, and returns the available ones. See `NameStore.suggest`."""
+    name, text = call.query.get("name", ""), call.query.get("count", "3")
+    checked_name(name, "name")
+    count = int(text) if re.fullmatch("[0-9]{1,9}", text) else text
+    call.message.names.extend(alternatives(name, count, SystemRandom()))
+    checked = await call.node.check(call.message, call.timeout)
+    available = [result for result in checked.results if result.available][: int(count)]
+    answer = pb.CheckResponse(results=available, revision=checked.revision)
+    return await answered(operation, call.message, answer)
 
 
 async def _create_slug(operation: Operation, call: Call) -> Response:

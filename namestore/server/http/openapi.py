@@ -21,7 +21,7 @@ from namestore import __version__
 from namestore.core.names import NAMESPACE
 from namestore.server.http import problems
 from namestore.server.http.calls import KEY_CHARS_MAX, KEY_HEADER
-from namestore.server.http.operations import OPERATIONS, REGISTER, WATCH, Operation
+from namestore.server.http.operations import OPERATIONS, WATCH, Operation
 
 _Schema = dict[str, Any]
 
@@ -117,9 +117,6 @@ def _operation(operation: Operation, schemas: dict[str, _Schema]) -> dict[str, A
             },
         },
     }
-    if operation is REGISTER:
-        would_be = {**described["responses"]["201"], "description": "With check_only: it is free"}
-        described["responses"]["200"] = would_be
     if operation.body:
         if operation.body != "*":
             request = request.fields_by_name[operation.body].message_type

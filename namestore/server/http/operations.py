@@ -82,11 +82,10 @@ REGISTER = Operation(
     "PUT",
     "/v1/names/{name}",
     "Register",
-    "Registers a name if it is free, or only says whether it would be registered.",
+    "Registers a name if it is free.",
     body="*",
     response_body="record",
     status=HTTPStatus.CREATED,
-    parameters={"check_only": _FLAG},
 )
 CREATE_SLUG = Operation(
     "POST",
@@ -108,6 +107,15 @@ REGISTER_MANY = Operation(
     body="*",
     left_out=("request_id",),
     body_bytes_max=LONG_BODY_BYTES_MAX,
+)
+SUGGEST = Operation(
+    "GET",
+    "/v1/names:suggest",
+    "Check",
+    "Returns available names that are like a given one.",
+    parameters={"name": _TEXT, "count": {"type": "integer"}},
+    left_out=("names",),
+    name="Suggest",
 )
 WATCH = Operation(
     "GET",
@@ -156,6 +164,15 @@ OPERATIONS = (
     Operation("GET", "/v1/names", "List", "Lists names that start with a prefix, page by page."),
     CREATE_SLUG,
     REGISTER_MANY,
+    Operation(
+        "POST",
+        "/v1/names:check",
+        "Check",
+        "Says for up to 1000 names whether they would be granted, and writes nothing.",
+        body="*",
+        body_bytes_max=LONG_BODY_BYTES_MAX,
+    ),
+    SUGGEST,
     WATCH,
     Operation("GET", "/v1/status", "Status", "Returns one node's own view of the cluster."),
     Operation(

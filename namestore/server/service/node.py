@@ -118,7 +118,7 @@ class Node:
         self.get_namespace = namespaces.get
         self.list_namespaces = namespaces.list
         previews = Previews(self.reads, self.unmeasured, clock, wall_clock)
-        self.preview_register, self.preview_policy = previews.register, previews.policy
+        self.check, self.preview_policy = previews.check, previews.policy
 
         self.is_draining = False
         self._under_way = 0

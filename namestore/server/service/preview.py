@@ -1,7 +1,6 @@
 """Previews what a registration or a policy would do, without doing it.
 
-This is for people who ask why they cannot have a name, and for those who are about to change a
-policy.
+`check` answers the rpc Check. `policy` serves the console.
 
 Invariant: the registry's own rules decide, on a view of the state. Their changes are discarded.
 """
@@ -20,15 +19,20 @@ from namestore.core.commands import Register
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.register import register
 from namestore.core.transaction import Transaction
-from namestore.errors import InvalidRequest, Overloaded
+from namestore.errors import InvalidName, InvalidRequest, Overloaded
 from namestore.policy.check import Finding, check
-from namestore.rpc.requests import asked_policy, register_command
+from namestore.policy.profiles import Reason
+from namestore.rpc.refusals import sentence
+from namestore.rpc.requests import asked_policy, check_names, register_command
 from namestore.rpc.responses import Answer, Result, register_response
 from namestore.server.service import policy_check
 from namestore.server.service.read_path import ReadPath
 from namestore.storage.interfaces import StateView
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
+
+# An owner who never had a name.
+_NEW_OWNER = uuid4().hex
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,37 +70,24 @@ class Previews:
         self._clock = clock
         self._wall_clock = wall_clock
 
-    async def register(self, request: pb.RegisterRequest, timeout: float) -> pb.RegisterResponse:
-        """Returns the answer that a registration would get now.
-
-        Args:
-            request: The same request as for `Register`. Without an owner, it is checked for one who
-                never had a name.
-            timeout: Seconds.
-
-        Returns:
-            The response. If the name would be granted, its record has only the canonical name and
-            the display name.
+    async def check(self, request: pb.CheckRequest, timeout: float) -> pb.CheckResponse:
+        """Returns for each name whether a registration would be granted now.
 
         Raises:
-            InvalidRequest: As for `Register`.
+            InvalidRequest: The number of names, the owner or the consistency is invalid.
             Unavailable: No leader confirmed in time that the state is current.
         """
-        with self._calls("PreviewRegister"):
-            deadline = self._clock() + timeout
-            asked = pb.RegisterRequest()
-            asked.CopyFrom(request)
-            asked.owner = request.owner or uuid4().hex
-            command = register_command(asked)
-            await self._reads.catch_up(timeout)
-            decide = partial(_decide, command=command, time_ms=int(self._wall_clock() * 1000))
-            answer = await self._reads.look(decide, deadline, names=1)
-            response = register_response(answer)
-            if response.registered:
-                record = response.record
-                granted = pb.NameRecord(name=record.name, display_name=record.display_name)
-                record.CopyFrom(granted)
-            return response
+        with self._calls("Check"):
+            names = check_names(request)
+            read = partial(
+                _check,
+                names=names,
+                owner=request.owner or _NEW_OWNER,
+                time_ms=int(self._wall_clock() * 1000),
+            )
+            return await self._reads.read(
+                read, request.consistency, timeout, names=names, only_records=False
+            )
 
     async def policy(self, trial: PolicyTrial, timeout: float) -> Sequence[Finding]:
         """Returns the labels that a policy would refuse, or that would exclude each other.
@@ -121,9 +112,37 @@ class Previews:
             yield label
 
 
-def _decide(view: StateView, *, command: Register, time_ms: int) -> Answer:
+def _check(view: StateView, *, names: Sequence[str], owner: str, time_ms: int) -> pb.CheckResponse:
+    """Checks each name by itself. Invariant: no owner is copied to the response."""
+    book = policy_check.rulebook(view, names)
+    response = pb.CheckResponse(revision=view.meta.revision)
+    for name in names:
+        try:
+            command = register_command(pb.RegisterRequest(name=name, owner=owner))
+        except InvalidName as error:
+            response.results.add(
+                refusal=pb.INVALID_BY_POLICY,
+                message=sentence(error.message),
+                policy_reason=Reason.BAD_FORM.value,
+            )
+            continue
+        answer = register_response(_decide(view, book, command, time_ms))
+        response.results.add(
+            name=policy_check.canonical_name(book, command.names[0]),
+            available=answer.registered,
+            refusal=answer.refusal,
+            in_way="" if answer.registered else answer.in_way or answer.record.name,
+            until=answer.until if answer.HasField("until") else None,
+            message=answer.message,
+            policy_reason=answer.policy_reason,
+        )
+    return response
+
+
+def _decide(
+    view: StateView, book: policy_check.Rulebook, command: Register, time_ms: int
+) -> Answer:
     """Decides a command like the write path and the state machine would now."""
-    book = policy_check.rulebook(view, command.names)
     checked = policy_check.check(book, command, view.meta.revision)
     if isinstance(checked, Register):
         txn = Transaction(view, view.meta, view.meta.applied_index + 1, time_ms)

@@ -82,6 +82,7 @@ class ReadPath:
         timeout: float,
         *,
         names: Sequence[str] = (),
+        only_records: bool = True,
     ) -> T:
         """Reads for a caller: the records of some names, or a page.
 
@@ -94,6 +95,7 @@ class ReadPath:
             consistency: LINEARIZABLE waits for a barrier first.
             timeout: Seconds.
             names: The canonical names to look up. Empty: it reads a page.
+            only_records: False if `read` needs more of the state than the records of `names`.
 
         Raises:
             Overloaded: Too many reads are waiting, or the time was not enough.
@@ -103,7 +105,8 @@ class ReadPath:
         with self._admitted(len(names)):
             if consistency == pb.LINEARIZABLE:
                 await self.catch_up(timeout)
-            return await self.look(read, deadline, names=len(names), only=names)
+            only = names if only_records else ()
+            return await self.look(read, deadline, names=len(names), only=only)
 
     async def catch_up(self, timeout: float) -> None:
         """Waits until the state reflects every write answered before this call.

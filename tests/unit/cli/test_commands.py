@@ -85,7 +85,7 @@ def test_only_the_stale_option_requests_stale_reads(run: Run, store: ObservedSto
     run("lookup", "--stale", "user:a")
     run("list")
     run("list", "--stale")
-    assert store.sent("stale") == [False, True, False, True]
+    assert store.sent("stale") == [False, False, True, True, False, True]  # lookup also checks
 
 
 def test_control_sequences_in_stored_text_are_escaped(run: Run, store: ObservedStore) -> None:

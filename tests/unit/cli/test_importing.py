@@ -13,7 +13,7 @@ import pytest
 
 from namestore import errors
 from namestore.cli.name_files import seekable
-from namestore.policy import Policy
+from namestore.policy import Policy, policy_from
 from tests.support.observed_store import ObservedStore, observed_store, run_cli
 from tests.unit.cli.conftest import Run
 
@@ -131,11 +131,43 @@ def test_names_that_are_refused_are_reported_with_their_lines(
     assert "granted 1, already yours 1, taken 1, refused 1" in result.stdout
 
 
+def test_a_dry_run_has_the_results_of_the_import(run: Run, store: ObservedStore) -> None:
+    policy = policy_from(
+        {"profile": "username", "look_alikes": True, "reserved": ["root"], "hold_back": 10**9}
+    )
+    store.names.put_namespace("user", policy)
+    for label in ("paypal", "mine", "left", "gone"):
+        store.holds(f"user:{label}", "o")
+    for label in ("left", "gone"):
+        store.names.release(f"user:{label}", "o")
+    rows = [
+        "PayPal,p",
+        "paypa1,p",
+        "Mine,o",
+        "left,o",
+        "gone,p",
+        "root,p",
+        "a/b,p",
+        "new,p",
+        "NEW,q",
+        "New,p",
+    ]
+    table, before = "\n".join(["name,owner", *rows, ""]), store.records
+    dry = run("--json", "import", "-", "--prefix", "user:", "--dry-run", stdin=table)
+    assert store.records == before
+    real = run("--json", "import", "-", "--prefix", "user:", stdin=table)
+    assert dry.stdout.splitlines()[:-1] == real.stdout.splitlines()[:-1]
+    assert dry.exit_code == real.exit_code == 1
+
+
 def test_invalid_names_do_not_stop_the_others(run: Run, store: ObservedStore) -> None:
     table = "name,owner\nuser:a,o\nnonsense,o\nuser:b,o,x\n" + f"user:c,{'o' * 3000}\nuser:d,o\n"
     dry = run("import", "-", "--dry-run", stdin=table)
-    assert (dry.exit_code, store.targets) == (2, [])
-    assert "would import 2 names, invalid 3" in dry.stdout
+    assert (dry.exit_code, store.records) == (2, {})
+    assert (
+        "would import 2 names: granted 2, already yours 0, taken 0, refused 0, invalid 3"
+        in dry.stdout
+    )
     result = run("import", "-", stdin=table)
     assert result.exit_code == 2
     assert store.batches() == [["user:a", "user:d"]]

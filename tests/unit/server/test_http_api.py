@@ -34,14 +34,19 @@ Example = tuple[str, dict[str, Any] | None, int, dict[str, Any]]
 TAKEN = {"reason": "TAKEN", "retry": "never"}
 NOT_FOUND = {"reason": "NAME_NOT_FOUND", "retry": "never"}
 INVALID = {"reason": "INVALID_ARGUMENT", "retry": "never"}
+FREE = {
+    "available": True,
+    "refusal": "REFUSAL_UNSPECIFIED",
+    "inWay": "",
+    "message": "",
+    "policyReason": "",
+}
 ANN = {"owner": "ann"}
 
 # For each operation: a yes, a no, and a request that is wrong. ann has user:a, bob has user:b.
 EXAMPLES: dict[str, tuple[Example, ...]] = {
     "PUT /v1/names/{name}": (
         ("user:new", {"owner": "cem", "ttl": "600s"}, 201, {"name": "user:new", "owner": "cem"}),
-        ("user:new?check_only=true", {}, 200, {"name": "user:new", "createRevision": "0"}),
-        ("user:a?check_only=true", {}, 409, TAKEN),
         ("user:a", {"owner": "cem"}, 409, {**TAKEN, "refusal": "TAKEN"}),
         ("new", {}, 400, {"reason": "INVALID_NAME", "field": "name"}),
         ("user:new", {"payload": "no base64!"}, 400, {**INVALID, "field": "payload"}),
@@ -92,6 +97,17 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
         ("", {"names": ["user:c"], **ANN}, 200, {}),
         ("", {"names": ["user:b", "user:c"], "mode": "ALL_OR_NOTHING"}, 200, {}),
         ("", {"names": ["user:c"], "requests": [{}]}, 400, {"field": "names"}),
+    ),
+    "POST /v1/names:check": (
+        ("", {"names": ["user:new"]}, 200, {"results": [FREE | {"name": "user:new"}]}),
+        ("", {"names": ["user:a", "no namespace"]}, 200, {"revision": "2"}),
+        ("", {"names": []}, 400, {**INVALID, "field": "names"}),
+    ),
+    "GET /v1/names:suggest": (
+        ("?name=user:a&count=1", None, 200, {"results": [FREE | {"name": "user:a2"}]}),
+        ("?name=a", None, 400, {"reason": "INVALID_NAME"}),
+        ("?name=user:a&count=101", None, 400, {**INVALID, "field": "count"}),
+        ("?name=user:a&count=x", None, 400, {**INVALID, "field": "count"}),
     ),
     "GET /v1/status": (("", None, 200, {"nodeId": "dev", "hasQuorum": True}),),
     "GET /v1/namespaces": (

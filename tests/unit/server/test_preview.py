@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from namestore.config import dev_config
 from namestore.core.commands import PutNamespace
 from namestore.core.policy import HoldBack, Policy, Profile
 from namestore.core.values import encode_policy
-from namestore.errors import InvalidRequest, PermissionDenied
+from namestore.errors import InvalidRequest
 from namestore.server.access.rights import Caller, GuardedNode, Rights
 from namestore.server.service.node import Node
 from namestore.server.service.preview import PolicyTrial
@@ -50,46 +52,50 @@ async def node(replica: FakeReplica) -> Node:
         ("post:a b c", "", pb.REFUSAL_UNSPECIFIED),
     ),
 )
-async def test_a_preview_matches_the_registration(
+async def test_a_check_matches_the_registration(
     node: Node, replica: FakeReplica, name: str, owner: str, refusal: pb.Refusal.ValueType
 ) -> None:
-    request = pb.RegisterRequest(name=name, owner=owner)
     proposed = len(replica.calls.proposals)
-    preview = await node.preview_register(request, 5.0)
+    check = await checked(node, name, owner)
     assert len(replica.calls.proposals) == proposed
-    answer = await node.register(request, 5.0)
-    assert preview.refusal == refusal
-    for field in ("registered", "refusal", "until", "in_way", "message", "policy_reason"):
-        assert getattr(preview, field) == getattr(answer, field), field
-    assert (preview.record.name, preview.record.display_name) == (
-        answer.record.name,
-        answer.record.display_name,
-    )
+    answer = await node.register(pb.RegisterRequest(name=name, owner=owner), 5.0)
+    assert (check.refusal, check.available) == (refusal, answer.registered)
+    for field in ("refusal", "until", "message", "policy_reason"):
+        assert getattr(check, field) == getattr(answer, field), field
+    if check.available:
+        assert (check.name, check.in_way) == (answer.record.name, "")
+    else:
+        assert check.in_way == (answer.in_way or answer.record.name)
 
 
-async def test_a_preview_without_an_owner_assumes_a_new_one(
-    node: Node, replica: FakeReplica
-) -> None:
+async def checked(node: Any, name: str, owner: str = "") -> pb.CheckResponse.Result:
+    response: pb.CheckResponse = await node.check(pb.CheckRequest(names=[name], owner=owner), 5.0)
+    return response.results[0]
+
+
+async def test_a_check_without_an_owner_assumes_a_new_one(node: Node, replica: FakeReplica) -> None:
     policy = Policy(names_per_owner_max=1, hold_back=HoldBack.fixed(3600))
     replica.registry.decide(PutNamespace(b"q", "post", encode_policy(policy), 0))
     assert (await node.register(pb.RegisterRequest(name="post:gone"), 5.0)).registered
     await node.release(pb.ReleaseRequest(name="post:gone"), 5.0)
     assert (await node.register(pb.RegisterRequest(name="post:held"), 5.0)).registered
-    for name, refusal in (("post:free", pb.REFUSAL_UNSPECIFIED), ("post:gone", pb.HELD_BACK)):
-        preview = await node.preview_register(pb.RegisterRequest(name=name), 5.0)
-        assert preview.refusal == refusal
+    assert (await checked(node, "post:free")).available
+    assert (await checked(node, "post:gone")).refusal == pb.HELD_BACK
 
 
-async def test_a_preview_needs_a_right_and_hides_holders(node: Node) -> None:
-    def guarded(*rights: str) -> GuardedNode:
-        return GuardedNode(node, Caller("page", Rights(rights)))
-
-    request = pb.RegisterRequest(name="user:paypa1")
-    assert (await guarded("read").preview_register(request, 5.0)).record.owner == "ann"
-    assert not (await guarded("check").preview_register(request, 5.0)).record.owner
-    for rights in ("list", "check:post:"):
-        with pytest.raises(PermissionDenied):
-            await guarded(rights).preview_register(request, 5.0)
+async def test_a_check_hides_holders_and_names_outside_the_rights(
+    node: Node, replica: FakeReplica
+) -> None:
+    for namespace in ("login", "mail"):
+        policy = encode_policy(Policy(exclusion_group="all"))
+        replica.registry.decide(PutNamespace(namespace.encode(), namespace, policy, 0))
+    await node.register(pb.RegisterRequest(name="mail:a", owner="ann"), 5.0)
+    for name in ("user:paypal", "user:paypa1", "user:gone", "login:a"):
+        assert "ann" not in str(await checked(node, name))
+    assert (await checked(node, "login:a")).in_way == "mail:a"
+    page = GuardedNode(node, Caller("page", Rights(["check:login:"])))
+    check = await checked(page, "login:a")
+    assert (check.refusal, check.in_way) == (pb.EXCLUDED, "")
 
 
 async def test_a_policy_is_tried_on_labels(node: Node) -> None:

@@ -53,6 +53,7 @@ from tests.unit.server.conftest import Aborted, Call
 NEEDS = {
     "Register": "register",
     "RegisterMany": "register",
+    "Check": "check read register",
     "Lookup": "read check",
     "LookupMany": "read check",
     "Release": "change",
@@ -142,7 +143,7 @@ def requests(method: str, namespace: str) -> Iterator[Message]:
         case "RegisterMany":
             yield make(names=["user:b", name])
             yield make(requests=[pb.RegisterRequest(name=each) for each in ("user:b", name)])
-        case "LookupMany":
+        case "LookupMany" | "Check":
             yield make(names=["user:b", name])
         case "Rename":
             yield make(from_name="user:b", to_name=name)
@@ -260,28 +261,20 @@ async def test_every_call_over_http_needs_the_right_of_its_rpc(operation: Operat
         client = over_http(verb + scope)
         for namespace in ("user", "post"):
             name = namespace if "namespaces" in operation.path else f"{namespace}:a"
-            body = {"Rename": {"toName": name}, "RegisterMany": {"names": [name]}}
-            has_prefix = "prefix" in {*operation.in_query, *operation.parameters}
+            several = {"names": [name]}
+            body = {"Rename": {"toName": name}, "RegisterMany": several, "Check": several}
+            query = {"prefix": f"{namespace}:", "name": name}
+            known = {*operation.in_query, *operation.parameters}
             answer = await client.request(
                 operation.verb,
                 re.sub("{.*?}", name, operation.path),
-                params={"prefix": f"{namespace}:"} if has_prefix else {},
+                params={key: value for key, value in query.items() if key in known},
                 json=body.get(operation.rpc, {}) if operation.body else None,
                 headers=token,
             )
             inside = not scope or (namespace == "user" and operation.rpc not in GLOBAL)
             allowed = not needed or (inside and (verb == "*" or verb in needed.split()))
             assert answer.status_code == (404 if allowed else 403), (verb + scope, answer.text)
-
-
-async def test_checking_a_name_over_http_needs_less_than_registering() -> None:
-    """A public page can then hold a token for checks."""
-    for verb in VERBS:
-        answer = await over_http(f"{verb}:user:").put(
-            "/v1/names/user:a?check_only=true", json={}, headers={"Authorization": "Bearer secret"}
-        )
-        allowed = verb in ("check", "read", "register", "*")
-        assert answer.status_code == (404 if allowed else 403), verb
 
 
 async def test_no_http_path_serves_unknown_callers() -> None:

@@ -51,17 +51,24 @@ export async function showName(place, name, signal) {
     await showNamespaces(place, name, signal);
     return;
   }
-  const [found, preview, history] = await Promise.all([
+  const [found, [answer], history, characters] = await Promise.all([
     may("read", name) || may("check", name) ? lookup(name, signal) : {},
-    ask("console/preview", { name }, signal),
+    check([name]),
     may("read", name) ? ask(`${nameAt(name)}/history`, {}, signal) : null,
+    ask("console/characters", { name }, signal),
   ]);
-  const record = found.record ?? (preview.refusal === "TAKEN" ? preview.record : null);
+  const record = found.record ?? (answer.refusal === "TAKEN" ? { name: answer.name } : null);
+  const parts = record ? held(record, history?.holdings.at(-1)) : await refused(name, answer, characters, found.redirect, signal);
+  signal.throwIfAborted();
   place.replaceChildren(
     h("h1", null, text(record?.displayName || name)),
-    ...(record ? held(record, history?.holdings.at(-1)) : refused(name, preview, found.redirect)),
-    record && INVISIBLE.test(name) ? drawStrangers(preview.characters[name], "This name") : "",
+    ...parts,
+    record && INVISIBLE.test(name) ? drawStrangers(characters, "This name") : "",
     history ? holdings(history) : "");
+}
+
+async function check(names) {
+  return (await tell("POST", "v1/names:check", { body: { names } })).results;
 }
 
 async function lookup(name, signal) {
@@ -79,8 +86,8 @@ async function showNamespaces(place, label, signal) {
   const names = (known.length ? known : [{ name: "user" }]).slice(0, NAMESPACES_MAX).map((space) => `${space.name}:${label}`);
   const found = await Promise.all(names.map(async (name) => {
     if (may("read", name) || may("check", name)) return lookup(name, signal);
-    const { refusal, record } = await ask("console/preview", { name }, signal);
-    return refusal === "TAKEN" ? { record } : {};
+    const [{ refusal }] = await check([name]);
+    return refusal === "TAKEN" ? { record: { name } } : {};
   }));
   place.replaceChildren(
     h("h1", null, "In which namespace?"),
@@ -134,20 +141,20 @@ function decoded(payload) {
 
 // -- why it would be refused ----------------------------------------------------------------------
 
-function refused(name, preview, redirect) {
-  const parts = [];
-  if (preview.registered) {
-    const stored = preview.record.name;
+async function refused(name, answer, characters, redirect, signal) {
+  const parts = [], { refusal, inWay } = answer;
+  if (answer.available) {
     parts.push(
       h("p", { class: "verdict good" }, "Free"),
-      h("p", { class: "lead" }, "This name can be registered.", stored !== name && [" It would be stored as ", text(stored), "."]),
+      h("p", { class: "lead" }, "This name can be registered.", answer.name !== name && [" It would be stored as ", text(answer.name), "."]),
       may("register", name) && h("div", { class: "buttons" }, h("button", { type: "button", onclick: () => register(name) }, "Register…")));
   } else {
-    parts.push(h("p", { class: "verdict bad" }, "It would be refused"), h("p", { class: "lead" }, reason(preview)));
-    const other = preview.record?.displayName || preview.record?.name || preview.inWay;
-    if (other && preview.characters[other] && ["CONFUSABLE", "HELD_BACK", "RESERVED_WORD"].includes(preview.refusal)) {
-      parts.push(drawAlike(preview.characters[name], preview.characters[other]));
-    } else if (preview.refusal === "INVALID_BY_POLICY") parts.push(drawStrangers(preview.characters[name]));
+    const isHeld = inWay && ["CONFUSABLE", "EXCLUDED"].includes(refusal);
+    const { record } = isHeld && may("read", inWay) ? await lookup(inWay, signal) : {};
+    parts.push(h("p", { class: "verdict bad" }, "It would be refused"), h("p", { class: "lead" }, reason({ ...answer, record })));
+    if (inWay && ["CONFUSABLE", "HELD_BACK", "RESERVED_WORD"].includes(refusal)) {
+      parts.push(drawAlike(characters, await ask("console/characters", { name: record?.displayName || inWay }, signal)));
+    } else if (refusal === "INVALID_BY_POLICY") parts.push(drawStrangers(characters));
   }
   if (redirect) parts.push(h("p", null, "Its last holder renamed it to ", link(redirect.name), "."));
   return parts.filter(Boolean);
@@ -158,9 +165,9 @@ function reason({ refusal, record, inWay, until, message }) {
   const owner = record?.owner && [", which ", text(record.owner), " has held since ", time(record.createTime)];
   switch (refusal) {
     case "CONFUSABLE":
-      return ["It is too similar to ", record?.name ? link(record.name) : text(inWay), owner, "."];
+      return ["It is too similar to ", inWay ? link(inWay) : "another name", owner, "."];
     case "EXCLUDED":
-      return ["The same name is taken in another namespace: ", record?.name ? link(record.name) : text(inWay), owner, "."];
+      return ["The same name is taken in another namespace", inWay && [": ", link(inWay)], owner, "."];
     case "HELD_BACK":
       return [inWay ? ["The similar name ", link(inWay)] : "It", " was released recently. Until ", time(until), ", only its last owner can register it."];
     default:

@@ -1,0 +1,133 @@
+"""The command that compares an export of a table with the registry."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections import Counter
+from datetime import UTC, datetime
+from typing import BinaryIO, Final
+
+import click
+
+from namestore.cli.name_files import (
+    file_argument,
+    format_option,
+    name_column_option,
+    owner_column_option,
+    read_rows,
+    seekable,
+    understand,
+)
+from namestore.cli.options import DamagedFile, Session, command, owner_option
+from namestore.cli.output import DONE, REFUSED, fields_of, time_text
+from namestore.core.names import NAMESPACE
+from namestore.terminal import tell
+
+# Timeout of each call; long enough for one or two elections.
+_CALL_SECONDS: Final = 60.0
+
+
+def _time(text: str) -> datetime:
+    try:
+        time = datetime.fromisoformat(text)
+    except ValueError:
+        time = None
+    if time is None or time.tzinfo is None:
+        raise click.BadParameter(f"{text!r} is not a time with a zone; write 2030-01-31T12:00:00Z.")
+    return time.astimezone(UTC)
+
+
+@command("reconcile")
+@click.argument("namespace")
+@file_argument
+@click.option("--fix", is_flag=True, help="Register the missing names.")
+@click.option(
+    "--release",
+    is_flag=True,
+    help="With --fix and --as-of: also release the names without a row, and hand names with a "
+    "wrong owner over. FILE must have the rows of all databases that share the namespace.",
+)
+@click.option(
+    "--as-of",
+    type=_time,
+    metavar="TIME",
+    help="A time before the export of the table began, such as 2030-01-31T12:00:00Z. Names that "
+    "changed since are skipped.  [default: when FILE was written]",
+)
+@format_option
+@name_column_option
+@owner_column_option
+@owner_option
+def reconcile_command(
+    session: Session,
+    namespace: str,
+    file: BinaryIO,
+    fix: bool,
+    release: bool,
+    as_of: datetime | None,
+    file_format: str | None,
+    name_column: str | None,
+    owner_column: str | None,
+) -> int:
+    """Compare the rows in FILE with the names in NAMESPACE.
+
+    It lists missing names, names without a row, wrong owners and duplicates. FILE has one of the
+    formats of import. The exit code is 1 if a difference remains.
+    """
+    from namestore.reconcile import Kind, reconcile  # here, to keep --help fast
+
+    namespace = namespace.removesuffix(":")
+    if not NAMESPACE.fullmatch(namespace):
+        raise click.UsageError(f"{namespace!r} is not a namespace; write one such as user:")
+    if release and not (fix and as_of):
+        raise click.UsageError(
+            "--release needs --fix and --as-of: a file can be newer than the rows in it."
+        )
+    began = datetime.now(UTC)
+    with seekable(file) as stream:
+        written = min(began, _written(file) or began)
+        if as_of is not None and as_of > written:
+            raise click.UsageError(
+                f"--as-of is after {time_text(written)}, when FILE was written; give a time before "
+                "the export of the table began."
+            )
+        layout = understand(stream, file_format, name_column, owner_column)
+        layout.require_owners(session.owner)
+        tell(f"reading {layout}")
+        rows = list(read_rows(stream, layout))
+    for row in rows:
+        if row.problem:  # its name would seem to have no row
+            raise DamagedFile(f"line {row.line:,}: {row.problem}.")
+    prefix = f"{namespace}:"
+    skip = len(prefix) if all(row.name.startswith(prefix) for row in rows) else 0
+    labels = [(row.name[skip:], row.owner or session.owner) for row in rows if row.name]
+    with session.store(timeout=_CALL_SECONDS) as store:
+        report = reconcile(
+            store, namespace, labels, as_of=as_of or written, fix=fix, release=release
+        )
+    for difference in report.differences:
+        session.result(str(difference), fields_of(difference) | {"kind": difference.kind.name})
+    found = Counter(each.kind for each in report.differences)
+    summary = {
+        "rows": report.rows,
+        "matching": report.matching,
+        **{kind.name.lower(): found[kind] for kind in Kind},
+        "fixed": len(report.differences) - len(report.remaining),
+        "skipped": report.skipped,
+    }
+    session.result(str(report), {"summary": summary})
+    if found[Kind.MISSING] and not fix:
+        tell("to register the missing names, add --fix")
+    if (found[Kind.WITHOUT_ROW] or found[Kind.WRONG_OWNER]) and not release:
+        tell("if FILE has the rows of all databases, --fix --release --as-of TIME repairs the rest")
+    return REFUSED if report.remaining else DONE
+
+
+def _written(file: BinaryIO) -> datetime | None:
+    """Returns when a file was last written, or None for a pipe."""
+    try:
+        status = os.fstat(file.fileno())
+    except OSError:
+        return None
+    return datetime.fromtimestamp(status.st_mtime, UTC) if stat.S_ISREG(status.st_mode) else None

@@ -1,0 +1,299 @@
+"""Compares the names in an application's rows with the registry, and repairs differences.
+
+The command line and the framework integrations all use this module.
+
+Invariant: a name is taken from its owner only on request, and never if it is pending, reserved, or
+changed after the rows were read.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import Enum
+from typing import NamedTuple, TypeVar
+
+from namestore.client.sync_client import NameStore
+from namestore.client.values import CheckResult, NameRecord, NewName, Refusal
+from namestore.core.limits import BATCH_REQUESTS_MAX
+from namestore.core.names import normalized_name, shown
+from namestore.errors import InvalidName, InvalidRequest, Refused, RevisionCompacted
+
+__all__ = ["Difference", "Kind", "Report", "reconcile"]
+
+T = TypeVar("T")
+
+
+class Kind(Enum):
+    """How the rows and the registry differ.
+
+    MISSING: A row has a name that the registry does not hold.
+    WITHOUT_ROW: The registry holds a name that no row has.
+    WRONG_OWNER: The registry holds a row's name for another owner.
+    DUPLICATE: Another row has the same name. Only a rename of one row repairs this.
+    """
+
+    MISSING = "missing"
+    WITHOUT_ROW = "without a row"
+    WRONG_OWNER = "wrong owner"
+    DUPLICATE = "duplicate"
+
+
+@dataclass(slots=True)
+class Difference:
+    """One name for which the rows and the registry differ. `str` describes it in one line.
+
+    Attributes:
+        name: With its namespace, as the row spells it.
+        row_owner: The owner in the row. None: there is no row, or the rows have no owners.
+        record: The record in the registry. None: there is none.
+        fixed: True if the registry was changed to match the rows.
+        problem: Why the registry refuses the repair. Empty: no reason is known.
+    """
+
+    kind: Kind
+    name: str
+    row_owner: str | None
+    record: NameRecord | None
+    fixed: bool = False
+    problem: str = ""
+
+    def __str__(self) -> str:
+        parts = [self.kind.value, shown(self.name)]
+        if self.row_owner is not None:
+            parts.append(f"row's owner {shown(self.row_owner)}")
+        if self.record is not None:
+            parts.append(f"held by {shown(self.record.owner)}")
+        if self.fixed or self.problem:
+            parts.append("fixed" if self.fixed else f"cannot be fixed: {self.problem}")
+        return "  ".join(parts)
+
+
+@dataclass(slots=True)
+class Report:
+    """The result of `reconcile`. `str` summarizes it in one line.
+
+    Attributes:
+        rows: The number of rows.
+        matching: The number of names that the registry holds for the owner of their row.
+        skipped: The number of names that were not compared, because they are pending, reserved, or
+            changed after the rows were read.
+        differences: Including those that were fixed.
+    """
+
+    rows: int = 0
+    matching: int = 0
+    skipped: int = 0
+    differences: list[Difference] = field(default_factory=list)
+
+    @property
+    def remaining(self) -> list[Difference]:
+        """The differences that were not fixed."""
+        return [each for each in self.differences if not each.fixed]
+
+    def __str__(self) -> str:
+        kinds = Counter(each.kind for each in self.differences)
+        counts = ", ".join(f"{kind.value} {kinds[kind]:,}" for kind in Kind)
+        fixed = len(self.differences) - len(self.remaining)
+        return (
+            f"compared {self.rows:,} rows: matching {self.matching:,}, {counts}; "
+            f"fixed {fixed:,}; pending or recent {self.skipped:,}"
+        )
+
+
+def reconcile(
+    names: NameStore,
+    namespace: str,
+    rows: Iterable[tuple[str, str | None]],
+    *,
+    as_of: datetime | None = None,
+    fix: bool = False,
+    release: bool = False,
+) -> Report:
+    """Compares rows with a namespace of the registry. It holds both in memory.
+
+    It needs the rights `list` and `read`; with `as_of` also `watch`; with `fix`, `register`; and
+    with `release`, `change`.
+
+    Args:
+        names: The client.
+        namespace: Such as "user".
+        rows: The label and the owner of each row, such as ("alice", "account-17"). If the owner is
+            None, any owner matches, and `fix` registers the name for the empty owner.
+        as_of: A time, with its zone, before the rows were read. Names that changed since are
+            skipped. None: `rows` is a lazy query of the primary database, which starts only when it
+            is iterated. Never pass a list without `as_of`: newer names would seem to have no row.
+        fix: Register the missing names.
+        release: Release the names without a row, and hand names with a wrong owner over to the
+            owner of the row. Use this only if `rows` has the rows of *all* databases that share the
+            namespace. Otherwise, two rows can get the same name.
+
+    Raises:
+        InvalidRequest: `release` was set, but no row matches the registry. Nothing was changed.
+        NamestoreError: As for other calls. Some differences may be fixed; it is safe to repeat.
+    """
+    prefix = f"{namespace}:"
+    with names.export(prefix) as export:  # before the rows, so that each name is older than them
+        records = {record.name: record for record in export}
+    comparison = _Comparison(names, records, as_of)
+    report = comparison.run(_Row(prefix + label, owner) for label, owner in rows)
+    if release and records and not report.matching:
+        raise InvalidRequest(
+            f"no row matches a name in {prefix} and its owner, so all names would be released or "
+            "handed over; check that these are the right rows and owners",
+            field="rows",
+        )
+    if release:  # first, because these names can prevent missing ones
+        for difference in report.differences:
+            _take_away(names, difference)
+    if fix:
+        _register(names, [each for each in report.differences if each.kind is Kind.MISSING])
+    return report
+
+
+# -- comparing ------------------------------------------------------------------------------------
+
+
+class _Row(NamedTuple):
+    name: str
+    owner: str | None
+
+
+class _Comparison:
+    """Compares rows with the records of an export, which are keyed by canonical name."""
+
+    def __init__(
+        self, names: NameStore, records: dict[str, NameRecord], as_of: datetime | None
+    ) -> None:
+        self._names = names
+        self._records = records
+        self._as_of = as_of
+        self._report = Report()
+        # The log's time never runs backwards, so all changes up to this revision precede `as_of`.
+        self._old_revision = max(
+            (
+                each.create_revision
+                for each in records.values()
+                if as_of and each.create_time < as_of
+            ),
+            default=0,
+        )
+
+    def run(self, rows: Iterable[_Row]) -> Report:
+        by_name: dict[str, list[_Row]] = {}
+        checks: dict[str, CheckResult] = {}
+        unknown: list[_Row] = []
+        spellings = {record.display_name: name for name, record in self._records.items()}
+        for row in rows:
+            self._report.rows += 1
+            if name := row.name if row.name in self._records else spellings.get(row.name):
+                by_name.setdefault(name, []).append(row)
+            else:
+                unknown.append(row)
+        # Only the registry knows the canonical form of the other names.
+        for part in _parts(unknown):
+            for row, check in zip(part, self._names.check_many(r.name for r in part), strict=True):
+                name = check.canonical or row.name
+                by_name.setdefault(name, []).append(row)
+                checks.setdefault(name, check)
+        for name, its_rows in by_name.items():
+            self._compare(list(dict.fromkeys(its_rows)), self._records.get(name), checks.get(name))
+        for name, record in self._records.items():
+            if name not in by_name:
+                self._note(Difference(Kind.WITHOUT_ROW, name, None, record))
+        return self._report
+
+    def _compare(
+        self, rows: list[_Row], record: NameRecord | None, check: CheckResult | None
+    ) -> None:
+        """Compares the rows that have one name with its record or, if there is none, its check."""
+        holders = [row for row in rows if record and row.owner in (None, record.owner)]
+        row = (holders or rows)[0]
+        self._report.differences += [
+            Difference(Kind.DUPLICATE, *other, record, problem="Another row has this name.")
+            for other in rows
+            if other is not row
+        ]
+        if holders:
+            self._report.matching += 1
+        elif record is not None:
+            self._note(Difference(Kind.WRONG_OWNER, *row, record))
+        elif check is not None:
+            if check.refusal is Refusal.TAKEN or self._was_freed_since(check):
+                self._report.skipped += 1
+            else:
+                problem = check.message or ""
+                self._report.differences.append(
+                    Difference(Kind.MISSING, *row, None, False, problem)
+                )
+
+    def _note(self, difference: Difference) -> None:
+        """Adds a difference for a name that is held, unless the rows are too old to judge it."""
+        record = difference.record
+        if record and (record.expire_time or self._has_changed_since(record)):
+            self._report.skipped += 1
+        else:
+            self._report.differences.append(difference)
+
+    def _has_changed_since(self, record: NameRecord) -> bool:
+        if self._as_of is None or record.mod_revision <= self._old_revision:
+            return False
+        if record.create_time >= self._as_of:
+            return True
+        # It was confirmed or handed over later, and only the feed has the time of that change.
+        try:
+            with self._names.watch(record.name, from_revision=record.mod_revision) as feed:
+                return next(feed).time >= self._as_of
+        except RevisionCompacted:
+            return True
+
+    def _was_freed_since(self, check: CheckResult) -> bool:
+        """Returns True if a name was released or renamed after the rows were read."""
+        if self._as_of is None or check.canonical is None:
+            return False
+        holdings = self._names.history(check.canonical).holdings
+        return any(each.to_time is None or each.to_time >= self._as_of for each in holdings[-1:])
+
+
+# -- repairing ------------------------------------------------------------------------------------
+
+
+def _take_away(names: NameStore, difference: Difference) -> None:
+    """Releases or hands over a name, unless it was registered again since the export."""
+    record = difference.record
+    if record is None or difference.kind is Kind.DUPLICATE:
+        return
+    fence = record.create_revision
+    try:
+        if difference.kind is Kind.WITHOUT_ROW:
+            names.release(record.name, record.owner, create_revision=fence)
+        else:
+            owner = difference.row_owner
+            names.update(record.name, record.owner, new_owner=owner, create_revision=fence)
+        difference.fixed = True
+    except Refused as error:
+        difference.problem = error.message
+
+
+def _register(names: NameStore, missing: Sequence[Difference]) -> None:
+    # One name that no namespace allows would make the registry refuse its whole batch.
+    for part in _parts([each for each in missing if _is_name(each.name)]):
+        results = names.register_many([NewName(each.name, each.row_owner) for each in part])
+        for difference, result in zip(part, results, strict=True):
+            difference.fixed, difference.problem = bool(result), result.message or ""
+
+
+def _is_name(text: str) -> bool:
+    try:
+        normalized_name(text)
+    except InvalidName:
+        return False
+    return True
+
+
+def _parts(items: Sequence[T]) -> Iterator[Sequence[T]]:
+    """Splits items into batches, so that each call has its own timeout."""
+    for start in range(0, len(items), BATCH_REQUESTS_MAX):
+        yield items[start : start + BATCH_REQUESTS_MAX]
