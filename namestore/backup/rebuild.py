@@ -22,6 +22,7 @@ from namestore.core.commands import (
     Command,
     Entry,
     Expire,
+    Mode,
     Register,
     decode_command,
     decode_entry,
@@ -155,8 +156,8 @@ class RebuiltState:
 
 
 def _parts(command: Command) -> Sequence[Command]:
-    """Splits a command with many names into one command per name, unless it is all or nothing."""
-    if isinstance(command, Register) and not command.all_or_nothing:
+    """Splits a command with many names into one command per name, if they are independent."""
+    if isinstance(command, Register) and command.mode is Mode.INDEPENDENT:
         return [register([row]) for row in rows(command)]
     if isinstance(command, Expire):
         return [Expire((item,)) for item in command.items]

@@ -17,6 +17,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import timedelta
 from functools import partial
+from itertools import repeat
 from math import ceil
 from random import Random, SystemRandom
 from types import TracebackType
@@ -44,7 +45,6 @@ from namestore.client.suggestions import alternatives
 from namestore.client.values import (
     CheckResult,
     EndpointStatus,
-    Granted,
     LookupResult,
     MemberState,
     NameHistory,
@@ -55,17 +55,16 @@ from namestore.client.values import (
     PutResult,
     RegisterResult,
     check_result_from,
+    granted_from,
     history_from,
     members_from,
     namespace_from,
     policy_message,
     put_result_from,
-    record_as_asked,
     record_from,
     register_result_from,
     rename_result_from,
     status_from,
-    time_from,
 )
 from namestore.core.limits import BATCH_REQUESTS_MAX, PAGE_SIZE_MAX, REQUEST_ID_BYTES_MAX
 from namestore.core.names import normalized_name
@@ -86,6 +85,7 @@ from namestore.errors import (
     Unreachable,
 )
 from namestore.rpc import methods
+from namestore.rpc.columns import without
 from namestore.rpc.refusals import Refusal, sentence
 from namestore.rpc.request_ids import REQUEST_ID_BYTES, draw_request_id
 from namestore.v1 import cluster_pb2 as cluster
@@ -787,8 +787,9 @@ def _batch_request(
             owner=_checked_text(its_owner),
             payload=_checked_payload(its_payload),
             request_id=request_id,
+            short_answer=True,
         )
-    request = registry.RegisterManyRequest()
+    request = registry.RegisterManyRequest(short_answer=True)
     for name, (_, its_owner, its_payload, its_ttl), its_id in zip(
         texts, wanted, member_ids(request_id, len(names)), strict=True
     ):
@@ -842,32 +843,21 @@ def _filled_in(
 def _batch_results(
     request: registry.RegisterManyRequest, response: registry.RegisterManyResponse
 ) -> list[RegisterResult]:
-    names, identities = list(request.names), member_ids(request.request_id, len(request.names))
-    if not names:
-        names = [each.name for each in request.requests]
-        identities = [each.request_id for each in request.requests]
-    if response.HasField("granted") and request.names:
-        owner, payload = request.owner, request.payload
-        created = time_from(response.granted.create_time)
-        return [
-            Granted(
-                name,
-                record_as_asked(name, owner, payload, revision, created),
-                revision,
-                request_id,
-            )
-            for revision, (name, request_id) in enumerate(
-                zip(names, identities, strict=True), response.granted.first_revision
-            )
-        ]
-    if len(response.results) != len(names):
+    names, owner, payload = request.names, request.owner, request.payload
+    asked = [(each.name, each.owner, each.payload, each.request_id) for each in request.requests]
+    asked += zip(names, repeat(owner), repeat(payload), member_ids(request.request_id, len(names)))
+    places = response.places if response.HasField("granted") else range(len(asked))
+    results: list[RegisterResult] = []
+    try:
+        results += granted_from(without(asked, places), response.granted)
+        for place, result in zip(places, response.results, strict=True):
+            name, _, _, request_id = asked[place]
+            results.insert(place, register_result_from(name, result, request_id))
+    except (ValueError, IndexError):
         raise OutcomeUnknown(
             "the server's answer does not match the batch; retry with the same request_id"
-        )
-    return [
-        register_result_from(name, result, request_id)
-        for name, result, request_id in zip(names, response.results, identities, strict=True)
-    ]
+        ) from None
+    return results
 
 
 def _batch_failure(error: NamestoreError, decided: int, identity: bytes) -> NamestoreError:

@@ -29,12 +29,11 @@ from namestore.client.connection import (
     Silence,
 )
 from namestore.client.values import (
-    Granted,
     LookupResult,
+    NameRecord,
+    granted_from,
     lookup_result_from,
-    record_as_asked,
     register_result_from,
-    time_from,
     time_from_ms,
     value,
 )
@@ -64,6 +63,8 @@ _STUCK_SECONDS = 3.0
 
 
 PERMANENT = -1
+# Stands in for a call that has ended, or to which the answer does not fit.
+_NOT_A_REGISTER = "", "", b"", b""
 
 
 @value
@@ -353,39 +354,46 @@ class Batcher:
             self._fail_unfit(entry)
 
     def _take_granted(self, numbers: Iterable[int], granted: pb.GrantedInOrder) -> None:
-        created = time_from(granted.create_time)
-        for revision, number in enumerate(numbers, granted.first_revision):
+        numbers = list(numbers)
+        asked = [
+            (each.name, each.owner, each.payload, each.request_id)
+            if (entry := self._sent.get(number)) and type(each := entry.request) is Register
+            else _NOT_A_REGISTER
+            for number in numbers
+        ]
+        for number, result in zip(numbers, granted_from(asked, granted), strict=True):
             entry = self._take(number)
             if entry is None:
                 continue
-            asked = entry.request
-            if type(asked) is Register:
-                name = asked.name
-                record = record_as_asked(name, asked.owner, asked.payload, revision, created)
-                result = Granted(name, record, revision, asked.request_id)
+            if type(entry.request) is Register:
                 entry.future.set_result(result)
             else:
                 self._fail_unfit(entry)
 
     def _take_holders(self, holders: pb.SessionResponse.Holders) -> None:
-        revision = holders.revision
+        revision, count = holders.revision, len(holders.ids)
         columns = zip(
             holders.ids,
             holders.create_revisions,
             holders.owners,
             holders.create_times_ms,
-            holders.payloads or repeat(b"", len(holders.ids)),
+            holders.payloads or repeat(b"", count),
+            holders.names or repeat("", count),
+            holders.display_names or repeat("", count),
             strict=True,
         )
-        for number, since, owner, time_ms, payload in columns:
+        for number, since, owner, time_ms, payload, name, shown in columns:
             entry = self._take(number)
             if entry is None:
                 continue
             if type(entry.request) is Lookup:
-                name, record = entry.request.name, None
+                asked, record = entry.request.name, None
                 if since:
-                    record = record_as_asked(name, owner, payload, since, time_from_ms(time_ms))
-                entry.future.set_result(LookupResult(name, record, None, revision))
+                    name, created = name or asked, time_from_ms(time_ms)
+                    record = NameRecord(
+                        name, shown or name, owner, payload, since, since, created, None
+                    )
+                entry.future.set_result(LookupResult(asked, record, None, revision))
             else:
                 self._fail_unfit(entry)
 

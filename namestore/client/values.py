@@ -6,11 +6,12 @@ servers.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import Enum
 from functools import lru_cache
+from itertools import repeat
 from typing import Any, ClassVar, Literal, TypeAlias, TypeVar, dataclass_transform
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -334,11 +335,37 @@ def record_from(message: registry_pb2.NameRecord) -> NameRecord:
     )
 
 
-def record_as_asked(
-    name: str, owner: str, payload: bytes, revision: int, created: datetime
-) -> NameRecord:
-    """Returns the record of a permanent name that was not changed after its registration."""
-    return NameRecord(name, name, owner, payload, revision, revision, created, None)
+def granted_from(
+    asked: Sequence[tuple[str, str, bytes, bytes]], message: registry_pb2.GrantedInOrder
+) -> list[Granted]:
+    """Converts the short answer to registrations.
+
+    Args:
+        asked: The name, owner, payload and request id of each.
+        message: The answer.
+
+    Raises:
+        ValueError: The answer has another number of names.
+    """
+    created, count = time_from(message.create_time), len(asked)
+    expiries = [time_from_ms(each) if each else None for each in message.expire_times_ms]
+    return [
+        Granted(
+            name,
+            NameRecord(
+                canonical or name, name, owner, payload, revision, revision, created, expiry
+            ),
+            revision,
+            request_id,
+        )
+        for (name, owner, payload, request_id), canonical, expiry, revision in zip(
+            asked,
+            list(message.names) or repeat("", count),
+            expiries or repeat(None, count),
+            range(message.first_revision, message.first_revision + count),
+            strict=True,
+        )
+    ]
 
 
 def register_result_from(

@@ -9,6 +9,7 @@ make its state differ from the others.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from enum import IntEnum
 from itertools import repeat
 from operator import attrgetter
 from typing import Annotated, Any, TypeVar
@@ -60,7 +61,7 @@ class Judgement(Part, frozen=True):
 
     Attributes:
         version: The version of the policy, as in `NamespaceState`.
-        keys: The keys that the policy requires to be unique, besides the name itself.
+        keys: The keys that the policy requires to be unique, besides the name itself; sorted.
     """
 
     version: Revision
@@ -111,6 +112,14 @@ class Wanted(Part, frozen=True):
         return self.written or self.name
 
 
+class Mode(IntEnum):
+    """How the names of a `Register` depend on each other. The numbers are stored and sent."""
+
+    INDEPENDENT = 0  # each name is decided on its own, in order
+    ALL_OR_NOTHING = 1  # all names are granted, or none; they must differ
+    FIRST = 2  # only the first name that can be granted is
+
+
 class Register(Command, frozen=True, tag=1):
     """Registers names that are free. The fields are columns; see `Wanted` for their meaning.
 
@@ -119,12 +128,11 @@ class Register(Command, frozen=True, tag=1):
 
     Attributes:
         names: The canonical names, at most 1000.
-        all_or_nothing: Whether to register either all names, which must differ, or none. Otherwise
-            each name is decided on its own, in order.
+        mode: How the names depend on each other.
     """
 
     names: Annotated[tuple[Name, ...], Meta(min_length=1, max_length=BATCH_REQUESTS_MAX)]
-    all_or_nothing: bool
+    mode: Mode
     request_ids: tuple[RequestId, ...]
     owners: tuple[str, ...]
     payloads: tuple[Payload, ...] = ()
@@ -141,12 +149,12 @@ class Register(Command, frozen=True, tag=1):
                 raise ValueError("columns of different lengths")
         if len(self.request_ids) < count:
             raise ValueError("names without a request_id of their own")
-        if self.all_or_nothing and len(set(self.names)) < count:
+        if self.mode is Mode.ALL_OR_NOTHING and len(set(self.names)) < count:
             raise ValueError("a name twice in an all-or-nothing command")
 
 
 # The columns in the order of the fields of `Wanted`, and their defaults. None: required.
-COLUMNS = tuple(field for field in Register.__struct_fields__ if field != "all_or_nothing")
+COLUMNS = tuple(field for field in Register.__struct_fields__ if field != "mode")
 DEFAULTS = (None,) * (len(COLUMNS) - len(Wanted.__struct_defaults__)) + Wanted.__struct_defaults__
 _columns_of = attrgetter(*COLUMNS)
 
@@ -165,11 +173,22 @@ def rows(command: Register) -> Iterator[Wanted]:
     return map(Wanted, *columns(command))
 
 
-def register(wanted: Iterable[Wanted], *, all_or_nothing: bool = False) -> Register:
+def register(wanted: Iterable[Wanted], mode: Mode = Mode.INDEPENDENT) -> Register:
     """Builds the command that requests these names. Raises `ValueError` as `Register` does."""
     fields = (structs.astuple(row) for row in wanted)
     filled = map(_shortened, zip(*fields, strict=True), DEFAULTS)
-    return Register(next(filled), all_or_nothing, *filled)
+    return Register(next(filled), mode, *filled)
+
+
+def picked(command: Register, places: Sequence[int]) -> Register:
+    """The command for some of its names. `places` are their positions, in ascending order."""
+    if len(places) == len(command.names):
+        return command
+    names, *others = [
+        tuple([column[place] for place in places]) if len(column) > 1 else column
+        for column in _columns_of(command)
+    ]
+    return Register(names, command.mode, *others)
 
 
 def _shortened(column: tuple[Any, ...], default: Any) -> tuple[Any, ...]:

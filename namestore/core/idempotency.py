@@ -165,7 +165,7 @@ def are_new(txn: Transaction, request_ids: Sequence[bytes]) -> bool:
         prefix = min(places)[:-_PLACE_BYTES]
         if max(places)[:-_PLACE_BYTES] == prefix and txn.are_unread(places):
             return next(iter(txn.scan_beneath(prefix, prefix)), None) is None
-    return txn.are_absent(places)
+    return txn.get_many(places).count(None) == len(places)
 
 
 def granted_record(wanted: Wanted, revision: int, time_ms: int, until_ms: int) -> Record:

@@ -23,6 +23,7 @@ the cluster under the key `c`.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
@@ -43,6 +44,10 @@ NAME_COUNT_PREFIX = b"s"
 NAMESPACE_PREFIX = b"p"
 EVENTS_PREFIX = b"e"
 HOLDING_PREFIX = b"h"
+
+# Computed once, because every name under a policy needs them.
+_UNIQUE_PREFIXES = tuple(UNIQUE_PREFIX + bytes((kind,)) for kind in range(256))
+_GROUP = KeyKind.GROUP.value
 
 
 class StateReader(Protocol):
@@ -72,6 +77,17 @@ def namespace_of(name: str) -> str:
     return name.partition(":")[0]
 
 
+def count_by_namespace(names: Sequence[str]) -> dict[str, int]:
+    """The number of names in each namespace. There must be at least one name."""
+    namespace = namespace_of(names[0])
+    prefix = f"{namespace}:"
+    # Usually all names share one namespace. If the first and the last name in order have a prefix,
+    # all names between them have it, too.
+    if min(names).startswith(prefix) and max(names).startswith(prefix):
+        return {namespace: len(names)}
+    return Counter(map(namespace_of, names))
+
+
 def name_key(name: str) -> bytes:
     """The key of a name's record."""
     return NAME_PREFIX + name.encode()
@@ -94,14 +110,19 @@ def outcome_time_key(time_ms: int, index: int) -> bytes:
 
 def unique_key(kind: int, namespace: str, key: str) -> bytes:
     """The key of the list of names with this unique key."""
-    if kind == KeyKind.GROUP:
+    if kind == _GROUP:
         namespace = ""  # these keys are unique across namespaces
-    return UNIQUE_PREFIX + bytes((kind,)) + f"{namespace}:{key}".encode()
+    return _UNIQUE_PREFIXES[kind] + f"{namespace}:{key}".encode()
 
 
 def held_back_key(name: str) -> bytes:
     """The key of what an ended holding left under its name."""
     return HELD_BACK_PREFIX + name.encode()
+
+
+def held_back_keys(names: Iterable[str]) -> list[bytes]:
+    """The `held_back_key` of each name, in order."""
+    return [HELD_BACK_PREFIX + name.encode() for name in names]
 
 
 def held_back_end_key(until_ms: int, name: str) -> bytes:

@@ -12,12 +12,13 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from math import inf
 
 from msgspec.structs import replace
 
 from namestore.core import keys
-from namestore.core.commands import Change, Confirm, Expire, Release, Update
+from namestore.core.commands import PERMANENT, Change, Confirm, Expire, Judgement, Release, Update
 from namestore.core.idempotency import asked_for, remember_holding
 from namestore.core.keys import namespace_of
 from namestore.core.transaction import Transaction
@@ -33,7 +34,6 @@ from namestore.core.values import (
     UniqueKey,
     Verdict,
     encode,
-    encode_record,
 )
 
 # The separator in lists of names; no name contains it.
@@ -134,13 +134,22 @@ def holder(txn: Transaction, name: str) -> Record | None:
     return record
 
 
+def expiry_ms(txn: Transaction, space: NamespaceState, ttl_ms: int) -> int:
+    """The log time at which a name that is granted now expires; 0 means never."""
+    if ttl_ms == PERMANENT:
+        return 0
+    policy = space.in_force
+    asked_ms = ttl_ms or policy.reservation_default_s * 1000
+    return txn.time_ms + min(asked_ms, policy.reservation_longest_s * 1000)
+
+
 def begin(txn: Transaction, record: Record, kind: EventKind, other_name: str = "") -> Record:
     """Stores the record of a newly held name, and returns it. It must have the next revision."""
     if txn.namespace_count:
         record = replace(record, held_back_until_ms=_drop_held_back(txn, record.name))
         _index_keys(txn, record.name, record.keys)
-    _enter_indexes(txn, record)
-    data = encode_record(record)
+    enter_indexes(txn, (record,))
+    data = encode(record)
     txn.put(keys.name_key(record.name), data)
     txn.count_names(namespace_of(record.name), 1)
     txn.add_event(kind, data, other_name)
@@ -162,8 +171,8 @@ def change(txn: Transaction, old: Record, new: Record, kind: EventKind, by: str)
         _unindex_keys(txn, old.name, old.keys)
         _index_keys(txn, new.name, new.keys)
     _leave_indexes(txn, old)
-    _enter_indexes(txn, new)
-    data = encode_record(new)
+    enter_indexes(txn, (new,))
+    data = encode(new)
     txn.put(keys.name_key(new.name), data)
     _keep_holding(txn, old, kind, txn.add_event(kind, data, by=by), by)
     return new
@@ -191,7 +200,7 @@ def end(
     txn.count_names(namespace_of(record.name), -1)
     remember_holding(txn, record)
     _leave_indexes(txn, record)
-    _keep_holding(txn, record, kind, txn.add_event(kind, encode_record(record), to_name, by), by)
+    _keep_holding(txn, record, kind, txn.add_event(kind, encode(record), to_name, by), by)
     if txn.namespace_count or record.keys:
         _hold_back(txn, record, to_name, to_revision)
 
@@ -206,7 +215,7 @@ def index(txn: Transaction, record: Record, new: tuple[UniqueKey, ...], *, count
     _index_keys(txn, record.name, merged)
     if indexed.counts_for_owner and not record.counts_for_owner:
         _count(txn, indexed, 1)
-    txn.put(keys.name_key(record.name), encode_record(indexed))
+    txn.put(keys.name_key(record.name), encode(indexed))
 
 
 def _keep_holding(
@@ -277,6 +286,22 @@ def _drop_held_back(txn: Transaction, name: str) -> int:
 
 
 # -- unique keys --------------------------------------------------------------------------------
+
+
+def checked_keys(
+    versions: tuple[int, ...], judgements: tuple[Judgement, ...]
+) -> tuple[UniqueKey, ...] | None:
+    """The sorted unique keys of a name under the policies with these versions.
+
+    Returns None unless the name was checked under all of them.
+    """
+    if len(versions) == len(judgements) == 1:  # no policy is pending
+        return judgements[0].keys if judgements[0].version == versions[0] else None
+    if not {found.version for found in judgements}.issuperset(versions):
+        return None
+    return tuple(
+        sorted({key for found in judgements if found.version in versions for key in found.keys})
+    )
 
 
 def names_with(txn: Transaction, namespace: str, item: UniqueKey) -> list[str]:
@@ -352,12 +377,14 @@ def _count(txn: Transaction, record: Record, by: int) -> None:
     txn.put(place, keys.number(count) if count else None)
 
 
-def _enter_indexes(txn: Transaction, record: Record) -> None:
-    if record.counts_for_owner:
-        _count(txn, record, 1)
-    if record.expire_time_ms:
-        place = keys.expiry_key(record.expire_time_ms, record.name)
-        txn.put(place, keys.number(record.create_revision))
+def enter_indexes(txn: Transaction, records: Iterable[Record]) -> None:
+    """Adds records to the owners' counts and to the indexes, except that of unique keys."""
+    for record in records:
+        if record.counts_for_owner:
+            _count(txn, record, 1)
+        if record.expire_time_ms:
+            place = keys.expiry_key(record.expire_time_ms, record.name)
+            txn.put(place, keys.number(record.create_revision))
 
 
 def _leave_indexes(txn: Transaction, record: Record) -> None:

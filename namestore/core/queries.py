@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import compress, islice
 from typing import Protocol
 
 from namestore.core import keys
@@ -86,6 +86,11 @@ def redirected(view: View, name: str) -> Record | None:
             return None
         left = further
     return None
+
+
+def once_held(view: View, names: Sequence[str]) -> list[str]:
+    """Those of the names that have a hold-back or a redirect. Reads them in one call."""
+    return list(compress(names, view.get_many(keys.held_back_keys(names))))
 
 
 def held_back(view: View, name: str) -> HeldBack | None:

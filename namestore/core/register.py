@@ -8,28 +8,16 @@ frees the old one in one step, or changes nothing.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from itertools import count, repeat, starmap
-from operator import attrgetter
-from typing import Any
 
 from msgspec.structs import replace
 
 from namestore.core import keys
-from namestore.core.commands import (
-    COLUMNS,
-    PERMANENT,
-    Judgement,
-    Register,
-    Rename,
-    Wanted,
-    columns,
-    rows,
-)
+from namestore.core.batch import Batch
+from namestore.core.commands import Judgement, Mode, Register, Rename, Wanted, picked, rows
 from namestore.core.idempotency import (
     answer_to_register,
-    are_new,
     asked_by,
     asked_by_command,
     granted_record,
@@ -39,7 +27,9 @@ from namestore.core.keys import namespace_of
 from namestore.core.lifecycle import (
     begin,
     change,
+    checked_keys,
     end,
+    expiry_ms,
     held,
     holder,
     is_full,
@@ -48,7 +38,6 @@ from namestore.core.lifecycle import (
 )
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
-    SHORT_RECORD,
     Decision,
     EventKind,
     NamespaceState,
@@ -56,19 +45,23 @@ from namestore.core.values import (
     Record,
     UniqueKey,
     Verdict,
-    encode,
 )
-from namestore.errors import InvariantViolation
 
 
 def register(txn: Transaction, command: Register) -> Decision:
     """Executes a register command for one or more names."""
-    granted = _grant_at_once(txn, command)
-    if granted is not None:
-        return (granted,)
-    if command.all_or_nothing:
-        return _register_all(txn, list(rows(command)))
-    return tuple(_register_one(txn, wanted) for wanted in rows(command))
+    if command.mode is Mode.FIRST:
+        return _register_together(txn, command, _grant_first)
+    batch = Batch(txn, command)
+    if command.mode is Mode.ALL_OR_NOTHING:
+        granted = batch.grant(range(len(command.names)))
+        return tuple(granted) or _register_together(txn, command, _grant_all)
+    outcomes: list[Outcome] = []
+    for run in batch.runs():
+        outcomes += batch.grant(run) or [
+            _register_one(txn, wanted) for wanted in rows(picked(command, run))
+        ]
+    return tuple(outcomes)
 
 
 def _register_one(txn: Transaction, wanted: Wanted) -> Outcome:
@@ -85,40 +78,50 @@ def _register_one(txn: Transaction, wanted: Wanted) -> Outcome:
     return outcome
 
 
-def _register_all(txn: Transaction, many: list[Wanted]) -> Decision:
-    """Grants all names or none. Each outcome is remembered under the request id of its name."""
-    held_by = [holder(txn, wanted.name) for wanted in many]
-    known = [
-        answer_to_register(txn, wanted, record)
-        for wanted, record in zip(many, held_by, strict=True)
-    ]
-    not_tried = Outcome(Verdict.NOT_TRIED, txn.revision)
+def _register_together(
+    txn: Transaction,
+    command: Register,
+    decide: Callable[[Transaction, Sequence[Wanted]], list[Outcome]],
+) -> Decision:
+    """Decides names that depend on each other. A retry finds each outcome under its name's id."""
+    many = list(rows(command))
+    known = [answer_to_register(txn, wanted, holder(txn, wanted.name)) for wanted in many]
     if any(known):
-        return tuple(answer or not_tried for answer in known)
+        return tuple(answer or Outcome(Verdict.NOT_TRIED, txn.revision) for answer in known)
     if not all(is_checked(txn.namespace_of(wanted.name), wanted.judgements) for wanted in many):
         return (Outcome(Verdict.POLICY_CHANGED, txn.revision),) * len(many)
-    claims = _Claims()
-    conflicts = [
-        _conflict(txn, wanted, record, claims) for wanted, record in zip(many, held_by, strict=True)
-    ]
-    if not any(conflicts):
-        return tuple(_grant(txn, wanted) for wanted in many)
-    # Finding conflicts may have ended expired reservations: report one revision for all names.
-    outcomes = tuple(
-        replace(conflict or not_tried, revision=txn.revision) for conflict in conflicts
-    )
+    outcomes = decide(txn, many)
     for wanted, outcome in zip(many, outcomes, strict=True):
-        remember(txn, wanted.request_id, asked_by(wanted), outcome)
-    return outcomes
+        if outcome.verdict is not Verdict.GRANTED:
+            remember(txn, wanted.request_id, asked_by(wanted), outcome)
+    return tuple(outcomes)
+
+
+def _grant_all(txn: Transaction, many: Sequence[Wanted]) -> list[Outcome]:
+    """Grants all names or none."""
+    claims = _Claims()
+    conflicts = [_conflict(txn, wanted, holder(txn, wanted.name), claims) for wanted in many]
+    if not any(conflicts):
+        return [_grant(txn, wanted) for wanted in many]
+    # Finding conflicts may have ended expired reservations: report one revision for all names.
+    not_tried = Outcome(Verdict.NOT_TRIED, txn.revision)
+    return [replace(conflict or not_tried, revision=txn.revision) for conflict in conflicts]
+
+
+def _grant_first(txn: Transaction, many: Sequence[Wanted]) -> list[Outcome]:
+    """Grants the first name without a conflict, and tries no later one."""
+    outcomes = []
+    for wanted in many:
+        conflict = _conflict(txn, wanted, holder(txn, wanted.name), _Claims())
+        outcomes.append(conflict or _grant(txn, wanted))
+        if conflict is None:
+            break
+    return outcomes + [Outcome(Verdict.NOT_TRIED, txn.revision)] * (len(many) - len(outcomes))
 
 
 def _grant(txn: Transaction, wanted: Wanted) -> Outcome:
     space = txn.namespace_of(wanted.name)
-    until_ms = 0
-    if wanted.ttl_ms != PERMANENT:
-        policy = space.in_force
-        asked_ms = wanted.ttl_ms or policy.reservation_default_s * 1000
-        until_ms = txn.time_ms + min(asked_ms, policy.reservation_longest_s * 1000)
+    until_ms = expiry_ms(txn, space, wanted.ttl_ms)
     record = granted_record(wanted, txn.revision + 1, txn.time_ms, until_ms)
     if space.versions:
         record = replace(
@@ -126,91 +129,6 @@ def _grant(txn: Transaction, wanted: Wanted) -> Outcome:
         )
     record = begin(txn, record, EventKind.REGISTERED)
     return Outcome(Verdict.GRANTED, txn.revision, record)
-
-
-# -- many names at once -------------------------------------------------------------------------
-
-
-def _grant_at_once(txn: Transaction, command: Register) -> Outcome | None:
-    """Grants all names in one step if none needs a closer look.
-
-    This holds if the names differ, are free and permanent, and have no policy, and the request ids
-    are new. Nearly every command qualifies. The result is the same as name by name, at a fraction
-    of the cost.
-
-    Returns:
-        The outcome for all names, or None if nothing was done.
-    """
-    names, request_ids = command.names, command.request_ids
-    if any(_not_in_short_records(command)):
-        return None  # a ttl, a judgement, or any other column that short records lack
-    namespaces = _by_namespace(names)
-    if txn.namespace_count and any(txn.namespace(each).versions for each in namespaces):
-        return None
-    if len(set(names)) < len(names):
-        return None
-    name_keys = keys.name_keys(names)
-    if not txn.are_absent(name_keys) or not are_new(txn, request_ids):
-        return None
-    first = txn.revision + 1
-    records = list(_short_records(command, first, txn.time_ms))
-    txn.add_records(name_keys, list(map(encode, records)))
-    for namespace, added in namespaces.items():
-        txn.count_names(namespace, added)
-    return Outcome(Verdict.GRANTED, first, Record(*records[0]), count=len(records))
-
-
-def _by_namespace(names: Sequence[str]) -> dict[str, int]:
-    """Counts the names in each namespace."""
-    namespace = namespace_of(names[0])
-    prefix = f"{namespace}:"
-    # Usually all names share one namespace. If the first and the last name in order have a prefix,
-    # all names between them have it, too.
-    if min(names).startswith(prefix) and max(names).startswith(prefix):
-        return {namespace: len(names)}
-    return Counter(map(namespace_of, names))
-
-
-def _short_records(
-    command: Register, first_revision: int, time_ms: int
-) -> Iterator[tuple[Any, ...]]:
-    """The fields of the `SHORT_RECORD` of each name, with consecutive revisions."""
-    sources = columns(command)
-    sources += (count(first_revision), count(first_revision), repeat(time_ms))
-    return zip(*[sources[place] for place in _PLACES], strict=False)
-
-
-# The position of each field of a short record in `sources` above.
-_PLACES = tuple(
-    map(
-        (*Wanted.__struct_fields__, "create_revision", "mod_revision", "create_time_ms").index,
-        SHORT_RECORD,
-    )
-)
-_not_in_short_records = attrgetter(
-    *(
-        column
-        for column, field in zip(COLUMNS, Wanted.__struct_fields__, strict=True)
-        if field not in SHORT_RECORD
-    )
-)
-
-
-def each_outcome(command: Register, decision: Decision) -> Decision:
-    """Expands a decision to one outcome for each name of its command.
-
-    Raises:
-        InvariantViolation: The decision does not belong to the command.
-    """
-    names, first = len(command.names), decision[0]
-    if first.record is not None and first.count == names > 1:
-        records = starmap(
-            Record, _short_records(command, first.revision, first.record.create_time_ms)
-        )
-        return tuple(Outcome(Verdict.GRANTED, each.create_revision, each) for each in records)
-    if len(decision) != names:
-        raise InvariantViolation(f"{len(decision)} outcomes for {names} names")
-    return decision
 
 
 # -- renaming -----------------------------------------------------------------------------------
@@ -330,15 +248,12 @@ def _conflict(
 
 def is_checked(space: NamespaceState, judgements: tuple[Judgement, ...]) -> bool:
     """Whether a name was checked under every current policy of its namespace."""
-    return {judgement.version for judgement in judgements}.issuperset(space.versions)
+    return checked_keys(space.versions, judgements) is not None
 
 
 def keys_of(space: NamespaceState, judgements: tuple[Judgement, ...]) -> tuple[UniqueKey, ...]:
-    """The unique keys of a name under the current policies of its namespace, sorted."""
-    versions = space.versions
-    return tuple(
-        sorted({key for found in judgements if found.version in versions for key in found.keys})
-    )
+    """The sorted unique keys of a name for which `is_checked` holds."""
+    return checked_keys(space.versions, judgements) or ()
 
 
 def held_back(txn: Transaction, name: str, owner: str) -> Outcome | None:

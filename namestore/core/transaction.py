@@ -89,17 +89,12 @@ class Transaction:
             (known[key],) = self._state.get_many([key])
         return known[key]
 
-    def are_absent(self, wanted: Sequence[bytes]) -> bool:
-        """Whether none of these keys has a value. Reads them in one call."""
-        known = self._known
-        if not known.keys().isdisjoint(wanted):
-            self.prefetch(wanted)
-            return all(known[key] is None for key in wanted)
-        values = self._state.get_many(wanted)
-        if values.count(None) == len(values):
-            return True
-        known.update(zip(wanted, values, strict=True))
-        return False
+    def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
+        """The value of each key, or None. Reads them in one call."""
+        if self.are_unread(wanted):
+            return self._state.get_many(wanted)
+        self.prefetch(wanted)
+        return list(map(self._known.__getitem__, wanted))
 
     def are_unread(self, wanted: Sequence[bytes]) -> bool:
         """Whether this entry has neither read nor changed any of these keys."""
@@ -180,6 +175,12 @@ class Transaction:
         """Sets the value of a key; None deletes it."""
         self._known[key] = self.changes[key] = value
 
+    def put_many(self, changed: Iterable[bytes], values: Iterable[bytes]) -> None:
+        """Sets the values of many keys."""
+        added = dict(zip(changed, values, strict=True))
+        self._known.update(added)
+        self.changes.update(added)
+
     def put_namespace(self, namespace: str, space: NamespaceState) -> None:
         """Sets the policies of a namespace."""
         had = self.namespace(namespace) != _NO_NAMESPACE
@@ -212,18 +213,11 @@ class Transaction:
         self.revision += 1
         return self.revision
 
-    def add_records(self, name_keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Stores the records of newly granted names, with their events.
-
-        The names must be free, and the records must have consecutive revisions. The caller counts
-        the names.
-        """
-        added = dict(zip(name_keys, records, strict=True))
-        self._known.update(added)
-        self.changes.update(added)
-        self.revision += len(records)
+    def add_registered(self, records: Sequence[bytes]) -> None:
+        """Like `add_event`, for the encoded records of many names that were registered."""
         self._kinds += bytes((EventKind.REGISTERED,)) * len(records)
         self._records += records
+        self.revision += len(records)
 
     def write_events(self) -> int:
         """Stores the events in chunks and returns their number. Call it once, at the end."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import IntEnum
 from functools import lru_cache
-from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
 
 from msgspec import MsgspecError, Struct
@@ -121,16 +120,6 @@ class Record(Value, frozen=True):
 
 
 decode_record: Callable[[bytes], Record] = decoder(Record, "a record")
-
-# The fields stored for every record. The others are stored only if one of them is set.
-SHORT_RECORD = Record.__struct_fields__[: Record.__struct_fields__.index("by") + 1]
-_short_record = attrgetter(*SHORT_RECORD)
-_other_fields = attrgetter(*Record.__struct_fields__[len(SHORT_RECORD) :])
-
-
-def encode_record(record: Record) -> bytes:
-    """Encodes a record for the state."""
-    return encode(record if any(_other_fields(record)) else _short_record(record))
 
 
 class HeldBack(Value, frozen=True):
@@ -297,7 +286,7 @@ class Verdict(IntEnum):
 
     GRANTED = 1
     TAKEN = 2
-    NOT_TRIED = 3  # another name of the all-or-nothing request could not be granted
+    NOT_TRIED = 3  # another name decided the request; see `commands.Mode`
     RELEASED = 4
     NAME_NOT_FOUND = 5
     NOT_OWNER = 6
@@ -322,7 +311,7 @@ class Verdict(IntEnum):
 
 
 class Outcome(Value, frozen=True):
-    """The result for one name of a command, or for all names if all were granted in one step.
+    """The result for one name of a command.
 
     Attributes:
         verdict: The verdict.
@@ -334,10 +323,6 @@ class Outcome(Value, frozen=True):
         in_way: CONFUSABLE, EXCLUDED, HELD_BACK: the conflicting name, if it is neither the
             requested one nor that of `record`: another name of the same request, or one that is
             held back. POLICY_ABANDONED: the name that could not be indexed. Otherwise empty.
-        count: GRANTED: the number of names granted in one step, which are all names of the command.
-            `revision` and `record` are those of the first name. Each further name has the next
-            revision, and its record differs only in the requested values. See
-            `register.each_outcome`.
     """
 
     verdict: Verdict
@@ -345,7 +330,6 @@ class Outcome(Value, frozen=True):
     record: Record | None = None
     until_ms: int = 0
     in_way: str = ""
-    count: int = 1
 
 
 # The outcomes of one command, in the order of its names.
@@ -456,12 +440,14 @@ class NamespaceState(Value, frozen=True):
     @property
     def limits_owners(self) -> bool:
         """Whether the active or the pending policy limits the names of an owner."""
-        return any(decode_terms(p).names_per_owner_max for p in (self.policy, self.pending))
+        return bool(
+            self.in_force.names_per_owner_max or decode_terms(self.pending).names_per_owner_max
+        )
 
     @property
     def versions(self) -> tuple[int, ...]:
         """The versions of the policies under which new names must be checked; may be empty."""
-        return tuple(version for version in (self.version, self.pending_version) if version)
+        return tuple(filter(None, (self.version, self.pending_version)))
 
 
 decode_namespace: Callable[[bytes], NamespaceState] = decoder(NamespaceState, "a namespace")

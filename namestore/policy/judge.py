@@ -70,14 +70,19 @@ class Judged(NamedTuple):
         """The keys that no two names of a namespace may share, in addition to the canonical form.
 
         They are up to three keys of one kind, which depends on the policy, and the key of the
-        exclusion group.
+        exclusion group; sorted.
         """
-        group = () if self.grouped is None else ((KeyKind.GROUP, self.grouped),)
         if self.skeleton is None:
-            own = () if self.squeezed is None else ((KeyKind.SQUEEZED, self.squeezed),)
-            return own + group
-        kind = KeyKind.LOOKS if self.squeezed is None else KeyKind.SQUEEZED_LOOKS
-        return (*((kind, looks) for looks in (self.skeleton, *self.shown_skeletons)), *group)
+            keys = [] if self.squeezed is None else [(KeyKind.SQUEEZED, self.squeezed)]
+        else:
+            kind = KeyKind.LOOKS if self.squeezed is None else KeyKind.SQUEEZED_LOOKS
+            keys = [(kind, self.skeleton)]
+            for looks in self.shown_skeletons:
+                keys.append((kind, looks))  # there are too few for a comprehension
+        if self.grouped is not None:
+            keys.append((KeyKind.GROUP, self.grouped))
+        keys.sort()
+        return tuple(keys)
 
 
 class Refusal(NamedTuple):

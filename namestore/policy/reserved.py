@@ -116,20 +116,24 @@ class Reserved:
         if self._empty:
             return None
         folded = fold(canonical)
-        if word := self._plain.find(folded) or self._in_squeezed(canonical):
+        word = self._plain.find(folded)
+        if word is None and self._squeezes:
+            word = self._squeezed.find(squeeze(canonical))
+        if word is not None:
             return Hit(word, looks_only=False)
-        word = self._looks.find_looks(folded) or self._in_squeezed_looks(squeeze(canonical))
-        if word is None and original != folded:
-            for text in {original, small_looks(original)}:
-                word = word or self._looks.find_looks(text)
-                word = word or self._in_squeezed_looks(without_punctuation(text))
-        return Hit(word, looks_only=True) if word else None
+        for text in (folded,) if original == folded else _forms(folded, original):
+            word = self._looks.find_looks(text)
+            if word is None and self._squeezes:
+                squeezed = squeeze(canonical) if text is folded else without_punctuation(text)
+                word = self._squeezed_looks.find_looks(squeezed)
+            if word is not None:
+                return Hit(word, looks_only=True)
+        return None
 
-    def _in_squeezed(self, canonical: str) -> str | None:
-        return self._squeezed.find(squeeze(canonical)) if self._squeezes else None
 
-    def _in_squeezed_looks(self, squeezed: str) -> str | None:
-        return self._squeezed_looks.find_looks(squeezed) if self._squeezes else None
+def _forms(folded: str, original: str) -> Iterable[str]:
+    """The different ways in which readers may see a label."""
+    return dict.fromkeys((folded, original, small_looks(original)))
 
 
 class _Index:
@@ -154,14 +158,14 @@ class _Index:
                 continue
             self._patterns.append((re.compile(pattern(word), re.DOTALL), word))
             first, *rest = _WILDCARD.split(word)
-            if first:
+            if first and form(first):
                 beginnings.append(form(first))
-            elif rest[-1]:
+            elif rest[-1] and form(rest[-1]):
                 ends.append(form(rest[-1]))
             else:
                 longest = max(rest[1::2], key=len)
                 parts.append(form(longest) if longest else "")
-        self._beginnings, self._ends = tuple(beginnings), tuple(ends)
+        self._beginnings, self._ends = _by_character(beginnings, 0), _by_character(ends, -1)
         self._parts = re.compile("|".join(map(re.escape, parts))) if parts else None
 
     def find(self, text: str) -> str | None:
@@ -179,13 +183,21 @@ class _Index:
 
     def _may_fit(self, text: str) -> bool:
         return (
-            text.startswith(self._beginnings)
-            or text.endswith(self._ends)
+            text.startswith(self._beginnings.get(text[:1], ()))
+            or text.endswith(self._ends.get(text[-1:], ()))
             or (self._parts is not None and self._parts.search(text) is not None)
         )
 
     def _find_pattern(self, text: str) -> str | None:
         return next((word for pattern, word in self._patterns if pattern.fullmatch(text)), None)
+
+
+def _by_character(texts: Iterable[str], place: int) -> dict[str, tuple[str, ...]]:
+    """Groups texts by their character at a position, so that a label is compared with few."""
+    found: dict[str, list[str]] = {}
+    for text in texts:
+        found.setdefault(text[place], []).append(text)
+    return {char: tuple(group) for char, group in found.items()}
 
 
 def _check(word: str) -> None:

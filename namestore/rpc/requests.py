@@ -12,10 +12,9 @@ from __future__ import annotations
 import base64
 import binascii
 import unicodedata
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
-from itertools import repeat
 from typing import Any, NamedTuple
 
 from google.protobuf.duration_pb2 import Duration
@@ -27,12 +26,14 @@ from namestore.core.commands import (
     PERIOD_MS_MAX,
     PERMANENT,
     Confirm,
+    Mode,
     PutNamespace,
     Register,
     Release,
     Rename,
     Update,
     member_ids,
+    picked,
 )
 from namestore.core.limits import (
     BATCH_REQUESTS_MAX,
@@ -50,6 +51,7 @@ from namestore.core.names import (
 from namestore.core.policy import Policy
 from namestore.core.values import encode_policy
 from namestore.errors import InvalidName, InvalidRequest, NotImplementedYet
+from namestore.rpc.columns import without
 from namestore.rpc.policies import policy_of
 from namestore.rpc.request_ids import draw_request_id
 from namestore.v1 import namespaces_pb2
@@ -89,14 +91,12 @@ def register_many_command(request: pb.RegisterManyRequest) -> Register:
         NotImplementedYet: See `register_command`.
     """
     check_known(request)
-    if request.mode not in (
-        pb.RegisterManyRequest.INDEPENDENT,
-        pb.RegisterManyRequest.ALL_OR_NOTHING,
-    ):
-        raise InvalidRequest(f"mode {request.mode} is not known here", field="mode")
-    all_or_nothing = request.mode == pb.RegisterManyRequest.ALL_OR_NOTHING
+    try:
+        mode = Mode(request.mode)  # the numbers are equal; a test compares the names
+    except ValueError:
+        raise InvalidRequest(f"mode {request.mode} is not known here", field="mode") from None
     if request.names:
-        return _register_names(request, all_or_nothing)
+        return _register_names(request, mode)
     for field in ("owner", "payload", "request_id"):
         if getattr(request, field):
             raise InvalidRequest(
@@ -104,23 +104,20 @@ def register_many_command(request: pb.RegisterManyRequest) -> Register:
                 field=field,
             )
     _check_count(len(request.requests), "requests")
-    command = _register(request.requests, "requests[{}].", all_or_nothing=all_or_nothing)
+    command = _register(request.requests, "requests[{}].", mode)
     check_distinct(command.request_ids, "requests[{}].request_id")
     return command
 
 
 def _register(
-    requests: Sequence[pb.RegisterRequest],
-    path: str,
-    *,
-    all_or_nothing: bool = False,
+    requests: Sequence[pb.RegisterRequest], path: str, mode: Mode = Mode.INDEPENDENT
 ) -> Register:
     """Converts one or more requests to a command.
 
     Args:
         requests: At least one.
         path: Path of a request for error messages, with {} for its position.
-        all_or_nothing: Derives missing request ids from that of the first request.
+        mode: If the names depend on each other, missing request ids derive from the first one.
     """
     names, request_ids, ttls_ms = [], [], []
     for place, request in enumerate(requests):
@@ -136,15 +133,16 @@ def _register(
         request_ids.append(request_id)
         has_ttl = request.HasField("ttl")
         ttls_ms.append(ttl_ms(request.ttl, path.format(place) + "ttl") if has_ttl else PERMANENT)
-    if all_or_nothing:
+    if mode is Mode.ALL_OR_NOTHING:
         check_distinct(names, path + "name")
+    if mode is not Mode.INDEPENDENT:
         request_ids[0] = request_ids[0] or draw_request_id()
         places = member_ids(request_ids[0], len(names))
         request_ids = [own or derived for own, derived in zip(request_ids, places, strict=True)]
     payloads = [request.payload for request in requests]
     return Register(
         tuple(names),
-        all_or_nothing,
+        mode,
         tuple([request_id or draw_request_id() for request_id in request_ids]),
         tuple([request.owner for request in requests]),
         tuple(payloads) if any(payloads) else (),
@@ -153,9 +151,9 @@ def _register(
     )
 
 
-def _register_names(request: pb.RegisterManyRequest, all_or_nothing: bool) -> Register:
+def _register_names(request: pb.RegisterManyRequest, mode: Mode) -> Register:
     """Converts a batch of names with a common owner and payload to a command."""
-    written = request.names
+    written = tuple(request.names)
     if request.requests:
         raise InvalidRequest("requests and names are both given; give one of them", field="names")
     _check_count(len(written), "names")
@@ -166,11 +164,11 @@ def _register_names(request: pb.RegisterManyRequest, all_or_nothing: bool) -> Re
     if not are_plain_names(written):
         names = [checked_name(name, f"names[{place}]") for place, name in enumerate(written)]
     request_ids = member_ids(request_id, len(names))
-    if all_or_nothing:
+    if mode is Mode.ALL_OR_NOTHING:
         check_distinct(names, "names[{}]")
     return Register(
         tuple(names),
-        all_or_nothing,
+        mode,
         tuple(request_ids),
         (owner,),
         (payload,) if payload else (),
@@ -178,27 +176,57 @@ def _register_names(request: pb.RegisterManyRequest, all_or_nothing: bool) -> Re
     )
 
 
-def register_columns(registers: pb.SessionRequest.Registers) -> Register | None:
+def register_columns(
+    registers: pb.SessionRequest.Registers,
+) -> tuple[Register | None, Sequence[int]]:
     """Converts registrations in columns to a command.
 
-    Returns None if a value is invalid, or a name is not plain ASCII; then use `register_calls`.
+    Returns:
+        The command, or None if it would have no names. Then the positions of the calls that it
+        leaves out because a value may be invalid; pass these to `register_calls`.
 
     Raises:
         NotImplementedYet: There is an unknown column.
     """
     check_known(registers)
-    names, owners = tuple(registers.names), tuple(registers.owners)
+    written, owners = tuple(registers.names), tuple(registers.owners)
     request_ids, payloads = tuple(registers.request_ids), tuple(registers.payloads)
-    if (
-        max(map(len, owners)) > _OWNER_CHARS_MAX
-        or max(map(len, payloads), default=0) > PAYLOAD_BYTES_MAX
-        or max(map(len, request_ids)) > REQUEST_ID_BYTES_MAX
-        or b"" in request_ids
-        or not are_plain_names(names)
+    names, left_out = _normalized(written)
+    for column, length_min, length_max in (
+        (owners, 0, _OWNER_CHARS_MAX),
+        (payloads, 0, PAYLOAD_BYTES_MAX),
+        (request_ids, 1, REQUEST_ID_BYTES_MAX),
     ):
-        return None
+        allowed = range(length_min, length_max + 1)
+        if not all(length in allowed for length in set(map(len, column))):
+            left_out |= {place for place, value in enumerate(column) if len(value) not in allowed}
+    if len(left_out) == len(names):
+        return None, sorted(left_out)
     ttls_ms = tuple([min(ttl, PERIOD_MS_MAX) for ttl in registers.ttls_ms])
-    return Register(names, False, request_ids, owners, payloads, ttls_ms=ttls_ms)
+    command = Register(
+        tuple(names),
+        Mode.INDEPENDENT,
+        request_ids,
+        owners,
+        payloads,
+        _written(names, written),
+        ttls_ms,
+    )
+    return picked(command, without(range(len(names)), left_out)), sorted(left_out)
+
+
+def _normalized(written: Sequence[str]) -> tuple[Sequence[str], set[int]]:
+    """Returns names in NFC, and the positions of the invalid ones, which stay as they are."""
+    if are_plain_names(written):
+        return written, set()
+    names, invalid = list(written), set()
+    for place, name in enumerate(written):
+        if not is_plain_name(name):
+            try:
+                names[place] = checked_name(name, "name")
+            except InvalidName:
+                invalid.add(place)
+    return names, invalid
 
 
 def _written(names: Sequence[str], written: Sequence[str]) -> tuple[str, ...]:
@@ -308,11 +336,15 @@ def check_names(request: pb.CheckRequest) -> list[str]:
     return list(request.names)
 
 
-def lookup_columns(lookups: pb.SessionRequest.Lookups) -> list[str] | None:
-    """Returns the names of look-ups in columns, or None if `lookup_calls` must handle them."""
-    names = list(lookups.names)
-    is_known = lookups.consistency in (pb.LINEARIZABLE, pb.STALE)
-    return names if is_known and are_plain_names(names) else None
+def lookup_columns(lookups: pb.SessionRequest.Lookups) -> tuple[Sequence[str], Sequence[int]]:
+    """Returns the valid names of look-ups in columns, in NFC.
+
+    The second result is the positions of the other calls; pass these to `lookup_calls`.
+    """
+    if lookups.consistency not in (pb.LINEARIZABLE, pb.STALE):
+        return (), range(len(lookups.names))
+    names, invalid = _normalized(list(lookups.names))
+    return without(names, invalid), sorted(invalid)
 
 
 def history_name(request: pb.HistoryRequest) -> str:
@@ -433,8 +465,8 @@ def single_calls(request: pb.SessionRequest) -> list[SingleCall]:
     """Returns all calls of a message. `check_columns` must have accepted it."""
     return [
         *item_calls(request),
-        *register_calls(request.registers),
-        *lookup_calls(request.lookups),
+        *register_calls(request.registers, range(len(request.registers.ids))),
+        *lookup_calls(request.lookups, range(len(request.lookups.ids))),
     ]
 
 
@@ -447,35 +479,34 @@ def item_calls(request: pb.SessionRequest) -> list[SingleCall]:
     return calls
 
 
-def register_calls(registers: pb.SessionRequest.Registers) -> list[SingleCall]:
-    """Converts registrations in columns to single calls."""
+def register_calls(
+    registers: pb.SessionRequest.Registers, places: Iterable[int]
+) -> list[SingleCall]:
+    """Converts the registrations at some positions of the columns to single calls."""
     calls = []
-    for its_id, request_id, name, owner, payload, milliseconds in zip(
-        registers.ids,
-        registers.request_ids,
-        registers.names,
-        registers.owners,
-        registers.payloads or repeat(b"", len(registers.ids)),
-        registers.ttls_ms or repeat(PERMANENT, len(registers.ids)),
-        strict=True,
-    ):
-        wanted = pb.RegisterRequest(name=name, owner=owner, request_id=request_id, payload=payload)
-        if milliseconds != PERMANENT:
-            wanted.ttl.FromMilliseconds(milliseconds)
-        calls.append(SingleCall(its_id, registers.timeout_ms, "register", wanted))
+    for place in places:
+        wanted = pb.RegisterRequest(
+            name=registers.names[place],
+            owner=registers.owners[place],
+            request_id=registers.request_ids[place],
+            payload=registers.payloads[place] if registers.payloads else b"",
+        )
+        if registers.ttls_ms and registers.ttls_ms[place] != PERMANENT:
+            wanted.ttl.FromMilliseconds(registers.ttls_ms[place])
+        calls.append(SingleCall(registers.ids[place], registers.timeout_ms, "register", wanted))
     return calls
 
 
-def lookup_calls(lookups: pb.SessionRequest.Lookups) -> list[SingleCall]:
-    """Converts look-ups in columns to single calls."""
+def lookup_calls(lookups: pb.SessionRequest.Lookups, places: Iterable[int]) -> list[SingleCall]:
+    """Converts the look-ups at some positions of the columns to single calls."""
     return [
         SingleCall(
-            its_id,
+            lookups.ids[place],
             lookups.timeout_ms,
             "lookup",
-            pb.LookupRequest(name=name, consistency=lookups.consistency),
+            pb.LookupRequest(name=lookups.names[place], consistency=lookups.consistency),
         )
-        for its_id, name in zip(lookups.ids, lookups.names, strict=True)
+        for place in places
     ]
 
 

@@ -16,8 +16,6 @@ from operator import attrgetter
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from namestore.core.commands import COLUMNS, Command, Register, Wanted
-from namestore.core.register import each_outcome
 from namestore.core.values import (
     Event,
     Holding,
@@ -42,6 +40,7 @@ from namestore.policy.check import Conflict, Finding
 from namestore.policy.judge import Refusal
 from namestore.policy.profiles import Reason
 from namestore.rpc import refusals
+from namestore.rpc.columns import without
 from namestore.rpc.errors import call_error
 from namestore.rpc.policies import fill_policy
 from namestore.v1 import namespaces_pb2
@@ -78,42 +77,8 @@ class RefusedByPolicy:
 
 # The result for one name of a command: decided, refused by the policy, or not decided.
 Result = Outcome | RefusedByPolicy | NamestoreError
-
-
-@dataclass(frozen=True, slots=True)
-class Answer:
-    """The results of a command.
-
-    Attributes:
-        command: The command as its caller requested it.
-        results: One result per name, or a single outcome for all names; see `Outcome.count`.
-    """
-
-    command: Command
-    results: Sequence[Result]
-
-    @property
-    def granted(self) -> Outcome | None:
-        """The outcome of a registration whose names were all granted together, as requested."""
-        first = self.results[0]
-        if (
-            type(self.command) is Register
-            and type(first) is Outcome
-            and first.verdict is Verdict.GRANTED
-            and first.record is not None
-            and first.count == len(self.command.names)
-            and not any(_asked_beyond_short_form(self.command))
-            and is_as_asked(first.record)
-        ):
-            return first
-        return None
-
-    def each(self) -> Sequence[Result]:
-        """Returns one result per name."""
-        first = self.results[0]
-        if type(first) is Outcome and first.count > 1 and isinstance(self.command, Register):
-            return each_outcome(self.command, (first,))
-        return self.results
+# One result for each name of a command, in order.
+Results = Sequence[Result]
 
 
 # -- records ------------------------------------------------------------------------------------
@@ -125,29 +90,31 @@ _RENAMED = {
     "expire_time": "expire_time_ms",
 }
 _SAME = tuple(field.name for field in pb.NameRecord.DESCRIPTOR.fields if field.name not in _RENAMED)
-# The fields of a record that the short forms contain. The others are as requested, or not set.
-_SHORT = ("name", "owner", "payload", "create_revision", "mod_revision", "create_time")
-_not_in_short_form = attrgetter(
-    *(
-        "written" if name == "display_name" else _RENAMED.get(name, name)
-        for name in pb.NameRecord.DESCRIPTOR.fields_by_name
-        if name not in _SHORT
-    )
+# The fields of a record that the short form of a look-up contains.
+_SHORT = (
+    "name",
+    "display_name",
+    "owner",
+    "payload",
+    "create_revision",
+    "mod_revision",
+    "create_time",
 )
-# The columns of a registration that the short forms omit. Ignores request_id, judgements and by,
-# which a `NameRecord` does not contain either.
-_asked_beyond_short_form = attrgetter(
-    *(
-        column
-        for column, field in zip(COLUMNS, Wanted.__struct_fields__, strict=True)
-        if field not in (*_SHORT, "request_id", "judgements", "by")
-    )
-)
+_NOT_SHORT = [
+    _RENAMED.get(name, name)
+    for name in pb.NameRecord.DESCRIPTOR.fields_by_name
+    if name not in _SHORT
+]
 
 
-def is_as_asked(record: Record) -> bool:
-    """Whether the record is unchanged since its registration, and fits the short forms."""
-    return record.mod_revision == record.create_revision and not any(_not_in_short_form(record))
+def has_short_form(record: Record) -> bool:
+    """Whether the record is unchanged since its registration, and fits into `Holders`."""
+    if record.mod_revision != record.create_revision:
+        return False
+    for name in _NOT_SHORT:  # noqa: SIM110  # three times as fast as `any`
+        if getattr(record, name):
+            return False
+    return True
 
 
 def fill_record(message: pb.NameRecord, record: Record) -> None:
@@ -183,24 +150,22 @@ def timestamp(time_ms: int) -> Timestamp:
 # -- registrations ------------------------------------------------------------------------------
 
 
-def register_response(answer: Answer) -> pb.RegisterResponse:
-    """Returns the response to a command with one name.
+def register_response(result: Result) -> pb.RegisterResponse:
+    """Returns the response to the registration of one name.
 
     Raises:
         InvalidRequest: The request_id was used for another request.
         NamestoreError: The request was not decided.
     """
     response = pb.RegisterResponse()
-    _fill_register(response, answer.results[0], "")
+    _fill_register(response, result, "")
     return response
 
 
-def register_many_response(answer: Answer, *, short: bool) -> pb.RegisterManyResponse:
-    """Returns the response to a command, with one result per name, in order.
-
-    Args:
-        answer: The results of the command.
-        short: Whether the request used `names`.
+def register_many_response(
+    request: pb.RegisterManyRequest, results: Results
+) -> pb.RegisterManyResponse:
+    """Returns the response to a batch, in the form that it requests.
 
     Raises:
         InvalidRequest: A request_id was used for another request. The other requests of an
@@ -209,37 +174,67 @@ def register_many_response(answer: Answer, *, short: bool) -> pb.RegisterManyRes
         NamestoreError: Some requests were not decided. `Unavailable` means that none was.
     """
     response = pb.RegisterManyResponse()
-    granted = answer.granted
-    if short and granted is not None:
-        _fill_granted(response.granted, granted)
-        return response
-    results = answer.each()
-    _raise_if_undecided(results)
-    for place, result in enumerate(results):
-        if short and isinstance(result, Outcome) and result.verdict is Verdict.REQUEST_ID_REUSED:
+    others: Sequence[int] = range(len(results))
+    if request.short_answer:
+        others = _fill_granted(response.granted, results)
+        response.places.extend(others)
+    if others:
+        _raise_if_undecided(results)
+    for place in others:
+        result = results[place]
+        is_reused = isinstance(result, Outcome) and result.verdict is Verdict.REQUEST_ID_REUSED
+        if is_reused and request.names:
             raise _reused_in_names(place)
         _fill_register(response.results.add(), result, f"requests[{place}].")
     return response
 
 
-def fill_registered(response: pb.SessionResponse, ids: Sequence[int], answer: Answer) -> None:
-    """Adds the answers to registrations in columns. `ids` are the ids of the calls."""
-    granted = answer.granted
-    if granted is not None:
-        _fill_granted(response.granted.add(ids=ids).granted, granted)
-        return
-    for its_id, result in zip(ids, answer.each(), strict=True):
-        message = response.answers.add(id=its_id)
+def fill_registered(
+    response: pb.SessionResponse, ids: Sequence[int], results: Results
+) -> Sequence[int]:
+    """Adds the answers to registrations in columns. `ids` are the ids of the calls.
+
+    Returns:
+        The positions of the calls that have an `Answer` of their own.
+    """
+    short = pb.GrantedInOrder()
+    others = _fill_granted(short, results)
+    if len(others) < len(ids):
+        response.granted.add(ids=without(ids, others), granted=short)
+    for place in others:
+        message = response.answers.add(id=ids[place])
         try:
-            _fill_register(message.register, result, "")
+            _fill_register(message.register, results[place], "")
         except NamestoreError as error:
             message.error.CopyFrom(call_error(error))
+    return others
 
 
-def _fill_granted(message: pb.GrantedInOrder, granted: Outcome) -> None:
-    message.first_revision = granted.revision
-    if granted.record is not None:
-        fill_time(message.create_time, granted.record.create_time_ms)
+def _fill_granted(message: pb.GrantedInOrder, results: Results) -> list[int]:
+    """Fills in the names that were granted one after the other. Returns the others' positions."""
+    records: list[Record] = []
+    others = []
+    granted, revision, time_ms = Verdict.GRANTED, 0, 0
+    for place, result in enumerate(results):
+        if type(result) is Outcome and result.verdict is granted and (record := result.record):
+            if not records:
+                revision, time_ms = record.create_revision, record.create_time_ms
+            if record.create_revision == revision and record.create_time_ms == time_ms:
+                records.append(record)
+                revision += 1
+                continue
+        others.append(place)
+    if records:
+        message.first_revision = records[0].create_revision
+        fill_time(message.create_time, time_ms)
+    if any(map(_written, records)):
+        message.names.extend([record.name for record in records])
+    if any(map(_expire_time_ms, records)):
+        message.expire_times_ms.extend(map(_expire_time_ms, records))
+    return others
+
+
+_written, _expire_time_ms = attrgetter("written"), attrgetter("expire_time_ms")
 
 
 def _raise_if_undecided(results: Sequence[Result]) -> None:
@@ -303,7 +298,7 @@ def _fill_outcome(
 # -- changes ------------------------------------------------------------------------------------
 
 
-def release_response(answer: Answer) -> pb.ReleaseResponse:
+def release_response(result: Result) -> pb.ReleaseResponse:
     """Returns the response to a successful release.
 
     Raises:
@@ -311,39 +306,39 @@ def release_response(answer: Answer) -> pb.ReleaseResponse:
         InvalidRequest: The request_id was used for another request.
         NamestoreError: The request was not decided.
     """
-    outcome = _changed(answer, Verdict.RELEASED)
+    outcome = _changed(result, Verdict.RELEASED)
     return pb.ReleaseResponse(released=True, revision=outcome.revision)
 
 
-def update_response(answer: Answer) -> pb.UpdateResponse:
+def update_response(result: Result) -> pb.UpdateResponse:
     """Returns the response to a successful update. Raises like `release_response`."""
     response = pb.UpdateResponse()
-    _fill_outcome(response, _changed(answer, Verdict.UPDATED))
+    _fill_outcome(response, _changed(result, Verdict.UPDATED))
     return response
 
 
-def confirm_response(answer: Answer) -> pb.ConfirmResponse:
+def confirm_response(result: Result) -> pb.ConfirmResponse:
     """Returns the response to a successful confirmation. Raises like `release_response`."""
     response = pb.ConfirmResponse()
-    _fill_outcome(response, _changed(answer, Verdict.CONFIRMED))
+    _fill_outcome(response, _changed(result, Verdict.CONFIRMED))
     return response
 
 
-def rename_response(answer: Answer) -> pb.RenameResponse:
+def rename_response(result: Result) -> pb.RenameResponse:
     """Returns the response to a rename, whose new name may be refused.
 
     Raises the errors of `release_response` for the old name.
     """
     response = pb.RenameResponse()
-    if not _fill_refusal(response, answer.results[0]):
-        outcome = _changed(answer, Verdict.RENAMED)
+    if not _fill_refusal(response, result):
+        outcome = _changed(result, Verdict.RENAMED)
         response.renamed = True
         _fill_outcome(response, outcome)
     return response
 
 
-def _changed(answer: Answer, done: Verdict) -> Outcome:
-    outcome = _decided(answer.results[0])
+def _changed(result: Result, done: Verdict) -> Outcome:
+    outcome = _decided(result)
     if outcome.verdict is not done:
         raise _refused(outcome)
     return outcome
@@ -429,17 +424,20 @@ def fill_found(
         found: For each name, its record and the record that it redirects to.
         revision: Revision of all these records.
     """
-    short: list[tuple[int, int, str, int, bytes]] = []
-    for its_id, name, (record, redirect) in zip(lookups.ids, lookups.names, found, strict=True):
-        if record is not None and record.name == name and is_as_asked(record):
+    short: list[tuple[int, int, str, int, bytes, str, str]] = []
+    for its_id, asked, (record, redirect) in zip(lookups.ids, lookups.names, found, strict=True):
+        if record is not None and has_short_form(record):
             since, time_ms = record.create_revision, record.create_time_ms
-            short.append((its_id, since, record.owner, time_ms, record.payload))
+            name = "" if record.name == asked else record.name
+            short.append(
+                (its_id, since, record.owner, time_ms, record.payload, name, record.written)
+            )
         elif record is None and redirect is None:
-            short.append((its_id, 0, "", 0, b""))
+            short.append((its_id, 0, "", 0, b"", "", ""))
         else:
             fill_lookup(response.answers.add(id=its_id).lookup, record, redirect, revision)
     if short:
-        ids, revisions, owners, times_ms, payloads = zip(*short, strict=True)
+        ids, revisions, owners, times_ms, payloads, names, written = zip(*short, strict=True)
         response.holders.add(
             ids=ids,
             revision=revision,
@@ -447,6 +445,8 @@ def fill_found(
             owners=owners,
             create_times_ms=times_ms,
             payloads=payloads if any(payloads) else (),
+            names=names if any(names) else (),
+            display_names=written if any(written) else (),
         )
 
 

@@ -382,6 +382,10 @@ class RegisterManyRequest(_message.Message):
         """All names are granted, or none. Names that prevent it have a refusal. The others have
         `registered` = false and no refusal.
         """
+        FIRST: RegisterManyRequest._Mode.ValueType  # 2
+        """Only the first name that can be granted is. Earlier names have a refusal. Later ones have
+        `registered` = false, and no refusal unless the policy does not allow them.
+        """
 
     class Mode(_Mode, metaclass=_ModeEnumTypeWrapper): ...
     INDEPENDENT: RegisterManyRequest.Mode.ValueType  # 0
@@ -390,6 +394,10 @@ class RegisterManyRequest(_message.Message):
     """All names are granted, or none. Names that prevent it have a refusal. The others have
     `registered` = false and no refusal.
     """
+    FIRST: RegisterManyRequest.Mode.ValueType  # 2
+    """Only the first name that can be granted is. Earlier names have a refusal. Later ones have
+    `registered` = false, and no refusal unless the policy does not allow them.
+    """
 
     REQUESTS_FIELD_NUMBER: _builtins.int
     MODE_FIELD_NUMBER: _builtins.int
@@ -397,15 +405,18 @@ class RegisterManyRequest(_message.Message):
     OWNER_FIELD_NUMBER: _builtins.int
     PAYLOAD_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    SHORT_ANSWER_FIELD_NUMBER: _builtins.int
     mode: Global___RegisterManyRequest.Mode.ValueType
     owner: _builtins.str
     payload: _builtins.bytes
     request_id: _builtins.bytes
     """At most 62 random bytes. A retry must send the same list."""
+    short_answer: _builtins.bool
+    """Allows the answer to put granted names into `granted`, which costs less than `results`."""
     @_builtins.property
     def requests(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegisterRequest]:
-        """1 to 1000. With ALL_OR_NOTHING, names must differ, and the first request_id identifies the
-        whole list. A retry must send the same list.
+        """1 to 1000. With ALL_OR_NOTHING, names must differ. With ALL_OR_NOTHING and FIRST, the first
+        request_id identifies the whole list, and a retry must send the same list.
         """
 
     @_builtins.property
@@ -425,10 +436,11 @@ class RegisterManyRequest(_message.Message):
         owner: _builtins.str = ...,
         payload: _builtins.bytes = ...,
         request_id: _builtins.bytes = ...,
+        short_answer: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode", "names", b"names", "owner", b"owner", "payload", b"payload", "request_id", b"request_id", "requests", b"requests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode", "names", b"names", "owner", b"owner", "payload", b"payload", "request_id", b"request_id", "requests", b"requests", "short_answer", b"short_answer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -439,24 +451,30 @@ class RegisterManyResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     RESULTS_FIELD_NUMBER: _builtins.int
+    PLACES_FIELD_NUMBER: _builtins.int
     GRANTED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegisterResponse]:
-        """One per request or name, in order. Empty if `granted` is set."""
+        """One per request or name, in order. With `short_answer`, only for those in `places`."""
+
+    @_builtins.property
+    def places(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """With `short_answer`: the position of each result in the request, from 0, in ascending order."""
 
     @_builtins.property
     def granted(self) -> Global___GrantedInOrder:
-        """Set instead of `results` if the request used `names` and all were granted as requested."""
+        """With `short_answer`: the requests at all other positions."""
 
     def __init__(
         self,
         *,
         results: _abc.Iterable[Global___RegisterResponse] | None = ...,
+        places: _abc.Iterable[_builtins.int] | None = ...,
         granted: Global___GrantedInOrder | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["granted", b"granted"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["granted", b"granted", "results", b"results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["granted", b"granted", "places", b"places", "results", b"results"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -464,12 +482,14 @@ Global___RegisterManyResponse: _TypeAlias = RegisterManyResponse  # noqa: Y015
 
 @_typing.final
 class GrantedInOrder(_message.Message):
-    """Names that were granted together, in order."""
+    """Names that were granted together, in order. The other fields of their records are as requested."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     FIRST_REVISION_FIELD_NUMBER: _builtins.int
     CREATE_TIME_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    EXPIRE_TIMES_MS_FIELD_NUMBER: _builtins.int
     first_revision: _builtins.int
     """The first name's `revision`, `create_revision` and `mod_revision`. Each further name has the
     next one.
@@ -478,15 +498,25 @@ class GrantedInOrder(_message.Message):
     def create_time(self) -> _timestamp_pb2.Timestamp:
         """The same for all names."""
 
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The canonical names. Empty if all are as requested."""
+
+    @_builtins.property
+    def expire_times_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Milliseconds since the epoch; 0: permanent. Empty if all are permanent."""
+
     def __init__(
         self,
         *,
         first_revision: _builtins.int = ...,
         create_time: _timestamp_pb2.Timestamp | None = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+        expire_times_ms: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "first_revision", b"first_revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_times_ms", b"expire_times_ms", "first_revision", b"first_revision", "names", b"names"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1557,9 +1587,7 @@ class SessionResponse(_message.Message):
 
     @_typing.final
     class Granted(_message.Message):
-        """Registrations that were granted as requested, with consecutive revisions. All others have an
-        Answer each.
-        """
+        """Registrations that were granted with consecutive revisions. All others have an Answer each."""
 
         DESCRIPTOR: _descriptor.Descriptor
 
@@ -1568,9 +1596,7 @@ class SessionResponse(_message.Message):
         @_builtins.property
         def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
         @_builtins.property
-        def granted(self) -> Global___GrantedInOrder:
-            """The records are as requested."""
-
+        def granted(self) -> Global___GrantedInOrder: ...
         def __init__(
             self,
             *,
@@ -1585,8 +1611,8 @@ class SessionResponse(_message.Message):
 
     @_typing.final
     class Holders(_message.Message):
-        """Look-ups of names that are free, or whose record is permanent and unchanged, with the requested
-        name as both `name` and `display_name`. All others have an Answer each.
+        """Look-ups of names that are free, or whose record is permanent and unchanged. All others have
+        an Answer each.
         """
 
         DESCRIPTOR: _descriptor.Descriptor
@@ -1597,6 +1623,8 @@ class SessionResponse(_message.Message):
         OWNERS_FIELD_NUMBER: _builtins.int
         CREATE_TIMES_MS_FIELD_NUMBER: _builtins.int
         PAYLOADS_FIELD_NUMBER: _builtins.int
+        NAMES_FIELD_NUMBER: _builtins.int
+        DISPLAY_NAMES_FIELD_NUMBER: _builtins.int
         revision: _builtins.int
         """The revision of the answers."""
         @_builtins.property
@@ -1615,6 +1643,14 @@ class SessionResponse(_message.Message):
         def payloads(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
             """Empty if no record has a payload."""
 
+        @_builtins.property
+        def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """"": as requested. Empty if all are."""
+
+        @_builtins.property
+        def display_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """"": the canonical name. Empty if all are."""
+
         def __init__(
             self,
             *,
@@ -1624,10 +1660,12 @@ class SessionResponse(_message.Message):
             owners: _abc.Iterable[_builtins.str] | None = ...,
             create_times_ms: _abc.Iterable[_builtins.int] | None = ...,
             payloads: _abc.Iterable[_builtins.bytes] | None = ...,
+            names: _abc.Iterable[_builtins.str] | None = ...,
+            display_names: _abc.Iterable[_builtins.str] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revisions", b"create_revisions", "create_times_ms", b"create_times_ms", "ids", b"ids", "owners", b"owners", "payloads", b"payloads", "revision", b"revision"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revisions", b"create_revisions", "create_times_ms", b"create_times_ms", "display_names", b"display_names", "ids", b"ids", "names", b"names", "owners", b"owners", "payloads", b"payloads", "revision", b"revision"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -118,7 +118,7 @@ class NameRegistryServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RegisterMany(self, request, context):
-        """Registers up to 1000 names, independently or all or nothing.
+        """Registers up to 1000 names: independently, all or nothing, or only the first that is available.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

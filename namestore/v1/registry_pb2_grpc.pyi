@@ -48,7 +48,7 @@ class NameRegistryStub:
     an error. Retries with the same `request_id` get the first answer, from any node.
     """
     RegisterMany: _grpc.UnaryUnaryMultiCallable[_registry_pb2.RegisterManyRequest, _registry_pb2.RegisterManyResponse]
-    """Registers up to 1000 names, independently or all or nothing."""
+    """Registers up to 1000 names: independently, all or nothing, or only the first that is available."""
     Check: _grpc.UnaryUnaryMultiCallable[_registry_pb2.CheckRequest, _registry_pb2.CheckResponse]
     """Says for up to 1000 names whether Register would grant them now, and writes nothing. Each name
     is checked by itself, at one revision. The answer never contains an owner. It is only advice:
@@ -122,7 +122,7 @@ class NameRegistryAsyncStub(NameRegistryStub):
     an error. Retries with the same `request_id` get the first answer, from any node.
     """
     RegisterMany: _aio.UnaryUnaryMultiCallable[_registry_pb2.RegisterManyRequest, _registry_pb2.RegisterManyResponse]  # type: ignore[assignment]
-    """Registers up to 1000 names, independently or all or nothing."""
+    """Registers up to 1000 names: independently, all or nothing, or only the first that is available."""
     Check: _aio.UnaryUnaryMultiCallable[_registry_pb2.CheckRequest, _registry_pb2.CheckResponse]  # type: ignore[assignment]
     """Says for up to 1000 names whether Register would grant them now, and writes nothing. Each name
     is checked by itself, at one revision. The answer never contains an owner. It is only advice:
@@ -205,7 +205,7 @@ class NameRegistryServicer(metaclass=_abc_1.ABCMeta):
         request: _registry_pb2.RegisterManyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_registry_pb2.RegisterManyResponse, _abc.Awaitable[_registry_pb2.RegisterManyResponse]]:
-        """Registers up to 1000 names, independently or all or nothing."""
+        """Registers up to 1000 names: independently, all or nothing, or only the first that is available."""
 
     @_abc_1.abstractmethod
     def Check(

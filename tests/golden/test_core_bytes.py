@@ -23,6 +23,7 @@ from namestore.core.commands import (
     IndexNames,
     Judgement,
     KeepEvents,
+    Mode,
     PutNamespace,
     Register,
     Release,
@@ -71,7 +72,7 @@ def life() -> RegistryDriver:
     registry.apply(batch, register_all("b2", "post:d", "post:a"), register_all("b3", "post:e"))
     full = Wanted("post:\u00e9", b"f1", "bob", b"pay", "post:e\u0301", 60_000, by="page")
     registry.apply(
-        register([full]), Register(("user:a", "user:b"), False, (b"u1", b"u2"), ("ann",))
+        register([full]), Register(("user:a", "user:b"), Mode.INDEPENDENT, (b"u1", b"u2"), ("ann",))
     )
     registry.apply(Confirm(b"c1", "post:\u00e9", "bob"), release("r1", "post:a"))
     registry.apply(Update(b"p1", "post:b", "ann", payload=b"new", new_owner="bob", by="ops"))

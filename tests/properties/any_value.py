@@ -71,7 +71,8 @@ _COLUMNS = {
 def registers(draw: st.DrawFn) -> core.Register:
     """Columns that fit together: a value for each name, one for all, or none."""
     count = draw(st.integers(1, 4))
-    all_or_nothing = draw(st.booleans())
+    mode = draw(st.sampled_from(core.Mode))
+    all_or_nothing = mode is core.Mode.ALL_OR_NOTHING
     made: dict[str, Any] = {}
     for name, values in _COLUMNS.items():
         sizes = {"names": (count,), "request_ids": (count,), "owners": (1, count)}
@@ -80,7 +81,7 @@ def registers(draw: st.DrawFn) -> core.Register:
             values, min_size=size, max_size=size, unique=name == "names" and all_or_nothing
         )
         made[name] = tuple(draw(several))
-    return core.Register(all_or_nothing=all_or_nothing, **made)
+    return core.Register(mode=mode, **made)
 
 
 _POLICIES = (Policy(), Policy(look_alikes=True, hold_back=HoldBack.fixed(60)))

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from namestore.core.commands import (
     Change,
     Command,
+    Mode,
     PutNamespace,
     Register,
     Rename,
@@ -55,6 +56,6 @@ def written(command: Change) -> str:
 
 def singles(command: Command) -> list[Command]:
     """The commands that one stands for: each name of an independent register by itself."""
-    if isinstance(command, Register) and not command.all_or_nothing:
+    if isinstance(command, Register) and command.mode is Mode.INDEPENDENT:
         return [register([wanted]) for wanted in rows(command)]
     return [command]

@@ -20,6 +20,7 @@ from namestore.core.commands import (
     IndexNames,
     Judgement,
     KeepEvents,
+    Mode,
     PutNamespace,
     Register,
     Release,
@@ -173,8 +174,8 @@ class RegistryModel:
                 return [self._expire(item) for item in command.items]
             case IndexNames():
                 return [self._index(command)]
-            case Register() if command.all_or_nothing:
-                return self._register_all(list(rows(command)))
+            case Register() if command.mode is not Mode.INDEPENDENT:
+                return self._register_together(list(rows(command)), command.mode)
             case Register():
                 return [self._register(wanted) for wanted in rows(command)]
             case _:
@@ -225,7 +226,7 @@ class RegistryModel:
             return self._grant(wanted)
         return self._remember(wanted.request_id, asked(wanted), found)
 
-    def _register_all(self, many: list[Wanted]) -> list[Answer]:
+    def _register_together(self, many: list[Wanted], mode: Mode) -> list[Answer]:
         holdings = [self.standing(wanted.name) for wanted in many]
         known = [
             self._known(wanted, holding) for wanted, holding in zip(many, holdings, strict=True)
@@ -234,6 +235,8 @@ class RegistryModel:
             return [answer or self._say("NOT_TRIED") for answer in known]
         if not all(self._is_judged(wanted.name, wanted.judgements) for wanted in many):
             return [self._say("POLICY_CHANGED")] * len(many)
+        if mode is Mode.FIRST:
+            return self._register_first(many)
         taken: dict[tuple[str, int, str], str] = {}
         more: list[tuple[str, str]] = []
         found = [
@@ -249,6 +252,20 @@ class RegistryModel:
             )
             for wanted, answer in zip(many, answers, strict=True)
         ]
+
+    def _register_first(self, many: list[Wanted]) -> list[Answer]:
+        answers: list[Answer] = []
+        for wanted in many:
+            if any(answer.verdict == "GRANTED" for answer in answers):
+                found: Answer | None = self._say("NOT_TRIED")
+            else:
+                found = self._in_way(wanted, self.standing(wanted.name), {}, [])
+            answers.append(
+                self._remember(wanted.request_id, asked(wanted), found)
+                if found
+                else self._grant(wanted)
+            )
+        return answers
 
     def _known(self, wanted: Wanted, holding: Holding | None) -> Answer | None:
         """What a register was told before: of a grant, as it was then."""

@@ -18,6 +18,7 @@ from namestore.core.commands import (
     IndexNames,
     Judgement,
     KeepEvents,
+    Mode,
     PutNamespace,
     Release,
     Rename,
@@ -106,7 +107,7 @@ def _caller(model: RegistryModel) -> str:
     return ("", "page", "ops")[model.revision % 3]
 
 
-def _register(many: list[Wanted], judge: bool, all_or_nothing: bool) -> Make:
+def _register(many: list[Wanted], judge: bool, mode: Mode) -> Make:
     def make(request_id: bytes, model: RegistryModel) -> Command:
         ids = member_ids(request_id, len(many)) if len(many) > 1 else [request_id]
         return register(
@@ -119,7 +120,7 @@ def _register(many: list[Wanted], judge: bool, all_or_nothing: bool) -> Make:
                 )
                 for wanted, its_id in zip(many, ids, strict=True)
             ],
-            all_or_nothing=all_or_nothing,
+            mode,
         )
 
     return make
@@ -248,10 +249,11 @@ _kept = st.builds(
     st.sampled_from((0, 3_600_000)),
 )
 _makes: st.SearchStrategy[Make] = st.one_of(
-    st.builds(_register, _one, _mostly, st.just(False)),
-    st.builds(_register, _one, _mostly, st.just(False)),
-    st.builds(_register, _several, _mostly, st.just(False)),
-    st.builds(_register, _different, _mostly, st.just(True)),
+    st.builds(_register, _one, _mostly, st.just(Mode.INDEPENDENT)),
+    st.builds(_register, _one, _mostly, st.just(Mode.INDEPENDENT)),
+    st.builds(_register, _several, _mostly, st.just(Mode.INDEPENDENT)),
+    st.builds(_register, _different, _mostly, st.just(Mode.ALL_OR_NOTHING)),
+    st.builds(_register, _several, _mostly, st.just(Mode.FIRST)),
     st.builds(_owned, st.sampled_from((Release, Confirm)), _targets),
     st.builds(_owned, st.just(Release), _targets),
     st.builds(

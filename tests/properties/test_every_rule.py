@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from namestore.core.commands import PERMANENT, Confirm, Release, Wanted
+from namestore.core.commands import PERMANENT, Confirm, Mode, Release, Wanted
 from namestore.core.policy import HoldBack, Policy
 from namestore.core.values import EventKind, Verdict
 from tests.properties import strategies as make
@@ -19,7 +19,7 @@ LOOKS = Policy(
 
 def take(*names: str, owner: str = "ann", ttl_ms: int = PERMANENT, **options: bool) -> Make:
     many = [Wanted(name, b"", owner, ttl_ms=ttl_ms) for name in names]
-    return make._register(many, options.get("judge", True), options.get("all_or_nothing", False))
+    return make._register(many, options.get("judge", True), options.get("mode", Mode.INDEPENDENT))
 
 
 def held(name: str, *, right: bool = True, fence: str = "none", policy: str = "right") -> Target:
@@ -34,9 +34,9 @@ SCRIPT: tuple[Make | float | int | tuple[int, Make], ...] = (
     -1,
     (-1, take("user:b", owner="bob")),
     (-4, make._owned(Release, held("user:lo"))),
-    take("user:b", "post:lo", "user:lo", all_or_nothing=True),
+    take("user:b", "post:lo", "user:lo", mode=Mode.ALL_OR_NOTHING),
     -1,
-    take("user:b", "post:lo", all_or_nothing=True),
+    take("user:b", "post:lo", mode=Mode.ALL_OR_NOTHING),
     make._owned(Release, held("user:b")),
     -2,
     make._owned(Release, held("user:b")),
@@ -69,7 +69,7 @@ SCRIPT: tuple[Make | float | int | tuple[int, Make], ...] = (
     make._rename(held("user:lo"), "user:l-o", title=False),
     -1,
     take("user:lo", owner="bob"),
-    take("user:l0", "post:a", owner="bob", all_or_nothing=True),
+    take("user:l0", "post:a", owner="bob", mode=Mode.ALL_OR_NOTHING),
     2.0,
     take("user:lo", "user:x", "user:y", "user:z"),
     make._rename(held("user:x"), "user:lo", title=True),

@@ -260,7 +260,10 @@ class Wishes:
         if self._rng.random() < 0.4:
             return Wish(methods.REGISTER_MANY, self._alike(sorted(names), mode))
         wanted = [self._wanted(name, 0.4) for name in sorted(names)]
-        return Wish(methods.REGISTER_MANY, pb.RegisterManyRequest(requests=wanted, mode=mode))
+        return Wish(
+            methods.REGISTER_MANY,
+            pb.RegisterManyRequest(requests=wanted, mode=mode, short_answer=len(wanted) % 2 == 1),
+        )
 
     def _alike(
         self, names: list[str], mode: pb.RegisterManyRequest.Mode.ValueType
@@ -274,6 +277,7 @@ class Wishes:
             payload=self._bytes(),
             request_id=self._identity(),
             mode=mode,
+            short_answer=len(names) % 2 == 1,
         )
 
     def _wanted(self, name: str, reserved: float) -> pb.RegisterRequest:

@@ -20,12 +20,11 @@ from namestore.client import batcher, retry
 from namestore.client.connection import NoAnswer, Silence
 from namestore.client.retry import Attempts
 from namestore.client.streams import ChangeFeed
+from namestore.core import batch, keys, lifecycle, queries, register, state_machine
 from namestore.core import commands as core
-from namestore.core import keys, lifecycle, queries, register, state_machine
 from namestore.core import policy_rollout as rollout
 from namestore.core.keys import name_key
 from namestore.core.policy import KeyKind
-from namestore.core.transaction import Transaction
 from namestore.core.values import (
     ENDS_HOLDING,
     EventKind,
@@ -142,8 +141,8 @@ class KeepsRoomOfGivenUp(Planted):
 _fill_registered = responses.fill_registered
 
 
-def _backwards(response: Any, ids: Any, answers: Any) -> None:
-    _fill_registered(response, ids[::-1], answers)
+def _backwards(response: Any, ids: Any, answers: Any) -> Any:
+    return _fill_registered(response, ids[::-1], answers)
 
 
 class AnswersAnother(Planted):
@@ -223,7 +222,7 @@ class TellsNeighbours(Planted):
 class BatchesTakeHeld(Planted):
     """The registry grants a batch without checking whether its names are held."""
 
-    replaced = ((Transaction, "are_absent", lambda txn, keys: True),)
+    replaced = ((batch.Batch, "_doubt_used", lambda *arguments: None),)
 
 
 class BatchesShareIds(Planted):
@@ -235,15 +234,16 @@ class BatchesShareIds(Planted):
 class BatchesForgetEnded(Planted):
     """The registry grants a repeated batch again after its names were released."""
 
-    replaced = ((register, "are_new", lambda txn, request_ids: True),)
+    replaced = ((batch, "are_new", lambda txn, request_ids: True),)
 
 
 _fill_granted = responses._fill_granted
 
 
-def _off_by_one(message: Any, granted: Outcome) -> None:
-    _fill_granted(message, granted)
+def _off_by_one(message: Any, results: Any) -> Any:
+    others = _fill_granted(message, results)
     message.first_revision += 1
+    return others
 
 
 class BatchesCountOneUp(Planted):
@@ -252,16 +252,16 @@ class BatchesCountOneUp(Planted):
     replaced = ((responses, "_fill_granted", _off_by_one),)
 
 
-def _as_the_first(answer: responses.Answer) -> Outcome | None:
-    first = answer.results[0]
-    granted = isinstance(first, Outcome) and first.verdict is Verdict.GRANTED
-    return first if granted else None  # type: ignore[return-value]
+def _as_the_first(message: Any, results: Any) -> Any:
+    first_only = _fill_granted(message, results[:1])
+    del message.names[:], message.expire_times_ms[:]
+    return list(range(len(results))) if first_only else []
 
 
 class AllAsTheFirst(Planted):
     """If the first name of a batch is granted, the answer says that all are."""
 
-    replaced = ((responses.Answer, "granted", property(_as_the_first)),)
+    replaced = ((responses, "_fill_granted", _as_the_first),)
 
 
 # -- names ------------------------------------------------------------------------------------
@@ -413,10 +413,9 @@ class HeirsRefused(Planted):
 async def _rename_in_two(node: Any, request: Any, timeout: float, by: str) -> pb.RenameResponse:
     with node.calls("Rename"):
         wanted = core.Wanted(request.to_name, request.request_id, request.owner)
-        (answer,) = await node.writes.write([core.register([wanted])], timeout)
-        outcome = answer.results[0]
+        ((outcome,),) = await node.writes.write([core.register([wanted])], timeout)
         if not isinstance(outcome, Outcome) or outcome.verdict is not Verdict.GRANTED:
-            return responses.rename_response(answer)
+            return responses.rename_response(outcome)
         release = core.Release(request.request_id + b"2", request.from_name, request.owner)
         await node.writes.write([release], timeout)
         return pb.RenameResponse(renamed=True, record=responses.name_record(outcome.record))
@@ -429,13 +428,17 @@ class RenameInTwoSteps(Planted):
 
 
 def _what_is_free(txn: Any, many: Any) -> Any:
-    return tuple(register._register_one(txn, wanted) for wanted in many)
+    return [
+        register._conflict(txn, each, register.holder(txn, each.name), register._Claims())
+        or register._grant(txn, each)
+        for each in many
+    ]
 
 
 class TakesSomeOfAll(Planted):
     """An all-or-nothing batch takes the free names although others are taken."""
 
-    replaced = ((register, "_register_all", _what_is_free),)
+    replaced = ((register, "_grant_all", _what_is_free),)
 
 
 _keep_holding = lifecycle._keep_holding
@@ -505,10 +508,14 @@ class RoomForOneMore(Planted):
 _is_full = register.is_full
 
 
+def _any_version(versions: Any, judgements: Any) -> Any:
+    return lifecycle.checked_keys(versions, judgements) or ()
+
+
 class JudgedByAnyPolicy(Planted):
     """A name is granted although it was checked against an outdated policy."""
 
-    replaced = ((register, "is_checked", lambda space, judgements: True),)
+    replaced = ((register, "checked_keys", _any_version), (batch, "checked_keys", _any_version))
 
 
 class SpelledByYesterday(Planted):

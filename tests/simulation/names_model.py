@@ -25,6 +25,7 @@ from namestore.core.commands import (
     Command,
     Confirm,
     IndexNames,
+    Mode,
     PutNamespace,
     Register,
     Release,
@@ -491,7 +492,7 @@ def wishes(request: Any) -> dict[bytes, object]:
 def wished(command: Command) -> object:
     """Returns the content of a logged command."""
     match command:
-        case Register() if command.all_or_nothing:
+        case Register() if command.mode is Mode.ALL_OR_NOTHING:
             return "register all", tuple(map(_as_wanted, rows(command)))
         case Register():
             return "register", _as_wanted(next(rows(command)))

@@ -25,13 +25,22 @@ def member_results(
     """Returns the single results of a response, one for each of `member_requests`."""
     if not response.HasField("granted"):
         return list(response.results)
-    results = []
-    for revision, name in enumerate(request.names, response.granted.first_revision):
+    granted, told = response.granted, dict(zip(response.places, response.results, strict=True))
+    results, number = [], 0
+    for place, wanted in enumerate(member_requests(request)):
+        if place in told:
+            results.append(told[place])
+            continue
+        revision = granted.first_revision + number
         result = pb.RegisterResponse(registered=True, revision=revision)
         record = result.record
-        record.name = record.display_name = name
-        record.owner, record.payload = request.owner, request.payload
+        record.name = granted.names[number] if granted.names else wanted.name
+        record.display_name, record.owner = wanted.name, wanted.owner
+        record.payload = wanted.payload
         record.create_revision = record.mod_revision = revision
-        record.create_time.CopyFrom(response.granted.create_time)
+        record.create_time.CopyFrom(granted.create_time)
+        if granted.expire_times_ms and granted.expire_times_ms[number]:
+            record.expire_time.FromMilliseconds(granted.expire_times_ms[number])
         results.append(result)
+        number += 1
     return results

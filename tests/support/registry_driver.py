@@ -8,6 +8,7 @@ from namestore.core.commands import (
     PERMANENT,
     Command,
     Entry,
+    Mode,
     Register,
     Release,
     Wanted,
@@ -24,7 +25,6 @@ from namestore.core.keys import (
     OUTCOME_TIME_PREFIX,
     name_key,
 )
-from namestore.core.register import each_outcome
 from namestore.core.retention import decode_request_ids
 from namestore.core.state_machine import apply_entry
 from namestore.core.values import Decision, Record, StateMeta, decode_meta, decode_record
@@ -77,11 +77,7 @@ class RegistryDriver:
     def apply(self, *commands: Command) -> list[Decision]:
         """Applies the commands as one entry at `clock_ms`. Returns one outcome per name."""
         encoded = [encode_command(command) for command in commands]
-        decisions = self.apply_log_entry(encode_entry(Entry(self.clock_ms, encoded)))
-        return [
-            each_outcome(command, decision) if isinstance(command, Register) else decision
-            for command, decision in zip(commands, decisions, strict=True)
-        ]
+        return self.apply_log_entry(encode_entry(Entry(self.clock_ms, encoded)))
 
     def apply_log_entry(self, data: bytes) -> list[Decision]:
         self.log.append(data)
@@ -139,16 +135,16 @@ def register(
 
 
 def register_each(
-    request_id: str, *names: str, owner: str = "ann", all_or_nothing: bool = False
+    request_id: str, *names: str, owner: str = "ann", mode: Mode = Mode.INDEPENDENT
 ) -> Register:
     """Returns the command for several names of one owner."""
     ids = member_ids(request_id.encode(), len(names))
-    return Register(names, all_or_nothing, tuple(ids), (owner,))
+    return Register(names, mode, tuple(ids), (owner,))
 
 
 def register_all(request_id: str, *names: str, owner: str = "ann") -> Register:
     """Like `register_each`, but all or nothing."""
-    return register_each(request_id, *names, owner=owner, all_or_nothing=True)
+    return register_each(request_id, *names, owner=owner, mode=Mode.ALL_OR_NOTHING)
 
 
 def release(request_id: str, name: str, owner: str = "ann", fence: int = 0) -> Release:

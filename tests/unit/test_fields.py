@@ -18,7 +18,7 @@ from namestore import NameRecord, NewName, testing
 from namestore.cli.name_files import read_rows, understand
 from namestore.cli.output import json_line
 from namestore.client.values import Holding, record_from, register_result_from
-from namestore.core.commands import PERMANENT, Change, Update, Wanted, register
+from namestore.core.commands import PERMANENT, Change, Mode, Update, Wanted, register
 from namestore.core.values import Outcome, Record, Verdict
 from namestore.errors import NotImplementedYet
 from namestore.policy import judge
@@ -43,12 +43,14 @@ WRITES: tuple[tuple[type[Message], dict[str, Any], Callable[[Any], Any]], ...] =
     (pb.RenameRequest, _RENAME, requests.rename_command),
 )
 # About the call and its answer, not about what is written.
-_OF_THE_CALL = {"ids", "timeout_ms"}
+_OF_THE_CALL = {"ids", "timeout_ms", "short_answer"}
 
 
 def _one_by_one(columns: pb.SessionRequest.Registers) -> list[Any]:
     """What columns mean if one of their names is unusual."""
-    return [requests.register_command(call.request) for call in requests.register_calls(columns)]
+    return [
+        requests.register_command(call.request) for call in requests.register_calls(columns, [0])
+    ]
 
 
 def _other(field: Any) -> Any:
@@ -102,20 +104,20 @@ def test_an_unknown_field_of_a_write_is_refused(
 def test_every_field_of_a_record_is_returned() -> None:
     record = Record("user:a", b"r", "ann", 7, 7, 1000)
     plain = responses.name_record(record)
-    assert responses.is_as_asked(record)
+    assert responses.has_short_form(record)
     own = {
         "display_name": "written",
         "create_time": "create_time_ms",
         "expire_time": "expire_time_ms",
     }
-    short = {"name", "owner", "payload", "create_revision", "create_time"}
+    short = {"name", "display_name", "owner", "payload", "create_revision", "create_time"}
     for field in pb.NameRecord.DESCRIPTOR.fields:
         name = own.get(field.name, field.name)
         value = {str: "other", bytes: b"other", int: 9}[type(getattr(record, name))]
         changed = replace(record, **{name: value})
         assert responses.name_record(changed) != plain, field.name
         if field.name not in short:
-            assert not responses.is_as_asked(changed), field.name
+            assert not responses.has_short_form(changed), field.name
 
 
 _KEPT = [name for name in Wanted.__struct_fields__ if name in Record.__struct_fields__]
@@ -124,15 +126,15 @@ _KEPT = [name for name in Wanted.__struct_fields__ if name in Record.__struct_fi
 @pytest.mark.parametrize("field", _KEPT)
 @pytest.mark.parametrize("ttl_ms", (PERMANENT, 60_000))
 @pytest.mark.parametrize("count", (1, 3))
-@pytest.mark.parametrize("all_or_nothing", (False, True))
+@pytest.mark.parametrize("mode", (Mode.INDEPENDENT, Mode.ALL_OR_NOTHING))
 def test_every_field_of_a_register_is_stored_on_every_path(
-    field: str, ttl_ms: int, count: int, all_or_nothing: bool
+    field: str, ttl_ms: int, count: int, mode: Mode
 ) -> None:
     plain = [Wanted(f"user:{n}", b"r%d" % n, "ann", ttl_ms=ttl_ms) for n in range(count)]
     value = {str: "other", bytes: b"other"}[type(getattr(plain[-1], field))]
     wanted = replace(plain[-1], **{field: value})
     registry = RegistryDriver()
-    command = register([*plain[:-1], wanted], all_or_nothing=all_or_nothing)
+    command = register([*plain[:-1], wanted], mode=mode)
     for _ in range(2):
         outcome = registry.decide(command)[-1]
         assert outcome.verdict is Verdict.GRANTED
@@ -168,8 +170,7 @@ def test_every_refusal_has_a_message_that_hides_the_holder(name: str) -> None:
         registry.decide(register([Wanted("user:secret", b"s", "secret")]))
         result = Outcome(Verdict[name], 1, registry.record("user:secret"), in_way="user:secret")
         expected = Refusal[name].message
-    command = register([Wanted("user:a", b"r", "ann")])
-    response = responses.register_response(responses.Answer(command, [result]))
+    response = responses.register_response(result)
     refused = register_result_from("user:a", response, b"r")
     assert (refused.refusal, refused.message) == (Refusal(name), expected)
     detail = problems.of_refusal("user:a", response)["detail"]

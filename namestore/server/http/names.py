@@ -102,7 +102,7 @@ async def _create_slug(operation: Operation, call: Call) -> Response:
 
 
 async def _register_many(operation: Operation, call: Call) -> Response:
-    """Returns one result for each name, whatever the form of the request."""
+    """Derives missing request ids from the idempotency key."""
     request = call.message
     if request.names:
         request.request_id = call.request_id
@@ -111,23 +111,4 @@ async def _register_many(operation: Operation, call: Call) -> Response:
     ):
         each.request_id = each.request_id or request_id
     answer = await call.node.register_many(request, call.timeout)
-    if answer.HasField("granted"):
-        _spell_out(request, answer)
     return await answered(operation, request, answer)
-
-
-def _spell_out(request: pb.RegisterManyRequest, answer: pb.RegisterManyResponse) -> None:
-    """Replaces `granted` by the individual results that it represents."""
-    granted = answer.granted
-    for revision, name in enumerate(request.names, granted.first_revision):
-        record = pb.NameRecord(
-            name=name,
-            display_name=name,
-            owner=request.owner,
-            payload=request.payload,
-            create_revision=revision,
-            mod_revision=revision,
-            create_time=granted.create_time,
-        )
-        answer.results.add(registered=True, record=record, revision=revision)
-    answer.ClearField("granted")

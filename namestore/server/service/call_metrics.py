@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from namestore.core.keys import namespace_of
+from namestore.core.keys import count_by_namespace, namespace_of
 from namestore.engine import Durations
 from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
 from namestore.rpc.errors import Code, status_code
@@ -126,13 +126,9 @@ class CallMetrics:
 
     def granted(self, names: Sequence[str]) -> None:
         """Counts names that were all granted."""
-        # Usually, all names are in one namespace. Names contain no line breaks.
-        first = namespace_of(names[0])
-        if "\n".join(names).count(f"\n{first}:") == len(names) - 1:
-            self._add(names[0], _GRANTED, len(names))
-        else:
-            for name in names:
-                self._add(name, _GRANTED)
+        if names:
+            for namespace, count in count_by_namespace(names).items():
+                self._add(namespace, _GRANTED, count)
 
     def decided(self, name: str, answer: pb.RegisterResponse) -> None:
         """Counts a name that was granted or refused."""
@@ -140,7 +136,7 @@ class CallMetrics:
             result = _GRANTED
         else:
             result = pb.Refusal.Name(answer.refusal).lower() if answer.refusal else "not_tried"
-        self._add(name, result)
+        self._add(namespace_of(name), result)
 
     def answered(self, name: str, answer: pb.SessionResponse.Answer) -> None:
         """Counts the answer to a register of a session, which may be an error."""
@@ -149,8 +145,7 @@ class CallMetrics:
         else:
             self.decided(name, answer.register)
 
-    def _add(self, name: str, result: str, count: int = 1) -> None:
-        namespace = namespace_of(name)
+    def _add(self, namespace: str, result: str, count: int = 1) -> None:
         if namespace not in self._namespaces:
             if len(self._namespaces) < NAMESPACES_MAX:
                 self._namespaces.add(namespace)

@@ -17,7 +17,7 @@ from namestore.errors import ConfigError, InvalidRequest, OutcomeUnknown
 from namestore.rpc.requests import check_known
 from namestore.server.service.callbacks import CallbackQueue, PendingFuture
 from namestore.server.service.status import member_message
-from namestore.server.service.write_path import replica_timeout
+from namestore.server.service.write_path import engine_timeout
 from namestore.v1 import cluster_pb2 as pb
 
 T = TypeVar("T")
@@ -52,7 +52,7 @@ class MembershipChanges:
             member = self._checked_member(request.member)
             controls = self._controls()
             reply: PendingFuture[Members] = self._reply(timeout, "Status shows the members")
-            controls.add_member(member, replica_timeout(timeout), reply.post)
+            controls.add_member(member, engine_timeout(timeout), reply.post)
             return pb.AddMemberResponse(members=map(member_message, await reply.future))
 
     async def remove_member(
@@ -64,7 +64,7 @@ class MembershipChanges:
             node_id = _checked_id(request.node_id, "node_id")
             controls = self._controls()
             reply: PendingFuture[Members] = self._reply(timeout, "Status shows the members")
-            controls.remove_member(node_id, replica_timeout(timeout), reply.post)
+            controls.remove_member(node_id, engine_timeout(timeout), reply.post)
             return pb.RemoveMemberResponse(members=map(member_message, await reply.future))
 
     async def transfer_leadership(
@@ -84,7 +84,7 @@ class MembershipChanges:
         """
         controls = self._controls()
         reply: PendingFuture[str] = self._reply(timeout, "Status shows the leader")
-        controls.transfer_leadership(node_id, replica_timeout(timeout), reply.post)
+        controls.transfer_leadership(node_id, engine_timeout(timeout), reply.post)
         return await reply.future
 
     def _controls(self) -> RaftControls:

@@ -27,6 +27,7 @@ from namestore.engine import Engine, EngineStatus, RaftControls, Role
 from namestore.errors import NamestoreError, OutcomeUnknown
 from namestore.logs import get_logger
 from namestore.rpc import requests, responses
+from namestore.rpc.columns import without
 from namestore.rpc.errors import STATUS_OF_ERROR, Code
 from namestore.server.service import background, read_path
 from namestore.server.service.admission import Admission, shutting_down
@@ -132,15 +133,15 @@ class Node:
         """Registers a name if it is free."""
         with self.calls("Register"):
             command = sent_by(requests.register_command(request), by)
-            answer = await self.writes.write_one(command, timeout)
-            response = responses.register_response(answer)
+            result = await self.writes.write_one(command, timeout)
+            response = responses.register_response(result)
             self.metrics.decided(request.name, response)
             return response
 
     async def register_many(
         self, request: pb.RegisterManyRequest, timeout: float, by: str = ""
     ) -> pb.RegisterManyResponse:
-        """Registers up to 1000 names, independently or all-or-nothing."""
+        """Registers up to 1000 names, independently or depending on each other."""
         with self.calls("RegisterMany"):
             # Decoding a batch costs as much as many calls, so an overloaded node refuses it first.
             # If the batch has too many names, that error takes precedence over the load.
@@ -148,14 +149,12 @@ class Node:
             if names <= BATCH_REQUESTS_MAX:
                 self.writes.check_room(names)
             command = sent_by(requests.register_many_command(request), by)
-            (answer,) = await self.writes.write([command], timeout)
-            response = responses.register_many_response(answer, short=bool(request.names))
-            asked = request.names or [each.name for each in request.requests]
-            if response.HasField("granted"):
-                self.metrics.granted(asked)
-            else:
-                for name, result in zip(asked, response.results, strict=True):
-                    self.metrics.decided(name, result)
+            (results,) = await self.writes.write([command], timeout)
+            response = responses.register_many_response(request, results)
+            others = response.places if request.short_answer else range(len(results))
+            self.metrics.granted(without(command.names, others))
+            for place, result in zip(others, response.results, strict=True):
+                self.metrics.decided(command.names[place], result)
             return response
 
     async def register_columns(
@@ -170,13 +169,11 @@ class Node:
         """
         with self.calls("Register", len(ids)):
             response = pb.SessionResponse()
-            (answer,) = await self.writes.write([command], timeout)
-            responses.fill_registered(response, ids, answer)
-            if response.answers:
-                for name, each in zip(command.names, response.answers, strict=True):
-                    self.metrics.answered(name, each)
-            else:
-                self.metrics.granted(command.names)
+            (results,) = await self.writes.write([command], timeout)
+            others = responses.fill_registered(response, ids, results)
+            self.metrics.granted(without(command.names, others))
+            for place, answer in zip(others, response.answers, strict=True):
+                self.metrics.answered(command.names[place], answer)
             return response
 
     async def release(
@@ -185,8 +182,8 @@ class Node:
         """Releases a name."""
         with self.calls("Release"):
             command = sent_by(requests.release_command(request), by)
-            answer = await self.writes.write_one(command, timeout)
-            return responses.release_response(answer)
+            result = await self.writes.write_one(command, timeout)
+            return responses.release_response(result)
 
     async def update(
         self, request: pb.UpdateRequest, timeout: float, by: str = ""
@@ -194,8 +191,8 @@ class Node:
         """Changes the payload or the owner of a name, or both."""
         with self.calls("Update"):
             command = sent_by(requests.update_command(request), by)
-            answer = await self.writes.write_one(command, timeout)
-            return responses.update_response(answer)
+            result = await self.writes.write_one(command, timeout)
+            return responses.update_response(result)
 
     async def confirm(
         self, request: pb.ConfirmRequest, timeout: float, by: str = ""
@@ -203,8 +200,8 @@ class Node:
         """Makes a reservation permanent."""
         with self.calls("Confirm"):
             command = sent_by(requests.confirm_command(request), by)
-            answer = await self.writes.write_one(command, timeout)
-            return responses.confirm_response(answer)
+            result = await self.writes.write_one(command, timeout)
+            return responses.confirm_response(result)
 
     async def rename(
         self, request: pb.RenameRequest, timeout: float, by: str = ""
@@ -212,8 +209,8 @@ class Node:
         """Registers a new name and releases the old one, atomically."""
         with self.calls("Rename"):
             command = sent_by(requests.rename_command(request), by)
-            answer = await self.writes.write_one(command, timeout)
-            return responses.rename_response(answer)
+            result = await self.writes.write_one(command, timeout)
+            return responses.rename_response(result)
 
     # -- reads ------------------------------------------------------------------------------------
 

@@ -12,8 +12,10 @@ without loading anything.
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import cycle
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,13 +24,12 @@ from namestore.core.commands import (
     Change,
     Command,
     Judgement,
+    Mode,
     Register,
     Rename,
-    Wanted,
-    register,
     rows,
 )
-from namestore.core.keys import namespace_of
+from namestore.core.keys import count_by_namespace, namespace_of
 from namestore.core.queries import namespace_state
 from namestore.core.values import NamespaceState, Outcome, Verdict, decode_policy
 from namestore.errors import InvalidName, InvalidRequest
@@ -196,17 +197,17 @@ class Rules:
 Rulebook = dict[str, Rules]
 
 
-def rulebook(view: StateView, names: Iterable[str]) -> Rulebook:
+def rulebook(view: StateView, names: Sequence[str]) -> Rulebook:
     """Returns the rules of the namespaces of these names.
 
     Raises:
         NotCompiled: Compile its policies, and call again.
     """
-    if not view.meta.namespace_count:
+    if not names or not view.meta.namespace_count:
         return {}
     found: Rulebook = {}
     missing: list[bytes] = []
-    for namespace in set(map(namespace_of, names)):
+    for namespace in count_by_namespace(names):
         space = namespace_state(view, namespace)
         try:
             if space.versions:
@@ -250,18 +251,30 @@ def names_in(commands: Iterable[Command]) -> list[str]:
     return names
 
 
-def check(book: Rulebook, command: Command, revision: int) -> Command | Sequence[Result]:
-    """Returns the command in the form to propose, or the results for its names.
+class Checked(NamedTuple):
+    """The result of checking a command.
+
+    Attributes:
+        command: The command in the form to propose, once the refused names are removed.
+        refused: The results for the names that must not be proposed, by their positions.
+    """
+
+    command: Command
+    refused: Mapping[int, Result]
+
+
+def check(book: Rulebook, command: Command, revision: int) -> Checked:
+    """Checks all names of a command.
 
     Args:
         book: The rules of the namespaces of the command's names.
-        command: A command with names in NFC. A register has one name, or is all-or-nothing.
+        command: A command with names in NFC.
         revision: The revision of the state that `book` comes from.
     """
     if isinstance(command, Register):
         return _check_register(book, command, revision)
     if not isinstance(command, Change):
-        return command
+        return Checked(command, {})
     name = canonical_name(book, command.name)
     rules = book.get(namespace_of(command.name))
     spelled = replace(
@@ -271,49 +284,56 @@ def check(book: Rulebook, command: Command, revision: int) -> Command | Sequence
         policy_version=0 if rules is None else rules.version,
     )
     if not isinstance(spelled, Rename):
-        return spelled
-    wanted = Wanted(spelled.to_name, spelled.request_id, spelled.owner, written=spelled.to_written)
-    checked = _check_name(book, wanted, exists=canonical_name(book, wanted.name) == name)
-    if isinstance(checked, Refusal):
-        return [RefusedByPolicy(checked, revision)]
-    return replace(
-        spelled, to_name=checked.name, to_written=checked.written, judgements=checked.judgements
+        return Checked(spelled, {})
+    exists = canonical_name(book, spelled.to_name) == name
+    judged = _judge(book, spelled.to_name, spelled.to_written, exists=exists)
+    if isinstance(judged, Refusal):
+        return Checked(spelled, {0: RefusedByPolicy(judged, revision)})
+    to_name, to_written, judgements = judged
+    return Checked(
+        replace(spelled, to_name=to_name, to_written=to_written, judgements=judgements), {}
     )
 
 
-def _check_register(
-    book: Rulebook, command: Register, revision: int
-) -> Register | Sequence[Result]:
-    checked = [_check_name(book, wanted) for wanted in rows(command)]
-    passed = [item for item in checked if isinstance(item, Wanted)]
-    if len(passed) < len(checked):
-        not_tried = Outcome(Verdict.NOT_TRIED, revision)
-        return [
-            RefusedByPolicy(item, revision) if isinstance(item, Refusal) else not_tried
-            for item in checked
-        ]
-    try:
-        if command.all_or_nothing:
-            check_distinct([wanted.name for wanted in passed], "requests[{}].name")
-    except InvalidRequest as error:
-        return [error] * len(passed)
-    return register(passed, all_or_nothing=command.all_or_nothing)
+def _check_register(book: Rulebook, command: Register, revision: int) -> Checked:
+    if not book:
+        return Checked(command, {})
+    refused: dict[int, Result] = {}
+    passed = []
+    for place, (name, written) in enumerate(zip(command.names, cycle(command.written or ("",)))):
+        judged = _judge(book, name, written)
+        if isinstance(judged, Refusal):
+            refused[place] = RefusedByPolicy(judged, revision)
+            judged = name, written, ()
+        passed.append(judged)
+    names, spellings, judgements = zip(*passed, strict=True)
+    if command.mode is Mode.ALL_OR_NOTHING:
+        places = range(len(names))
+        if refused:
+            not_tried = Outcome(Verdict.NOT_TRIED, revision)
+            return Checked(command, {place: refused.get(place, not_tried) for place in places})
+        try:
+            check_distinct(names, "requests[{}].name")
+        except InvalidRequest as error:
+            return Checked(command, dict.fromkeys(places, error))
+    spellings = spellings if any(spellings) else ()
+    return Checked(replace(command, names=names, written=spellings, judgements=judgements), refused)
 
 
-def _check_name(book: Rulebook, wanted: Wanted, *, exists: bool = False) -> Wanted | Refusal:
-    namespace, _, label = wanted.name.partition(":")
+def _judge(
+    book: Rulebook, name: str, written: str, *, exists: bool = False
+) -> tuple[str, str, tuple[Judgement, ...]] | Refusal:
+    """Returns the `name`, `written` and `judgements` of a `Wanted` under its policies."""
+    namespace, _, label = name.partition(":")
     rules = book.get(namespace)
     if rules is None:
-        return wanted
-    written = wanted.display_name
-    judged = rules.judge(label, written.partition(":")[2], exists=exists)
+        return name, written, ()
+    original = written.partition(":")[2] if written else label
+    judged = rules.judge(label, original, exists=exists)
     if isinstance(judged, Refusal):
         return judged
     canonical, judgements = judged
-    name = f"{namespace}:{canonical}"
-    return replace(
-        wanted, name=name, written="" if written == name else written, judgements=judgements
-    )
+    return f"{namespace}:{canonical}", "" if canonical == original else written or name, judgements
 
 
 def spelled(book: Rulebook, command: Command) -> Command:
@@ -322,4 +342,4 @@ def spelled(book: Rulebook, command: Command) -> Command:
         return command
     names = tuple([canonical_name(book, name) for name in command.names])
     written = tuple([wanted.display_name for wanted in rows(command)])
-    return replace(command, names=names, written=written, all_or_nothing=False)
+    return replace(command, names=names, written=written, mode=Mode.INDEPENDENT)

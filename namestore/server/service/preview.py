@@ -24,7 +24,7 @@ from namestore.policy.check import Finding, check
 from namestore.policy.profiles import Reason
 from namestore.rpc.refusals import sentence
 from namestore.rpc.requests import asked_policy, check_names, register_command
-from namestore.rpc.responses import Answer, Result, register_response
+from namestore.rpc.responses import Result, register_response
 from namestore.server.service import policy_check
 from namestore.server.service.read_path import ReadPath
 from namestore.storage.interfaces import StateView
@@ -141,10 +141,10 @@ def _check(view: StateView, *, names: Sequence[str], owner: str, time_ms: int) -
 
 def _decide(
     view: StateView, book: policy_check.Rulebook, command: Register, time_ms: int
-) -> Answer:
-    """Decides a command like the write path and the state machine would now."""
-    checked = policy_check.check(book, command, view.meta.revision)
-    if isinstance(checked, Register):
-        txn = Transaction(view, view.meta, view.meta.applied_index + 1, time_ms)
-        checked = register(txn, checked)
-    return Answer(command, cast("Sequence[Result]", checked))
+) -> Result:
+    """Decides a command with one name like the write path and the state machine would now."""
+    checked, refused = policy_check.check(book, command, view.meta.revision)
+    if refused:
+        return refused[0]
+    txn = Transaction(view, view.meta, view.meta.applied_index + 1, time_ms)
+    return register(txn, cast("Register", checked))[0]

@@ -327,10 +327,10 @@ def _find(
     if not book:  # names redirect only under a policy
         return zip(queries.lookup(view, names), repeat(None))
     names = [canonical_name(book, name) for name in names]
-    return [
-        (record, queries.redirected(view, name) if record is None else None)
-        for name, record in zip(names, queries.lookup(view, names), strict=True)
-    ]
+    records = queries.lookup(view, names)
+    free = [name for name, record in zip(names, records, strict=True) if record is None]
+    redirects = {name: queries.redirected(view, name) for name in queries.once_held(view, free)}
+    return zip(records, map(redirects.get, names), strict=True)
 
 
 def list_page(view: StateView, *, page: Page) -> pb.ListResponse:

@@ -1,7 +1,7 @@
 """The `Session` rpc: many concurrent calls on one stream, answered in any order.
 
 Registers and look-ups come in columns, and each column is one call of the node. All other items,
-and traced calls, are single calls of the node.
+invalid values and traced calls are single calls of the node.
 
 Invariants: each call is answered exactly once, within its timeout, and its error affects no other
 call. The number of unanswered calls is bounded: the session refuses calls beyond the window at
@@ -22,6 +22,7 @@ from namestore import tracing
 from namestore.core.commands import Register
 from namestore.errors import InvalidRequest, NamestoreError, Overloaded
 from namestore.rpc import requests
+from namestore.rpc.columns import without
 from namestore.rpc.errors import Code, call_error
 from namestore.rpc.requests import SingleCall
 from namestore.server.service.node import stated_error
@@ -153,35 +154,33 @@ class Session:
             calls = requests.single_calls(request)
         else:
             calls = requests.item_calls(request)
-            if not self._begin_registers(request.registers):
-                calls += requests.register_calls(request.registers)
-            if not self._begin_lookups(request.lookups):
-                calls += requests.lookup_calls(request.lookups)
+            calls += self._begin_registers(request.registers)
+            calls += self._begin_lookups(request.lookups)
         for call in calls[:room]:
             self._start((call.its_id,), self._call(call, request.traceparent), call.kind)
 
-    def _begin_registers(self, registers: pb.SessionRequest.Registers) -> bool:
-        """Starts registers as one call of the node. Returns False if they must be single calls."""
+    def _begin_registers(self, registers: pb.SessionRequest.Registers) -> list[SingleCall]:
+        """Starts the valid registers as one call of the node. Returns the others."""
         if not registers.ids:
-            return True
-        command = requests.register_columns(registers)
-        if command is None:
-            return False
-        ids, timeout = list(registers.ids), self._timeout(registers.timeout_ms)
-        self._start(ids, self._node.register_columns(ids, command, timeout), "register")
-        return True
+            return []
+        command, others = requests.register_columns(registers)
+        if command is not None:
+            ids, timeout = without(list(registers.ids), others), self._timeout(registers.timeout_ms)
+            self._start(ids, self._node.register_columns(ids, command, timeout), "register")
+        return requests.register_calls(registers, others)
 
-    def _begin_lookups(self, lookups: pb.SessionRequest.Lookups) -> bool:
-        """Starts look-ups as one call of the node. Returns False if they must be single calls."""
+    def _begin_lookups(self, lookups: pb.SessionRequest.Lookups) -> list[SingleCall]:
+        """Starts the valid look-ups as one call of the node. Returns the others."""
         if not lookups.ids:
-            return True
-        names = requests.lookup_columns(lookups)
-        if names is None:
-            return False
-        timeout = self._timeout(lookups.timeout_ms)
-        work = self._node.lookup_columns(lookups, names, timeout)
-        self._start(list(lookups.ids), work, "lookup")
-        return True
+            return []
+        names, others = requests.lookup_columns(lookups)
+        calls = requests.lookup_calls(lookups, others)
+        for place in reversed(others):
+            del lookups.ids[place], lookups.names[place]
+        if names:
+            work = self._node.lookup_columns(lookups, names, self._timeout(lookups.timeout_ms))
+            self._start(list(lookups.ids), work, "lookup")
+        return calls
 
     async def _call(self, call: SingleCall, traceparent: str) -> pb.SessionResponse:
         if not call.kind:

@@ -1,39 +1,40 @@
-"""The write path: admits commands, checks them, proposes them and returns the answers.
+"""The write path: admits commands, checks them, proposes them and returns their results.
 
-If no namespace has a policy, a command is proposed at once and its decision is the answer.
-Otherwise the node first checks it against its own state. A command that fails the check, or that
-was checked under an outdated policy, enters another round, which begins with a read barrier. So an
-outdated policy never refuses a name, and a repeated request that was decided before the policy
-existed gets that decision.
+A command is checked against the policies in this node's state, and proposed as a whole, without the
+names that they refuse. Those names, and names that the registry returns because their policy has
+changed, enter another round after a read barrier. So an outdated policy never refuses a name, and a
+repeated request that was decided before the policy existed gets that decision.
 
-Invariants: each command has one answer. An error answers only the names that are undecided in its
-round; earlier decisions stand. A command is proposed again only after the registry reported that it
-did nothing, and with the same request_id. An admitted command keeps its place until nothing is in
-progress for it, even if its caller has left. Otherwise callers that give up would let in more than
-the replica can hold.
+Invariants: each name has one result. An error answers only the names that are undecided; earlier
+decisions stand. A name is proposed again only after the registry reported that it did nothing, and
+with the same request_id. An admitted command keeps its place until nothing is in progress for it,
+even if its caller has left. Otherwise callers that give up would let in more than the engine can
+hold.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice, repeat
-from typing import Protocol, TypeVar
+from itertools import chain, repeat
+from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
 from namestore import tracing
 from namestore.core.commands import (
     Command,
+    Mode,
     Register,
     encode_command,
     names_count,
+    picked,
     register,
     rows,
 )
 from namestore.core.queries import decided_before
-from namestore.core.values import Decision, Outcome, Verdict, encode
+from namestore.core.values import Decision, Outcome, Verdict
 from namestore.engine import Engine, Step
 from namestore.errors import (
     NamestoreError,
@@ -41,7 +42,7 @@ from namestore.errors import (
     Overloaded,
 )
 from namestore.logs import get_logger
-from namestore.rpc.responses import Answer, Result
+from namestore.rpc.responses import Result, Results
 from namestore.server.service import policy_check
 from namestore.server.service.admission import Admission, Ticket
 from namestore.server.service.callbacks import CallbackQueue, Pending, set_result
@@ -58,15 +59,17 @@ _ROUNDS_MAX = 8
 # Maximum size of a proposal. Some policies make names much longer.
 _PROPOSAL_BYTES_MAX = 2 * 1024 * 1024
 
-# The replica gets a little less time than the call. Its answer says whether the command was
+# The engine gets a little less time than the call. Its answer says whether the command was
 # applied, and must arrive before the call ends with an unknown outcome. The Raft thread checks
 # deadlines when it wakes, at least every 50 ms; the margin covers that.
-_REPLICA_SHARE, _REPLICA_MARGIN_S = 0.9, 0.1
+_ENGINE_SHARE, _ENGINE_MARGIN_S = 0.9, 0.1
 
 # Single writes whose timeouts differ by less than this share a proposal, up to a maximum. The
 # maximum is small enough that a proposal is refused as a whole only if the node has almost no room.
 _TIMEOUT_STEP_S = 0.1
 _SINGLES_MAX = 250
+# gRPC accepts only one call in each turn of the event loop, and starts it some turns later.
+_QUIET_TURNS = 3
 
 
 class Reads(Protocol):
@@ -82,10 +85,10 @@ class Reads(Protocol):
 
 
 class WritePath:
-    """Proposes commands to a replica and returns their decisions. Belongs to one event loop.
+    """Proposes commands to a engine and returns their decisions. Belongs to one event loop.
 
     Args:
-        replica: Decides the commands.
+        engine: Decides the commands.
         admission: Limits the writes in progress.
         checks: Limits the checks against policies that wait for a thread.
         reads: Reads the state against which names are checked.
@@ -95,20 +98,20 @@ class WritePath:
 
     def __init__(
         self,
-        replica: Engine,
+        engine: Engine,
         admission: Admission,
         checks: Admission,
         reads: Reads,
         callbacks: CallbackQueue,
         clock: Callable[[], float],
     ) -> None:
-        self._replica = replica
+        self._engine = engine
         self._admission = admission
         self._checks = checks
         self._reads = reads
         self._callbacks = callbacks
         self._clock = clock
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
         self._singles: dict[int, _Singles] = {}
 
     @property
@@ -116,29 +119,30 @@ class WritePath:
         """The number of names whose changes are not decided yet."""
         return self._admission.waiting[0]
 
-    async def write(self, commands: Sequence[Command], timeout: float) -> Sequence[Answer]:
-        """Checks and proposes commands. Returns an answer for each, in order.
+    async def write(self, commands: Sequence[Command], timeout: float) -> Sequence[Results]:
+        """Checks and proposes commands. Returns the results of each, in order.
 
         Args:
             commands: 1 to 1000 commands. Their names are in NFC, and not checked against policies.
             timeout: Seconds.
 
         Raises:
-            NamestoreError: No command was decided.
+            NamestoreError: No name was decided.
         """
-        if self._replica.meta.namespace_count:
-            return await self._decide_checked(_Undecided(commands), timeout, newest=False)
         deadline = self._clock() + timeout
-        encoded = [encode_command(command) for command in commands]
-        decisions = await self.decide(encoded, sum(map(names_count, commands)), timeout)
-        if any(map(_is_unchecked, decisions)):
-            undecided = _Undecided(commands)
-            undecided.take_decisions(decisions)
-            return await self._decide_checked(undecided, deadline - self._clock(), newest=True)
-        return list(map(Answer, commands, decisions))
+        whole = list(map(_Part.whole, commands))
+        try:
+            await self._decide_in_rounds(whole, deadline)
+        except NamestoreError as error:
+            parts = _undecided(whole)
+            if not any(any(part.results) for part in whole):
+                raise
+            for part in parts:
+                part.record(repeat(error, len(part.places)))
+        return cast("list[Results]", [part.results for part in whole])
 
-    async def write_one(self, command: Command, timeout: float) -> Answer:
-        """Like `write`, for one command. Commands of one turn of the event loop share a proposal.
+    async def write_one(self, command: Command, timeout: float) -> Result:
+        """Like `write`, for a command with one name. Commands that wait together share a proposal.
 
         Traced commands do not share one, because each has its own span.
 
@@ -146,37 +150,40 @@ class WritePath:
             NamestoreError: The command was not decided.
         """
         if tracing.is_sampled():
-            (alone,) = await self.write([command], timeout)
+            ((alone,),) = await self.write([command], timeout)
             return alone
         step = int(timeout / _TIMEOUT_STEP_S)
         singles = self._singles.get(step)
         if singles is None:
             singles = self._singles[step] = _Singles(timeout)
-            task = self._callbacks.loop.create_task(self._write_singles(step, singles))
-            self._tasks.add(task)  # the event loop only keeps weak references
-            task.add_done_callback(self._tasks.discard)
-        answer: asyncio.Future[Answer] = self._callbacks.loop.create_future()
-        singles.timeout = min(singles.timeout, timeout)
-        singles.commands.append(command)
-        singles.answers.append(answer)
-        if len(singles.commands) == _SINGLES_MAX:
+            self._start(self._write_singles(step, singles))
+        result: asyncio.Future[Result] = self._callbacks.loop.create_future()
+        singles.add(command, timeout, result)
+        if len(singles) == _SINGLES_MAX:
             del self._singles[step]
-        return await answer
+        return await result
 
     async def _write_singles(self, step: int, singles: _Singles) -> None:
-        """Gives each caller its answer, or all callers the same error."""
+        """Gives each caller its result, or all callers the same error."""
+        await singles.gather()
         if self._singles.get(step) is singles:
             del self._singles[step]
-        answers: Iterable[Answer | NamestoreError]
+        results: Iterable[Result]
         try:
-            answers = await self.write(singles.commands, singles.timeout)
+            results = chain.from_iterable(await self.write(singles.commands(), singles.timeout))
         except NamestoreError as error:
-            answers = repeat(error)
+            results = repeat(error)
         except Exception:  # noqa: BLE001  # every caller gets an answer
             _log.exception("write.failed")
-            answers = repeat(OutcomeUnknown("internal error; see the log of the node"))
-        for future, answer in zip(singles.answers, answers, strict=False):
-            set_result(future, answer)
+            results = repeat(OutcomeUnknown("internal error; see the log of the node"))
+        for future, result in zip(singles.futures(), results, strict=False):
+            set_result(future, result)
+
+    def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        task = self._callbacks.loop.create_task(work)
+        self._tasks.add(task)  # the event loop only keeps weak references
+        task.add_done_callback(self._tasks.discard)
+        return task
 
     def check_room(self, names: int) -> None:
         """Raises `Overloaded` if this many names would not be admitted now."""
@@ -196,7 +203,7 @@ class WritePath:
 
         Raises:
             Overloaded: Nothing was proposed.
-            NamestoreError: The replica refused the commands, or did not answer in time.
+            NamestoreError: The engine refused the commands, or did not answer in time.
         """
         if timeout <= 0:
             raise Overloaded("the deadline passed before the request was proposed")
@@ -206,7 +213,7 @@ class WritePath:
         pending = Pending(self._callbacks, timeout, no_reply, replied)
         steps: list[Step] | None = [] if tracing.is_sampled() else None
         try:
-            self._replica.propose(encoded, replica_timeout(timeout), pending.post, steps)
+            self._engine.propose(encoded, engine_timeout(timeout), pending.post, steps)
         except BaseException:
             pending.forget()
             self._admission.release(ticket)
@@ -228,51 +235,50 @@ class WritePath:
 
     # -- rounds ----------------------------------------------------------------------------------
 
-    async def _decide_checked(
-        self, undecided: _Undecided, timeout: float, *, newest: bool
-    ) -> Sequence[Answer]:
-        """Checks and proposes commands until all are answered.
+    async def _decide_in_rounds(self, parts: Sequence[_Part], deadline: float) -> None:
+        """Checks and proposes parts until all their names have results."""
+        for number in range(_ROUNDS_MAX):
+            is_current = number > 0
+            checked = await self._check(parts, deadline, is_current=is_current)
+            for part, results in checked.refused:
+                part.record(results)
+            # Refusals wait for their barrier while the other names are decided.
+            barrier = self._start(self._catch_up(deadline)) if checked.needs_barrier else None
+            for passed in _proposals(checked.passed):
+                await self._propose(passed, deadline)
+            parts = _undecided(parts)
+            if not parts:
+                return
+            if error := await (barrier or self._catch_up(deadline)):
+                raise error
+        raise Overloaded("the namespace's policy keeps changing; retry")
 
-        Args:
-            undecided: The commands.
-            timeout: Seconds.
-            newest: Begin with a read barrier. The commands were proposed before, and a policy
-                changed in the meantime.
-        """
-        deadline = self._clock() + timeout
+    async def _check(
+        self, parts: Sequence[_Part], deadline: float, *, is_current: bool
+    ) -> _Checked:
+        """Checks parts against this node's state. `is_current`: a read barrier has passed."""
+        if not is_current and not self._engine.meta.namespace_count:
+            return _Checked([each for part in parts for each in _encoded(part, part.command)])
+        names = sum(len(part.places) for part in parts)
+        check = partial(_check, parts=parts, is_current=is_current)
+        with self._checking(names):
+            return await self._reads.look(check, deadline, names=names)
+
+    async def _propose(self, passed: Sequence[_Passed], deadline: float) -> None:
+        encoded = [each.encoded for each in passed]
+        names = sum(len(each.part.places) for each in passed)
+        decisions = await self.decide(encoded, names, deadline - self._clock())
+        changed = Verdict.POLICY_CHANGED
+        for each, decision in zip(passed, decisions, strict=True):
+            each.part.record([None if found.verdict is changed else found for found in decision])
+
+    async def _catch_up(self, deadline: float) -> NamestoreError | None:
+        """Waits for a read barrier. Returns its error, because no one may wait for it any more."""
         try:
-            for _ in range(_ROUNDS_MAX):
-                if newest:
-                    await self._reads.catch_up(max(0.0, deadline - self._clock()))
-                await self._round(undecided, deadline, newest=newest)
-                if not undecided.places:
-                    return undecided.answers()
-                newest = True
-            raise Overloaded("the namespace's policy keeps changing; retry")
+            await self._reads.catch_up(max(0.0, deadline - self._clock()))
         except NamestoreError as error:
-            if not undecided.results:
-                raise
-            undecided.give_up(error)
-            return undecided.answers()
-
-    async def _round(self, undecided: _Undecided, deadline: float, *, newest: bool) -> None:
-        """Checks the remaining commands against the node's state, and proposes those that pass.
-
-        Args:
-            undecided: The remaining commands.
-            deadline: When to give up, by `clock`.
-            newest: The state is linearizable, so commands that fail the check are answered.
-        """
-        check = partial(undecided.check, newest=newest)
-        with self._checking(undecided.names):
-            checked = await self._reads.look(check, deadline, names=undecided.names)
-        undecided.take(checked.results)
-        for places in _proposals(checked.passed):
-            commands = [checked.passed[place] for place in places]
-            encoded = [encode_command(command) for command in commands]
-            names = sum(map(names_count, commands))
-            decisions = await self.decide(encoded, names, deadline - self._clock())
-            undecided.take(dict(zip(places, decisions, strict=True)))
+            return error
+        return None
 
     @contextmanager
     def _checking(self, names: int) -> Iterator[None]:
@@ -287,145 +293,181 @@ class WritePath:
             self._checks.release(ticket)
 
 
-@dataclass(slots=True)
 class _Singles:
-    """Commands of several callers that share a proposal, and the futures for their answers."""
+    """Commands of several callers that share a proposal, and the futures for their results."""
 
-    timeout: float
-    commands: list[Command] = field(default_factory=list)
-    answers: list[asyncio.Future[Answer]] = field(default_factory=list)
+    def __init__(self, timeout: float) -> None:
+        self.timeout = timeout
+        self._registers: dict[asyncio.Future[Result], Register] = {}
+        self._others: dict[asyncio.Future[Result], Command] = {}
+
+    def __len__(self) -> int:
+        return len(self._registers) + len(self._others)
+
+    def add(self, command: Command, timeout: float, result: asyncio.Future[Result]) -> None:
+        """Adds a command with one name."""
+        self.timeout = min(self.timeout, timeout)
+        if type(command) is Register:
+            self._registers[result] = command
+        else:
+            self._others[result] = command
+
+    async def gather(self) -> None:
+        """Waits until a few turns of the event loop have brought no new command."""
+        count = 0
+        while count < len(self):
+            count = len(self)
+            for _ in range(_QUIET_TURNS):
+                await asyncio.sleep(0)
+
+    def commands(self) -> list[Command]:
+        """Returns the commands, with all registers joined into the first."""
+        wanted = [row for command in self._registers.values() for row in rows(command)]
+        return [*([register(wanted)] if wanted else []), *self._others.values()]
+
+    def futures(self) -> Iterable[asyncio.Future[Result]]:
+        """Returns the future for each name of `commands`, in order."""
+        return chain(self._registers, self._others)
+
+
+class _Part(NamedTuple):
+    """Some names of a caller's command; usually all.
+
+    Attributes:
+        command: The command for these names, as requested.
+        places: Their positions in the caller's command.
+        results: The results for all names of the caller's command. None: undecided.
+    """
+
+    command: Command
+    places: Sequence[int]
+    results: list[Result | None]
+
+    @classmethod
+    def whole(cls, command: Command) -> _Part:
+        """Returns all names of a command, without results."""
+        count = names_count(command)
+        return cls(command, range(count), [None] * count)
+
+    @property
+    def is_divisible(self) -> bool:
+        """Whether the names can be decided at different times."""
+        return type(self.command) is Register and self.command.mode is Mode.INDEPENDENT
+
+    def only(self, numbers: Sequence[int]) -> _Part:
+        """Returns some of the names. `numbers` are their positions in this part."""
+        if len(numbers) == len(self.places):
+            return self
+        places = [self.places[number] for number in numbers]
+        return _Part(_picked(self.command, numbers), places, self.results)
+
+    def record(self, results: Iterable[Result | None]) -> None:
+        """Records a result for each name."""
+        if len(self.places) == len(self.results):
+            self.results[:] = results
+            return
+        for place, result in zip(self.places, results, strict=True):
+            self.results[place] = result
+
+
+class _Passed(NamedTuple):
+    """Names that passed their check, with their checked and encoded command."""
+
+    part: _Part
+    encoded: bytes
 
 
 @dataclass(slots=True)
 class _Checked:
-    """The results of checking commands, by their places.
+    """The result of checking parts.
 
     Attributes:
-        passed: The commands to propose, in their checked form.
-        results: The results for the names of commands that are answered without a proposal.
+        passed: The names to propose.
+        refused: The names that are answered without a proposal, with their results.
+        needs_barrier: Whether names were refused by a state that may be outdated. They are in
+            neither list.
     """
 
-    passed: dict[int, Command] = field(default_factory=dict)
-    results: dict[int, Sequence[Result]] = field(default_factory=dict)
+    passed: list[_Passed] = field(default_factory=list)
+    refused: list[tuple[_Part, Results]] = field(default_factory=list)
+    needs_barrier: bool = False
 
 
-class _Undecided:
-    """Commands on their way through the rounds, split into parts that are decided independently.
-
-    A part is one name of an independent register, or a whole command of another kind.
-
-    Attributes:
-        results: The results for the names of each part, by its place.
-        places: The places of the parts without results.
-    """
-
-    def __init__(self, commands: Sequence[Command]) -> None:
-        self._commands = commands
-        self._parts = [part for command in commands for part in _parts(command)]
-        self.results: dict[int, Sequence[Result]] = {}
-        self.places: Sequence[int] = range(len(self._parts))
-
-    @property
-    def names(self) -> int:
-        """The number of names in the remaining parts."""
-        return sum(names_count(self._parts[place]) for place in self.places)
-
-    def answers(self) -> list[Answer]:
-        """Returns the answers. All names must have results."""
-        results = iter(
-            [result for place in range(len(self._parts)) for result in self.results[place]]
-        )
-        return [
-            Answer(command, list(islice(results, names_count(command))))
-            for command in self._commands
-        ]
-
-    def check(self, view: StateView, *, newest: bool) -> _Checked:
-        """Checks the remaining parts.
-
-        Changes nothing, so it can run in a thread and be repeated.
-        """
-        left = [self._parts[place] for place in self.places]
-        book = policy_check.rulebook(view, policy_check.names_in(left))
-        found = _Checked()
-        for place, part in zip(self.places, left, strict=True):
-            checked = policy_check.check(book, part, view.meta.revision)
-            if isinstance(checked, Command):
-                found.passed[place] = checked
-            elif newest:
-                # The same request may have been decided before the policy existed.
-                found.results[place] = _decided_before(view, book, part) or checked
-        return found
-
-    def take(self, results: Mapping[int, Sequence[Result]]) -> None:
-        """Records results by place. Parts that the registry returned unchecked remain."""
-        self.results.update(
-            {place: result for place, result in results.items() if not _is_unchecked(result)}
-        )
-        self.places = [place for place in self.places if place not in self.results]
-
-    def take_decisions(self, decisions: Sequence[Decision]) -> None:
-        """Records one decision for each command, not for each part."""
-        found: list[Sequence[Result]] = []
-        for command, decision in zip(self._commands, decisions, strict=True):
-            results = Answer(command, decision).each()
-            found += [results] if len(_parts(command)) == 1 else [(result,) for result in results]
-        self.take(dict(enumerate(found)))
-
-    def give_up(self, error: NamestoreError) -> None:
-        """Answers the remaining names with the error that prevented their decision."""
-        for place in self.places:
-            self.results[place] = [error] * names_count(self._parts[place])
-        self.places = ()
-
-
-def replica_timeout(timeout: float) -> float:
-    """Returns the replica's share of a call's timeout, in seconds."""
-    return max(0.0, min(timeout * _REPLICA_SHARE, timeout - _REPLICA_MARGIN_S))
+def engine_timeout(timeout: float) -> float:
+    """Returns the engine's share of a call's timeout, in seconds."""
+    return max(0.0, min(timeout * _ENGINE_SHARE, timeout - _ENGINE_MARGIN_S))
 
 
 def no_reply() -> OutcomeUnknown:
-    """Returns the error for a proposal that the replica did not answer in time."""
+    """Returns the error for a proposal that the engine did not answer in time."""
     return OutcomeUnknown(
         "the request was proposed, but there was no result in time; retry with the same request_id"
     )
 
 
-def _is_unchecked(results: Sequence[Result]) -> bool:
-    """Returns True if a name was not decided because its check used an outdated policy."""
-    return any(
-        isinstance(result, Outcome) and result.verdict is Verdict.POLICY_CHANGED
-        for result in results
-    )
+def _check(view: StateView, *, parts: Sequence[_Part], is_current: bool) -> _Checked:
+    """Checks parts. Changes nothing, so it can run in a thread and be repeated."""
+    book = policy_check.rulebook(view, policy_check.names_in(part.command for part in parts))
+    found = _Checked()
+    for part in parts:
+        checked, refused = policy_check.check(book, part.command, view.meta.revision)
+        if not refused:
+            found.passed += _encoded(part, checked)
+            continue
+        numbers = range(len(part.places))
+        # Names that depend on each other share the fate of a refused one.
+        affected = list(refused) if part.is_divisible else numbers
+        if not is_current:
+            found.needs_barrier = True
+            answered: Collection[int] = set(affected)
+        else:
+            # The same request may have been decided before the policy existed.
+            asked = policy_check.spelled(book, _picked(part.command, affected))
+            known = dict(zip(affected, decided_before(view, asked), strict=True))
+            answered = known if any(known.values()) else refused
+            not_tried = Outcome(Verdict.NOT_TRIED, view.meta.revision)
+            results = [known[number] or refused.get(number, not_tried) for number in answered]
+            found.refused.append((part.only(list(answered)), results))
+        if kept := [number for number in numbers if number not in answered]:
+            found.passed += _encoded(part.only(kept), _picked(checked, kept))
+    return found
 
 
-def _parts(command: Command) -> Sequence[Command]:
-    if isinstance(command, Register) and not command.all_or_nothing and len(command.names) > 1:
-        return [register([wanted]) for wanted in rows(command)]
-    return (command,)
+def _picked(command: Command, places: Sequence[int]) -> Command:
+    return picked(command, places) if isinstance(command, Register) else command
 
 
-def _proposals(passed: Mapping[int, Command]) -> Iterator[list[int]]:
-    """Groups commands into proposals of a bounded size. Yields the places of each group."""
-    places: list[int] = []
+def _encoded(part: _Part, checked: Command) -> list[_Passed]:
+    """Encodes the checked command of a part; in halves if it is too large for one proposal."""
+    encoded, count = encode_command(checked), len(part.places)
+    if len(encoded) <= _PROPOSAL_BYTES_MAX or count == 1 or not part.is_divisible:
+        return [_Passed(part, encoded)]
+    halves = range(count // 2), range(count // 2, count)
+    return [each for half in halves for each in _encoded(part.only(half), _picked(checked, half))]
+
+
+def _proposals(passed: Iterable[_Passed]) -> Iterator[list[_Passed]]:
+    """Groups commands into proposals of a bounded size."""
+    group: list[_Passed] = []
     size = 0
-    for place, command in passed.items():
-        added = len(encode(command))
-        if places and size + added > _PROPOSAL_BYTES_MAX:
-            yield places
-            places, size = [], 0
-        places.append(place)
-        size += added
-    if places:
-        yield places
+    for each in passed:
+        if group and size + len(each.encoded) > _PROPOSAL_BYTES_MAX:
+            yield group
+            group, size = [], 0
+        group.append(each)
+        size += len(each.encoded)
+    if group:
+        yield group
 
 
-def _decided_before(
-    view: StateView, book: policy_check.Rulebook, part: Command
-) -> Sequence[Outcome] | None:
-    """Returns the results of the same request if it was decided before."""
-    known = decided_before(view, policy_check.spelled(book, part))
-    if not any(known):
-        return None
-    not_tried = Outcome(Verdict.NOT_TRIED, view.meta.revision)
-    return [outcome or not_tried for outcome in known]
+def _undecided(parts: Iterable[_Part]) -> list[_Part]:
+    """Returns the names without a result. Names that depend on each other all start again."""
+    left = []
+    for part in parts:
+        if all(part.results):
+            continue
+        if not part.is_divisible:
+            part.record([None] * len(part.places))
+        numbers = [at for at, place in enumerate(part.places) if part.results[place] is None]
+        left.append(part.only(numbers))
+    return left

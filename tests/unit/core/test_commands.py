@@ -19,6 +19,7 @@ from namestore.core.commands import (
     IndexNames,
     Judgement,
     MalformedCommand,
+    Mode,
     PutNamespace,
     Register,
     Release,
@@ -52,8 +53,8 @@ def test_a_register_is_made_of_rows() -> None:
     ]
     command = register(many)
     assert list(rows(decode_command(encode_command(command)))) == many  # type: ignore[arg-type]
-    assert register([many[1]]) == Register(("user:b",), False, (b"2",), ("bob",))
-    shared = Register(("a:a", "a:b"), False, (b"1", b"2"), ("ann",), (b"p",))
+    assert register([many[1]]) == Register(("user:b",), Mode.INDEPENDENT, (b"2",), ("bob",))
+    shared = Register(("a:a", "a:b"), Mode.INDEPENDENT, (b"1", b"2"), ("ann",), (b"p",))
     assert list(rows(shared)) == [
         Wanted("a:a", b"1", "ann", b"p"),
         Wanted("a:b", b"2", "ann", b"p"),

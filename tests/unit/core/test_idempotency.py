@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from namestore.core.commands import Command, Update, Wanted
+from namestore.core.commands import Command, Mode, Update, Wanted
 from namestore.core.idempotency import SCAN_MIN, asked_by, asked_by_command
 from tests.support.registry_driver import RegistryDriver, register, register_each, release
 
@@ -33,13 +33,13 @@ def verdict(registry: RegistryDriver, command: Command) -> str:
 
 
 @pytest.mark.parametrize("count", (1, 2, SCAN_MIN, 300))
-@pytest.mark.parametrize("all_or_nothing", (False, True))
+@pytest.mark.parametrize("mode", (Mode.INDEPENDENT, Mode.ALL_OR_NOTHING))
 def test_a_batch_that_comes_again_takes_no_name_that_was_given_back(
-    registry: RegistryDriver, count: int, all_or_nothing: bool
+    registry: RegistryDriver, count: int, mode: Mode
 ) -> None:
     """Of few names and of many, when some are free and when all are: each gets its first answer."""
     names = [f"user:{number}" for number in range(count)]
-    batch = register_each("r", *names, all_or_nothing=all_or_nothing)
+    batch = register_each("r", *names, mode=mode)
     first = registry.decide(batch)
     for given_back in ({0, count - 1}, range(1, count - 1)):
         for place in given_back:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from namestore.core import keys
 from namestore.core.integrity import KINDS, check
-from namestore.core.values import decode_record, encode_record
+from namestore.core.values import decode_record, encode
 from namestore.errors import InvariantViolation
 from tests.golden.test_core_bytes import life
 
@@ -46,8 +46,8 @@ def test_rows_that_no_command_writes_are_found() -> None:
     key = keys.name_key("post:c")
     record = decode_record(whole[key])
     for wrong, finding in (
-        ({key: encode_record(replace(record, name="post:z"))}, "under another name"),
-        ({key: encode_record(replace(record, mod_revision=10**6))}, "impossible revision"),
+        ({key: encode(replace(record, name="post:z"))}, "under another name"),
+        ({key: encode(replace(record, mod_revision=10**6))}, "impossible revision"),
         ({key: b"\xc1"}, "cannot be read"),
         ({b"c": b"the members of a cluster"}, "no known kind"),
     ):

@@ -51,7 +51,7 @@ def test_keys_are_what_no_two_names_may_share(
 ) -> None:
     """None, the squeezed label, or skeletons: of what is compared and of what is shown."""
     judged = _judged(Judge(Policy(profile=Profile.USERNAME, **values)), "Adam-1")
-    assert judged.keys == keys
+    assert judged.keys == tuple(sorted(keys))
 
 
 @pytest.mark.parametrize(

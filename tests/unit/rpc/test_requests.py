@@ -9,6 +9,7 @@ from google.protobuf.duration_pb2 import Duration
 
 from namestore.core.commands import (
     PAYLOAD_BYTES_MAX,
+    Mode,
     Register,
     Release,
     encode_command,
@@ -94,7 +95,7 @@ def test_a_batch_is_one_command(mode: pb.RegisterManyRequest.Mode.ValueType) -> 
     """Each request gets an id of its own; together they depend on that of the first."""
     command = requests.register_many_command(many("user:a", "mail:a", mode=mode))
     first, second = command.request_ids
-    assert command == Register(("user:a", "mail:a"), mode == ALL, (first, second), ("", ""))
+    assert command == Register(("user:a", "mail:a"), Mode(mode), (first, second), ("", ""))
     assert (second == member_ids(first, 2)[1]) == (mode == ALL)
 
 
@@ -107,7 +108,7 @@ def test_names_mean_what_their_requests_would_mean(names: tuple[str, ...], mode:
     command = requests.register_many_command(request)
     other = requests.register_many_command(spelled)
     assert list(rows(command)) == list(rows(other))
-    assert command.all_or_nothing == other.all_or_nothing == (mode == ALL)
+    assert command.mode.name == other.mode.name == pb.RegisterManyRequest.Mode.Name(mode)
     assert command.request_ids[1] == b"r" * 16 + b"\0\1"
 
 
@@ -230,9 +231,8 @@ def test_columns_are_bounded() -> None:
 @pytest.mark.parametrize(
     "fields",
     (
-        {"names": ["user:a", "user:\u00e9"]},
         {"names": ["user:a", "user:b\nuser:c"]},
-        {"names": ["user:a\nuser:b", "user:c"]},
+        {"names": ["user:a", "user:b\n"]},
         {"names": ["user:a", ""]},
         {"owners": ["ann", "x" * (OWNER_BYTES_MAX + 1)]},
         {"payloads": [b"", b"x" * (PAYLOAD_BYTES_MAX + 1)]},
@@ -242,7 +242,16 @@ def test_columns_are_bounded() -> None:
 )
 def test_columns_with_an_unusual_value_become_items(fields: dict[str, Any]) -> None:
     """A line end in a name, too, which is not taken for the end of one."""
-    assert requests.register_columns(registers(**fields)) is None
+    command, others = requests.register_columns(registers(**fields))
+    assert command is not None
+    assert (command.names, others) == (("user:a",), [1])
+
+
+def test_names_that_are_not_ascii_stay_in_their_column() -> None:
+    """They are converted to NFC, and keep the caller's spelling."""
+    command, others = requests.register_columns(registers(names=["user:a", "user:e\u0301"]))
+    assert command is not None
+    assert (command.names[1], command.written[1], others) == ("user:\u00e9", "user:e\u0301", [])
 
 
 def test_columns_mean_the_same_as_items() -> None:
@@ -256,12 +265,12 @@ def test_columns_mean_the_same_as_items() -> None:
     requests.check_columns(request)
     (item,) = requests.item_calls(request)
     assert (item.its_id, item.kind, item.request) == (9, "release", first.release)
-    (lookup,) = requests.lookup_calls(request.lookups)
+    (lookup,) = requests.lookup_calls(request.lookups, [0])
     assert lookup.request == pb.LookupRequest(name="user:c", consistency=pb.STALE)
-    calls = requests.register_calls(request.registers)
+    calls = requests.register_calls(request.registers, [0, 1])
     assert requests.calls_in(request) == 2 + len(calls) == 4
     assert [call.timeout_ms for call in calls] == [70, 70]
     singly = [next(rows(requests.register_command(call.request))) for call in calls]
-    command = requests.register_columns(request.registers)
+    command, _ = requests.register_columns(request.registers)
     assert command is not None
     assert list(rows(command)) == singly

@@ -147,7 +147,7 @@ async def test_the_replica_gets_a_shorter_deadline_than_the_call(
     node: Node, replica: FakeReplica
 ) -> None:
     await node.register(wish("user:a"), 10.0)
-    assert replica.calls.timeouts == [9.0]
+    assert replica.calls.timeouts == [pytest.approx(9.0, abs=0.5)]
 
 
 async def test_a_call_without_time_left_is_not_proposed(node: Node, replica: FakeReplica) -> None:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from datetime import timedelta
 from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
 
 from namestore import errors
+from namestore.client.values import NameRecord, granted_from
 from namestore.core.commands import PutNamespace
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import encode_policy
@@ -30,6 +32,7 @@ class Caller:
     Attributes:
         answers: To calls that have one each.
         granted: Revisions of registers that came in columns.
+        records: The records of those registers.
         found: Create revisions of names that were looked up in columns.
         reads: It reads what is sent.
     """
@@ -38,6 +41,7 @@ class Caller:
         self.node = node_with(replica)
         self.answers: dict[int, pb.SessionResponse.Answer] = {}
         self.granted: dict[int, int] = {}
+        self.records: dict[int, NameRecord] = {}
         self.found: dict[int, int] = {}
         self.reads = asyncio.Event()
         self.reads.set()
@@ -64,6 +68,8 @@ class Caller:
             self.granted |= {
                 its_id: run.granted.first_revision + n for n, its_id in enumerate(run.ids)
             }
+            results = granted_from([("", "", b"", b"")] * len(run.ids), run.granted)
+            self.records |= zip(run.ids, (each.record for each in results), strict=True)
         for held in response.holders:
             new += held.ids
             self.found |= dict(zip(held.ids, held.create_revisions, strict=True))
@@ -110,11 +116,10 @@ async def test_each_register_has_its_own_request_id_and_ttl(caller: Caller) -> N
     await caller.heard(1, 2)
     caller.say(registers=registers({3: "user:b"}, request_ids=[b"request 2"], ttls_ms=[1500]))
     await caller.heard(3)
-    assert not caller.answers[1].register.record.HasField("expire_time")
-    first, again = caller.answers[2].register, caller.answers[3].register
-    assert (first.registered, first) == (True, again)
-    times = first.record.create_time, first.record.expire_time
-    assert [time.ToMilliseconds() - times[0].ToMilliseconds() for time in times] == [0, 1500]
+    permanent, first, again = (caller.records[its_id] for its_id in (1, 2, 3))
+    assert permanent.expire_time is None
+    assert first == again
+    assert first.expire_time == first.create_time + timedelta(seconds=1.5)
 
 
 async def test_lookups_in_columns_share_a_barrier(caller: Caller, replica: FakeReplica) -> None:
@@ -138,9 +143,8 @@ async def test_an_error_concerns_one_call_only(caller: Caller) -> None:
         lookups=Lookups(ids=(7, 8), names=("user:x", "nonsense")),
     )
     await caller.heard(*range(1, 9))
-    assert caller.answers[1].register.registered
-    assert caller.answers[3].register.registered
-    assert not caller.answers[7].lookup.found
+    assert caller.granted == {1: 1, 3: 2}
+    assert caller.found == {7: 0}
     kinds = {its_id: type(caller.error(its_id)) for its_id in (2, 4, 5, 8)}
     assert kinds == {
         2: errors.InvalidName,
@@ -171,7 +175,7 @@ async def test_calls_under_a_policy_are_checked(caller: Caller, replica: FakeRep
     replica.registry.decide(PutNamespace(b"policy", "user", policy, 0))
     caller.say(registers=registers({1: "user:Ann", 2: "user:admin", 3: "post:Any"}))
     await caller.heard(1, 2, 3)
-    assert caller.answers[1].register.record.name == "user:ann"
+    assert [caller.records[its_id].name for its_id in (1, 3)] == ["user:ann", "post:Any"]
     assert caller.answers[2].register.refusal == pb.RESERVED_WORD
 
 

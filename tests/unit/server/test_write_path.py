@@ -12,14 +12,17 @@ from namestore import errors
 from namestore.core.commands import (
     IndexNames,
     Judgement,
+    Mode,
     PutNamespace,
     Register,
     decode_command,
+    names_asked,
 )
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import Verdict, encode_policy
 from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
+from tests.support.eventually import until
 from tests.support.replica import FakeReplica
 
 WAIT = 30.0
@@ -70,7 +73,7 @@ async def test_without_a_policy_nothing_is_judged(node: Node, replica: FakeRepli
     await node.register(wish("user:Admin", request_id=b"r"), WAIT)
     assert (len(replica.calls.proposals), replica.calls.barriers) == (1, 0)
     command = decode_command(replica.calls.proposals[0][0])
-    assert command == Register(("user:Admin",), False, (b"r",), ("ann",))
+    assert command == Register(("user:Admin",), Mode.INDEPENDENT, (b"r",), ("ann",))
 
 
 async def test_a_name_is_stored_as_the_policy_spells_it(node: Node, replica: FakeReplica) -> None:
@@ -195,7 +198,9 @@ async def test_a_policy_that_comes_between_the_look_and_the_log_takes_no_other_n
 
     def late() -> None:
         second = govern(replica, Policy(), version, "user:ann")
-        both = Register(("user:ANN",), False, (b"q",), ("ann",), judgements=((Judgement(second),),))
+        both = Register(
+            ("user:ANN",), Mode.INDEPENDENT, (b"q",), ("ann",), judgements=((Judgement(second),),)
+        )
         assert replica.registry.decide(both)[0].verdict is Verdict.GRANTED
 
     replica.before = late
@@ -241,13 +246,98 @@ async def together(node: Node, *names: str) -> list[Any]:
     return await asyncio.gather(*calls, return_exceptions=True)
 
 
-async def test_calls_of_one_turn_share_a_proposal(node: Node, replica: FakeReplica) -> None:
-    """Of bounded size, in their order; a call with much less time goes by itself."""
+async def test_registers_that_wait_together_join_one_command(
+    node: Node, replica: FakeReplica
+) -> None:
+    """Its size is bounded. A call with a much shorter timeout gets a command of its own."""
     names = [f"user:{number}" for number in range(600)]
     hasty = asyncio.ensure_future(node.register(wish("user:0"), 1.0))
     assert all(answer.registered for answer in await together(node, *names[1:]))
     assert (await hasty).registered
-    assert sorted(map(len, replica.calls.proposals)) == [1, 99, 250, 250]
+    sizes = [names_asked(command) for (command,) in replica.calls.proposals]
+    assert sorted(sizes) == [1, 99, 250, 250]
+
+
+async def test_registers_of_consecutive_turns_join_one_command(
+    node: Node, replica: FakeReplica
+) -> None:
+    """gRPC accepts one call in each turn. Each caller gets its own result."""
+    await node.register(wish("user:old"), WAIT)
+    release = asyncio.create_task(
+        node.release(pb.ReleaseRequest(name="user:old", owner="ann"), WAIT)
+    )
+    calls = []
+    for number in range(20):
+        calls.append(asyncio.create_task(node.register(wish(f"user:{number % 19}"), WAIT)))
+        await asyncio.sleep(0)
+    answers = await asyncio.gather(*calls)
+    assert [answer.record.name for answer in answers] == [f"user:{n % 19}" for n in range(20)]
+    assert [answer.registered for answer in answers] == [True] * 19 + [False]
+    assert (await release).released
+    assert [list(map(names_asked, each)) for each in replica.calls.proposals] == [[1], [20, 1]]
+
+
+async def test_a_batch_stays_one_command_whatever_its_names(
+    node: Node, replica: FakeReplica
+) -> None:
+    """Only taken, invalid and reserved names need an answer of their own."""
+    govern(replica, USERNAME)
+    await node.register(wish("user:taken"), WAIT)
+    labels = ["Ann", "taken", "admin", "Zo\u00eb", "two words", "bob", "ANN", "b0b"]
+    batch = pb.RegisterManyRequest(names=[f"user:{each}" for each in labels], short_answer=True)
+    answer = await node.register_many(batch, WAIT)
+    assert [list(map(names_asked, each)) for each in replica.calls.proposals] == [[1], [6]]
+    assert answer.granted.names == ["user:ann", "user:zo\u00eb", "user:bob", "user:b0b"]
+    refusals = dict(zip(answer.places, (each.refusal for each in answer.results), strict=True))
+    assert refusals == {1: pb.TAKEN, 2: pb.RESERVED_WORD, 4: pb.INVALID_BY_POLICY, 6: pb.TAKEN}
+
+
+async def test_the_barrier_for_a_refusal_does_not_wait_for_the_proposal(
+    node: Node, replica: FakeReplica
+) -> None:
+    """Otherwise a reserved word would cost all names of its batch a second round trip."""
+    govern(replica, USERNAME)
+    replica.switches.drop_answers = True
+    call = asyncio.create_task(together(node, "user:ann", "user:admin"))
+    await until(lambda: replica.calls.barriers == 1)
+    assert len(replica.calls.proposals) == 1
+    call.cancel()
+
+
+def candidates(*labels: str) -> pb.RegisterManyRequest:
+    names = [f"user:{label}" for label in labels]
+    return pb.RegisterManyRequest(
+        names=names, request_id=b"first", mode=pb.RegisterManyRequest.FIRST
+    )
+
+
+async def test_only_the_first_available_name_is_granted(node: Node, replica: FakeReplica) -> None:
+    """A retry gets the same answer, even if an earlier name is free by then."""
+    govern(replica, USERNAME)
+    await node.register(wish("user:a"), WAIT)
+    request = candidates("admin", "a", "b", "c")
+    answer = await node.register_many(request, WAIT)
+    results = [(each.registered, each.refusal) for each in answer.results]
+    assert results == [(False, pb.RESERVED_WORD), (False, pb.TAKEN), (True, 0), (False, 0)]
+    await node.release(pb.ReleaseRequest(name="user:a", owner="ann"), WAIT)
+    again = await node.register_many(request, WAIT)
+    assert [(each.registered, each.refusal) for each in again.results] == results
+    assert replica.registry.names() == {"user:b"}
+
+
+@pytest.mark.parametrize(("before", "after"), ((("a",), ("b",)), (("b",), ("a",))))
+async def test_a_retry_under_another_policy_is_not_granted_a_second_name(
+    node: Node, replica: FakeReplica, before: tuple[str], after: tuple[str]
+) -> None:
+    """The two attempts propose no name in common."""
+    version = govern(replica, Policy(reserved=before))
+    first = await node.register_many(candidates("a", "b"), WAIT)
+    govern(replica, Policy(reserved=after), version, f"user:{after[0]}")
+    again = await node.register_many(candidates("a", "b"), WAIT)
+    assert [each.registered for each in again.results] == [
+        each.registered for each in first.results
+    ]
+    assert replica.registry.names() == {f"user:{after[0]}"}
 
 
 async def test_what_was_decided_is_never_called_not_applied(
