@@ -79,7 +79,8 @@ groups:
 
       - alert: NamestoreBackupOld
         expr: time() - max by (job) (namestore_backup_last_success_timestamp_seconds) > 3600
+        for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: Changes of the last {{ $value | humanizeDuration }} are not in the backup
+          summary: The backup has not succeeded for an hour, or not since the nodes started
           description: The log of the leader says why.

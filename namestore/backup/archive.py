@@ -142,8 +142,8 @@ class Base:
 class Archive:
     """The archive of one cluster.
 
-    Every method raises `Unavailable` if the store cannot be used now, and `DiskDamaged` if the
-    content of an object is invalid.
+    Every method raises `Unavailable` if the store cannot be used now, `ConfigError` if it refuses
+    access, and `DiskDamaged` if the content of an object is invalid.
 
     Args:
         store: The object store, which may contain archives of several clusters.

@@ -81,7 +81,13 @@ def list_backups(session: Session, url: str | None) -> int:
 
     Every moment after a state can be restored as well, up to the end of the log.
     """
-    for moment, is_state, cluster_id in found(_place(session, url)):
+    place = _place(session, url)
+    if not (moments := found(place)):
+        raise ConfigError(
+            f"{place}: there is no backup to restore. If the cluster has names, the log of its "
+            "leader says why"
+        )
+    for moment, is_state, cluster_id in moments:
         time, revision = time_text(time_from_ms(moment.time_ms)), moment.revision
         kind = "state" if is_state else "end of the log"
         session.result(
@@ -185,7 +191,13 @@ def restore_backup(session: Session, url: str, until: str | None, key_file: Path
 
 
 def _place(session: Session, url: str | None) -> str:
-    """Returns the location of the backups: the argument, or else the one in the configuration."""
+    """Returns the location of the backups: the argument, or else the one in the configuration.
+
+    Raises:
+        NotInstalled: The packages for backups are missing.
+    """
+    from namestore import needs_server  # noqa: F401
+
     if url is not None:
         return url
     session.select_registry()

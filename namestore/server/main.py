@@ -135,7 +135,11 @@ class _Program(SafeCommand):
     is_flag=True,
     help="With --wipe-and-rejoin and --recover-alone: do not ask for confirmation.",
 )
-@click.option("--check-config", is_flag=True, help="Check the configuration and exit.")
+@click.option(
+    "--check-config",
+    is_flag=True,
+    help="Check the configuration, try the store for backups, and exit.",
+)
 @click.option("--log-level", type=click.Choice(logs.LOG_LEVELS), default="info", show_default=True)
 @click.option(
     "--log-format", type=click.Choice(["text", "json"]), default="text", show_default=True
@@ -199,7 +203,7 @@ def main(
 
 
 def _checked(config: ClusterConfig, node_id: str) -> str:
-    """Checks whether the node can start, without changing anything. Returns a confirmation.
+    """Checks whether the node can start, without changing its data. Returns a confirmation.
 
     Raises:
         ConfigError: A certificate, an address or the location of backups cannot be used.
@@ -215,7 +219,9 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
     for warning in CertificateWarnings(config, node_id, time.time).warnings():
         tell(f"warning: {warning}")
     if config.backup is not None:  # at start, that is only a warning
-        ObjectStore.open(config.backup.to, create=True)
+        store = ObjectStore.open(config.backup.to, create=True)
+        if warning := asyncio.run(store.check()):
+            tell(f"warning: {warning}")
     try:
         check_usable(node.data_dir, config.name, node_id)
         check_restored(node.data_dir)

@@ -1,9 +1,10 @@
-"""`namestore-cli backup` with a folder, and with an S3 that is not Amazon's."""
+"""`namestore-cli backup` with a folder and with two S3 servers."""
 
 from __future__ import annotations
 
 import asyncio
 import json
+import shutil
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
@@ -32,20 +33,22 @@ def run(registry: Path, *arguments: str) -> tuple[int, list[dict[str, object]]]:
     return result.exit_code, [json.loads(line) for line in result.stdout.splitlines()]
 
 
-@pytest.fixture
-def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    """The address of an empty bucket."""
-    with s3_server() as environment:
+@pytest.fixture(
+    params=("folder", *(pytest.param(each, marks=pytest.mark.slow) for each in ("moto", "minio")))
+)
+def url(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[str]:
+    """The address of an empty folder or bucket."""
+    if request.param == "folder":
+        yield (tmp_path / "backups").as_uri()
+        return
+    if request.param == "minio" and not shutil.which("minio"):
+        pytest.skip("needs minio")
+    with s3_server(request.param) as environment:
         for name, value in environment.items():
             monkeypatch.setenv(name, value)
         yield "s3://bucket/backups"
-
-
-@pytest.fixture(params=("folder", pytest.param("s3", marks=pytest.mark.slow)))
-def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    if request.param == "folder":
-        return (tmp_path / "backups").as_uri()
-    return str(request.getfixturevalue("s3"))
 
 
 def use(names: NameStore) -> None:
@@ -74,6 +77,8 @@ def test_backups_are_created_listed_and_verified(url: str, tmp_path: Path) -> No
         )
     code, (verified,) = run(registry, "verify", url)
     assert (code, verified["names"], verified["revision"]) == (0, 1, 3)
+    code, (restored,) = run(tmp_path / "new", "restore", url)
+    assert (code, restored["names"]) == (0, 1)
 
 
 def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None:

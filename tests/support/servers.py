@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
-from http.client import HTTPConnection
+from contextlib import closing, contextmanager, suppress
 from itertools import cycle
 from pathlib import Path
+from subprocess import DEVNULL
+from typing import Literal
 
+import boto3
 import grpc
+from botocore.config import Config
+from botocore.exceptions import BotoCoreError, ClientError
 
 from namestore.localcluster.process import free_ports
 from tests.support.eventually import eventually
@@ -94,30 +100,45 @@ def example_config(directory: Path) -> Path:
 
 
 @contextmanager
-def s3_server() -> Iterator[dict[str, str]]:
+def s3_server(program: Literal["moto", "minio"] = "moto") -> Iterator[dict[str, str]]:
     """Runs an S3 server. Yields the environment in which s3://bucket is an empty bucket."""
     (port,) = free_ports(1)
+    endpoint, key, secret = f"http://127.0.0.1:{port}", "access-key", "secret-key"
+    config = Config(retries={"total_max_attempts": 1})
+    client = boto3.client(
+        "s3",
+        "us-east-1",
+        endpoint_url=endpoint,
+        aws_access_key_id=key,
+        aws_secret_access_key=secret,
+        config=config,
+    )
 
     def made() -> bool:
-        connection = HTTPConnection("127.0.0.1", port, timeout=5)
-        try:
-            connection.request("PUT", "/bucket")
-            return connection.getresponse().status == 200
-        except OSError:
-            return False
-        finally:
-            connection.close()
+        with suppress(BotoCoreError, ClientError):
+            return bool(client.create_bucket(Bucket="bucket"))
+        return False
 
-    command = [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(port)]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
-        try:
-            eventually(made, "the bucket")
-            yield {
-                "AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}",
-                "AWS_ALLOW_HTTP": "true",
-                "AWS_ACCESS_KEY_ID": "key",
-                "AWS_SECRET_ACCESS_KEY": "secret",
-                "AWS_REGION": "us-east-1",
-            }
-        finally:
-            server.kill()
+    with tempfile.TemporaryDirectory() as folder, closing(client):
+        command = {
+            "moto": [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(port)],
+            "minio": ["minio", "server", "--address", f"127.0.0.1:{port}", f"{folder}/data"],
+        }[program]
+        settings = os.environ | {
+            "HOME": folder,
+            "MINIO_ROOT_USER": key,
+            "MINIO_ROOT_PASSWORD": secret,
+            "MINIO_BROWSER": "off",
+            "MINIO_UPDATE": "off",
+        }
+        with subprocess.Popen(command, env=settings, stdout=DEVNULL, stderr=DEVNULL) as server:
+            try:
+                eventually(made, "the bucket")
+                yield {
+                    "AWS_ENDPOINT_URL": endpoint,
+                    "AWS_ACCESS_KEY_ID": key,
+                    "AWS_SECRET_ACCESS_KEY": secret,
+                    "AWS_REGION": "us-east-1",
+                }
+            finally:
+                server.kill()

@@ -30,6 +30,11 @@ for name in (
         assert "pip install 'namestore[server]'" in str(error)
     else:
         raise AssertionError(name)
+from click.testing import CliRunner
+for command in ("create", "list", "verify", "restore"):
+    words = "--data-dir", "unused", "backup", command, "file:///unused"
+    result = CliRunner().invoke(namestore.cli.main.cli, words)
+    assert (result.exit_code, "namestore[server]" in result.output) == (2, True), result.output
 """
 EMBEDDED = """
 import sys

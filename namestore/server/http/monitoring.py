@@ -72,7 +72,7 @@ METRICS = {
     "namestore_certificate_expiry_timestamp_seconds{file}": "When a certificate of this node "
     "expires.",
     "namestore_backup_last_success_timestamp_seconds": "The continuous backup contains all changes "
-    "before this time. Use the maximum of all nodes.",
+    "before this time; 0 until the first success. Use the maximum of all nodes.",
     "namestore_raft_is_leader": "1 if this node is the leader.",
     "namestore_raft_has_leader": "1 if this node knows a leader.",
     "namestore_raft_has_quorum": "1 if this node is connected to a majority.",
@@ -95,7 +95,7 @@ class Metrics:
 
     Args:
         node: The node to observe.
-        config: Contains the paths of the certificates.
+        config: Contains the paths of the certificates, and says whether there is a backup.
         limits: The limits of each caller, which count refused calls.
         callers: The known callers. None: anyone may call.
     """
@@ -110,6 +110,7 @@ class Metrics:
         self._node = node
         self._limits = limits
         self._callers = callers
+        self._has_backup = config.backup is not None
         shown = [each.certificate for each in (config.callers, config.tls) if each is not None]
         self._certificates = dict.fromkeys(shown)
         self._engine: EngineStatus | None = None
@@ -167,7 +168,7 @@ class Metrics:
 
     def _of_node(self, status: cluster_pb2.StatusResponse) -> dict[str, _Values]:
         free_bytes = self._node.disk.free_bytes
-        archived_at = self._node.backup_status.succeeded_at
+        archived_at = self._node.backup_status.succeeded_at or 0
         return {
             "namestore_info": {(status.node_id, status.cluster_name, status.version): 1},
             "namestore_serving": not status.not_serving,
@@ -175,9 +176,9 @@ class Metrics:
             "namestore_revision": status.revision,
             "namestore_watchers": status.watchers,
             "namestore_disk_free_bytes": {} if free_bytes is None else free_bytes,
-            "namestore_backup_last_success_timestamp_seconds": {}
-            if archived_at is None
-            else archived_at,
+            "namestore_backup_last_success_timestamp_seconds": archived_at
+            if self._has_backup
+            else {},
             "namestore_certificate_expiry_timestamp_seconds": {
                 (str(file),): when
                 for file in self._certificates
