@@ -261,7 +261,7 @@ class Admin:
             change.deadline = max(change.deadline, deadline)
             change.waiting.append(done)
         elif raft.commit_index < raft.first_of_term or raft.transfer_to is not None:
-            done(NoLeader(f"{raft.node_id} is gaining or losing leadership; retry"))
+            done(NoLeader(f"{raft.node_id} is in the middle of a change of leadership; retry"))
         elif known_index < raft.memberships.newest_index <= raft.commit_index:
             # The requesting node did not know that change yet. A late removal, for example, could
             # remove a member that has been added again.
@@ -318,7 +318,7 @@ class Admin:
         change = self._change
         if change is not None and change.newcomer and request == Remove(change.newcomer):
             # An operator may remove a new member again if it does not catch up.
-            self._end_change(OutcomeUnknown(f"{change.newcomer} is removed instead"))
+            self._end_change(OutcomeUnknown(f"another request removes {change.newcomer}"))
         return self._change is None and (
             self._raft.memberships.newest_index <= self._raft.commit_index
         )
@@ -358,8 +358,8 @@ class Admin:
             left = ", ".join(sorted(remaining.voters))
             done(
                 NoQuorum(
-                    f"without {node_id}, {left} have no majority that is connected and up to date; "
-                    "start the others first, and let them catch up"
+                    f"without {node_id}, too few of the voters {left} are connected and up to "
+                    "date; start them and let them catch up first"
                 )
             )
         elif node_id == raft.node_id:

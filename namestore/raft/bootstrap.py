@@ -82,12 +82,12 @@ def reason_to_refuse(
     if membership.cluster_id and peer.cluster_id and membership.cluster_id != peer.cluster_id:
         return (
             f"{peer.node_id} belongs to cluster {peer.cluster_id}, "
-            f"this node to {membership.cluster_id}"
+            f"but this node belongs to {membership.cluster_id}"
         )
     if membership.format and not peer.format_min <= membership.format <= peer.format_max:
         return (
-            f"{peer.node_id} reads formats {peer.format_min} to {peer.format_max}, and this "
-            f"cluster writes {membership.format}; start it with the release that the others have"
+            f"{peer.node_id} reads formats {peer.format_min} to {peer.format_max}, but this "
+            f"cluster writes {membership.format}; start it with the same release as the others"
         )
     member = membership.get(peer.node_id)
     if outsider or member is None or member.incarnation in ("", peer.incarnation):
@@ -95,10 +95,9 @@ def reason_to_refuse(
     if membership.cluster_id == peer.cluster_id and peer.membership_index > known_index:
         return None
     return (
-        f"{peer.node_id} has a data directory that this cluster does not know: it lost its disk, "
-        "or was given another one. It could have voted before, so it may not come back under this "
-        "id as it is: start it on the data directory that it had last, no copy of it, or replace "
-        "the member with "
+        f"{peer.node_id} has a data directory that this cluster does not know: its disk was lost "
+        "or replaced. It may have voted before, so it cannot take part. Start it on its previous "
+        "data directory (not on a copy), or replace the member with "
         f"namestore-server --config CONFIG --node {peer.node_id} --wipe-and-rejoin"
     )
 
@@ -143,20 +142,20 @@ class JoinDiagnostics:
         greetings = {other: greeting_of(other) for other in others}
         running = [other for other, hello in greetings.items() if hello and not hello.fresh]
         if running:
-            return f"waiting to be added: this node is new, and the cluster runs; run {self._add()}"
+            return f"waiting to be added: this node is new to a running cluster; run {self._add()}"
         founders = founders_in(self.initial)
         differ = [
             other for other, hello in greetings.items() if hello and hello.founders != founders
         ]
         if differ:
             return (
-                f"the configuration of {', '.join(differ)} names other nodes than that of this "
-                "one: make the files equal, and start those nodes again"
+                f"the configuration of {', '.join(differ)} lists different nodes than this "
+                "node's; make the lists equal, and restart those nodes"
             )
         missing = [other for other, hello in greetings.items() if hello is None]
         if missing and not self.refusals:  # the reasons for refusals already say what to do
             return (
-                "waiting for the others: a new cluster begins once all nodes of its file are "
+                "waiting for the others: a new cluster starts once all configured nodes are "
                 f"connected; missing: {', '.join(missing)}"
             )
         return "" if missing else self.waits
@@ -165,7 +164,7 @@ class JoinDiagnostics:
         node_id = self.own.node_id
         if self.membership.get(node_id) is None:
             return (
-                f"waiting to be added: {node_id} is not a member, or not any more; stop it, or "
+                f"waiting to be added: {node_id} is not a member of the cluster; stop it, or "
                 f"run {self._add()}"
             )
         if not self.counts:

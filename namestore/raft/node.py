@@ -651,7 +651,7 @@ def _fail(error: DiskDamaged | DiskFailed) -> None:
 
 def _members(answer: AdminAnswer) -> tuple[MemberInfo, ...] | NamestoreError:
     if isinstance(answer, str):
-        return InvariantViolation("a request about members was answered with a leader")
+        return InvariantViolation("a membership request returned a node id instead of the members")
     return member_infos(answer) if isinstance(answer, Membership) else answer
 
 
@@ -740,7 +740,7 @@ class RaftEngine(NodeCalls):
     def add_member(self, member: MemberInfo, timeout: float, done: MembersDone) -> None:
         """See `RaftControls.add_member`."""
         if isinstance(self._transport, SingleNodeTransport):
-            reason = "a node started by itself stays so; begin with a cluster.toml instead"
+            reason = "a node started with --dev cannot add members; use a cluster.toml"
             done(InvalidRequest(reason, field="member"))
             return
         super().add_member(member, timeout, done)
@@ -771,8 +771,8 @@ class RaftEngine(NodeCalls):
                 self._stopping.set()
                 self._on_fatal(
                     MemberRemoved(
-                        f"node {self._node.id} was removed from cluster {self._config.name}, and "
-                        "stops; its data stays. To have it back, start it and add it again"
+                        f"node {self._node.id} was removed from cluster {self._config.name} and "
+                        "stops. Its data is kept. To use it again, start it and add it as a member"
                     )
                 )
         except Exception as error:  # noqa: BLE001  the process must stop after any error

@@ -676,7 +676,7 @@ class Raft:
             if message.index > self.log.last_index:
                 raise InvariantViolation(
                     f"{peer} acknowledged entry {message.index}, "
-                    f"and this leader's log ends at {self.log.last_index}"
+                    f"but this leader's log ends at {self.log.last_index}"
                 )
             progress.acknowledged(message.index)
             return
@@ -744,7 +744,7 @@ class Raft:
     def follow(self, leader_id: str, term: int) -> None:
         """Accepts a leader of this term or a newer one."""
         if self.is_leader and term == self.term:
-            raise InvariantViolation(f"{leader_id} leads in term {term}, and so does this node")
+            raise InvariantViolation(f"{leader_id} and this node both lead in term {term}")
         if term > self.term or self.leader_id != leader_id:  # a candidate's leader_id is None
             self.become_follower(term, leader_id)
         self.heard_leader_at = self.now
@@ -759,7 +759,7 @@ class Raft:
             if ours is not None and ours != term:
                 raise InvariantViolation(
                     f"entry {index} is committed here with term {ours}, "
-                    f"and the leader has it with term {term}"
+                    f"but the leader has it with term {term}"
                 )
 
     def _reject(self, peer: str, message: AppendEntries) -> None:
@@ -798,7 +798,7 @@ class Raft:
     def _truncate(self, index: int) -> None:
         if index <= self.commit_index:
             raise InvariantViolation(
-                f"the leader conflicts with entry {index}, and {self.commit_index} is committed"
+                f"the leader conflicts with entry {index}, which is committed on this node"
             )
         self.log.truncate_from(index)
         if self.memberships.truncate(index):
@@ -947,8 +947,8 @@ class Raft:
         oldest, newest, _ = self.settings.identity.formats
         if membership.format and not oldest <= membership.format <= newest:
             raise StorageError(
-                f"the cluster writes format {membership.format}, and this release of namestore "
-                f"reads {oldest} to {newest}; start the node with the release that the others have"
+                f"the cluster writes format {membership.format}, but this release of namestore "
+                f"reads {oldest} to {newest}; start the node with the same release as the others"
             )
         self.memberships.add(index, membership)
         self._connect_peers()

@@ -285,7 +285,7 @@ class SnapshotSender:
         if peer in self._complained:
             offer.refused_by.add(peer)
             self._complained[peer] = self._clock() + _DAMAGED_PAUSE_S
-            _log.warning("snapshot.offer.refused", peer=peer, reason="its disk seems to be bad")
+            _log.warning("snapshot.offer.refused", peer=peer, reason="its disk may be faulty")
         else:
             self._complained[peer] = 0.0
             _log.warning("snapshot.offer.withdrawn", peer=peer, reason="checksum")
@@ -434,7 +434,7 @@ class SnapshotReceiver:
         meta = state.meta
         if (meta.applied_index, meta.applied_term) != (arrival.last_index, arrival.last_term):
             raise InvariantViolation(
-                f"a snapshot said to end at {arrival.last_index} ends at {meta.applied_index}"
+                f"a snapshot ends at {meta.applied_index}, but its offer says {arrival.last_index}"
             )
         # If the log has the snapshot's last entry, it keeps the entries after it.
         if log.term_at(arrival.last_index) != arrival.last_term:

@@ -357,7 +357,7 @@ def _identify(path: Path, cluster_name: str, node_id: str) -> _Identity:
             sync_directory(path)
             return identity
     elif (path / _LOG).exists() or (path / _STATE).exists():
-        raise damaged(file, "there is a log or a state, but nothing says whose they are")
+        raise damaged(file, "this file is missing, but a log or a state exists")
     return _create(path, _Identity(cluster_name, node_id, secrets.token_hex(8)))
 
 
@@ -428,7 +428,7 @@ def _refuse_foreign_files(path: Path) -> None:
     shown = ", ".join(sorted(names)[:_NAMES_SHOWN])
     more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
     raise StorageError(
-        f"{path}: not a namestore data directory, and not empty: it contains {shown}{more}. Name "
+        f"{path}: not a namestore data directory, and not empty: it contains {shown}{more}. Use "
         "an empty or a new directory",
         path=str(path),
     )

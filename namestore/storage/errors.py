@@ -13,7 +13,7 @@ from pathlib import Path
 from namestore.errors import DiskDamaged, DiskFailed, StorageError
 
 REMEDY = (
-    "If the disk itself is sound, rebuild this node from the rest of the cluster: "
+    "If the disk is not faulty, rebuild this node from the rest of the cluster: "
     "namestore-server --config CONFIG --node NODE --wipe-and-rejoin. If the node runs alone, "
     "move its data directory away, and start it with --restore"
 )
@@ -42,7 +42,7 @@ def older_format(path: Path) -> DiskDamaged:
     return DiskDamaged(
         f"{path}: written by a pre-release version of namestore, whose format this version does "
         "not read. Nothing was changed. To keep the names, export them with the version that wrote "
-        "them and import them into a new cluster; otherwise name an empty directory",
+        "them and import them into a new cluster; otherwise use an empty directory",
         path=str(path),
     )
 

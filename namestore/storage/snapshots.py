@@ -129,7 +129,9 @@ class Checkpoints:
         path = self._directory / f"{meta.applied_index}-{meta.applied_term}"
         with self._lock:
             if position < self._newest:
-                raise InvariantViolation(f"a snapshot at {position} after one at {self._newest}")
+                raise InvariantViolation(
+                    f"a snapshot at {position} cannot follow one at {self._newest}"
+                )
             checkpoint, holders = self._held.get(path, (None, 0))
             if checkpoint is None:
                 shutil.rmtree(path, ignore_errors=True)

@@ -419,7 +419,7 @@ class Generation:
 
 def _known_damage(directory: Path) -> str:
     found = rocksdb.noted_damage(directory)
-    return damaged(directory, f"damage was found here before: {found}").message if found else ""
+    return damaged(directory, f"an earlier run found damage: {found}").message if found else ""
 
 
 def _open_current(root: Path, limits: StateLimits) -> Generation:
@@ -427,7 +427,7 @@ def _open_current(root: Path, limits: StateLimits) -> Generation:
     current = root / _CURRENT
     try:
         if not current.exists():
-            raise damaged(current, "the state is gone, although this node has taken part")
+            raise damaged(current, "this file is missing, although the node has run before")
         number, installed_index = _decode_current(current, current.read_bytes())
         # The previous process may have died before it synced CURRENT's name. Make it durable before
         # the other generations are removed.
@@ -461,7 +461,7 @@ def _adopt(root: Path, files: Path, after: Generation, limits: StateLimits) -> G
         generation = Generation.open(directory, limits)
         if generation.meta.applied_index <= 0:
             generation.database.close()
-            raise damaged(directory, "the snapshot does not say at which entry it was taken")
+            raise damaged(directory, "the snapshot has no log position")
     except BaseException:
         shutil.rmtree(directory, ignore_errors=True)
         raise

@@ -273,7 +273,7 @@ class Wal:
     def mark(self) -> None:
         """See `LogStore.mark`."""
         segments = self._segments or self._refuse()
-        with self._failing("marking how far the log is durable"):
+        with self._failing("writing the high-water mark of the log"):
             segments.mark()
 
     def close(self) -> None:

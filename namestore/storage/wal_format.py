@@ -265,7 +265,7 @@ def decode_record(log_id: int, data: bytes, at: int) -> WalRecord:
         contents = zlib.crc32(data[offset : offset + ENTRY_HEAD_BYTES], contents)
         offset += ENTRY_HEAD_BYTES + len(command)
     if (offset, contents) != (end, head.contents):
-        raise BadRecord(f"record {head.sequence} does not hold the entries it was written with")
+        raise BadRecord(f"record {head.sequence} does not match the checksum of its entries")
     return WalRecord(head.sequence, head.checksum, head.previous, head.meta, offsets, end)
 
 
@@ -335,7 +335,9 @@ def verify_meta(meta: WalMeta) -> None:
             "committed"
         )
     if not 1 <= meta.first_index <= meta.last_index + 1:
-        raise BadRecord(f"the log cannot go from {meta.first_index} to {meta.last_index}")
+        raise BadRecord(
+            f"the range of entries from {meta.first_index} to {meta.last_index} is invalid"
+        )
 
 
 # -- entries ----------------------------------------------------------------------------------
@@ -348,7 +350,7 @@ def decode_entry(index: int, data: bytes, at: int, end: int) -> LogEntry:
         BadRecord: The data differs from what was written as entry `index`.
     """
     if end - at < ENTRY_HEAD_BYTES:
-        raise BadRecord(f"entry {index} is short of its header")
+        raise BadRecord(f"entry {index} has an incomplete header")
     checksum, size, term = _ENTRY_HEAD.unpack_from(data, at)
     begin = at + ENTRY_HEAD_BYTES
     command = data[begin : begin + size]
@@ -389,7 +391,7 @@ def decode_mark(data: bytes) -> tuple[int, int]:
     """
     sequence, log_id = max(_read_mark(data, place) for place in MARK_PLACES)
     if not sequence:
-        raise BadRecord("it does not say how far the log was durable")
+        raise BadRecord("both copies of the high-water mark are unreadable")
     return log_id, sequence
 
 

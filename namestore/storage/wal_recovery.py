@@ -130,7 +130,7 @@ class _Recovery:
     def run(self) -> RecoveredWal:
         segment_names = [name for name in self._files.names() if is_segment(name)]
         if not segment_names:
-            raise damaged(self._directory, "the log is gone, although this node has taken part")
+            raise damaged(self._directory, "the log is missing, although the node has run before")
         self._read_mark()
         for name in segment_names:
             self._read_segment(name, newest=name == segment_names[-1])
@@ -167,9 +167,7 @@ class _Recovery:
             self._log_id, self._marked = decode_mark(data)
             self._places = marked_places(data)
         except FileNotFoundError:
-            raise self._damaged(
-                MARK, "the file is gone that says how far the log was durable"
-            ) from None
+            raise self._damaged(MARK, "this file is missing") from None
         except BadRecord as error:
             raise self._damaged(MARK, str(error)) from error
 
@@ -239,7 +237,7 @@ class _Recovery:
             return
         self._segments.pop()
         if not self._segments:
-            raise self._damaged(newest.name, "it holds no complete record")
+            raise self._damaged(newest.name, "it contains no complete record")
         self._superfluous[newest.name] = 0
 
     def _forget_older(self) -> None:
@@ -264,7 +262,8 @@ class _Recovery:
                 expected = segment.end_index
         if expected <= self._meta.last_index:
             raise self._damaged(
-                last, f"entry {expected} is missing, and the log goes on to {self._meta.last_index}"
+                last,
+                f"entry {expected} is missing, but the log continues to {self._meta.last_index}",
             )
 
     def _damaged(self, name: str, finding: str) -> DiskDamaged:

@@ -37,7 +37,7 @@ def test_another_cluster_and_unreadable_formats_are_refused(stage: Stage) -> Non
     """Nodes of two clusters on one machine do not mix."""
     a = stage.station("n1")
     b, c = stage.station("n2", cluster_name="other"), stage.station("n3")
-    assert "cluster 'other' there, 'test' here" in refused(stage, a, b)
+    assert "'other', but 'n1' belongs to 'test'" in refused(stage, a, b)
     c.hello = structs.replace(c.hello, format_min=2, format_max=2)
     assert "formats 2 to 2" in refused(stage, a, c)
 
@@ -48,14 +48,14 @@ def test_a_wrong_node_behind_an_address_is_refused(stage: Stage) -> None:
     b.transport.set_address("n3", a.address)
     b.transport.addNode(Node("n3"))
     stage.until(lambda: "n3" in b.transport.refusals)
-    assert "node 'n1' answers where 'n3' was expected" in b.transport.refusals["n3"]
+    assert "node 'n1' answers at the address of 'n3'" in b.transport.refusals["n3"]
 
 
 def test_two_nodes_with_one_id_refuse_each_other(stage: Stage) -> None:
     """A copied configuration is noticed."""
     a, b = stage.station("n1"), stage.station("n2")
     b.hello = structs.replace(b.hello, node_id="n1")
-    assert "two nodes share it" in refused(stage, a, b)
+    assert "two nodes have the id" in refused(stage, a, b)
 
 
 def test_the_certificate_of_another_node_is_refused(stage: Stage, authority: Authority) -> None:

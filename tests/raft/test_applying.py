@@ -1,4 +1,4 @@
-"""Applying entries: who hears of it, what cannot be applied, and when a node serves again."""
+"""Applying entries: listeners, entries that cannot be applied, and catching up."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ def test_a_callback_that_raises_changes_nothing() -> None:
     (bytes((KIND_COMMANDS, ENTRY_VERSION + 1)) + b"\x90", b"\xff what a later version invents"),
     ids=("version", "kind"),
 )
-def test_what_cannot_be_applied_stops_the_node(command: bytes) -> None:
-    """An entry of an unknown kind or version is not skipped and not half applied: the node stops
-    before anything of it, and stands there again after a restart."""
+def test_an_entry_that_cannot_be_applied_stops_the_node(command: bytes) -> None:
+    """An entry of an unknown kind or version is neither skipped nor partly applied. The node stops
+    before it, and again after a restart."""
     cluster = led_by_a("a")
     log = cluster.disks["a"].log
     log.append([LogEntry(command, log.last_index + 1, log.term)])
@@ -63,7 +63,7 @@ def test_a_node_serves_once_it_has_applied_what_it_replays() -> None:
 @pytest.mark.parametrize(
     ("away_s", "restarts", "left"), ((0.3, False, 5), (10.0, False, 0), (0.3, True, 0))
 )
-def test_a_node_that_was_away_serves_once_little_is_left(
+def test_a_lagging_node_serves_once_it_has_almost_caught_up(
     away_s: float, restarts: bool, left: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A few entries can contain thousands of names. So a node that lagged for more than a second,
@@ -107,8 +107,8 @@ def _told(cluster: Cluster, node: str) -> list[int]:
     return told
 
 
-def test_changes_of_one_turn_are_told_once() -> None:
-    """When they are visible; a turn in which nothing changed tells nothing."""
+def test_the_listener_is_called_once_for_the_changes_of_a_turn() -> None:
+    """It is called when the changes are visible, and not after a turn without changes."""
     cluster = led_by_a()
     told = {node: _told(cluster, node) for node in "abc"}
     cluster.write_many("a", 10)
@@ -121,8 +121,7 @@ def test_changes_of_one_turn_are_told_once() -> None:
     assert [each[-1] for each in told.values()] == [10, 10, 10]
 
 
-def test_a_listener_that_fails_changes_nothing() -> None:
-    """What it does is its own affair: the replica goes on."""
+def test_a_failing_listener_does_not_stop_the_node() -> None:
     cluster = led_by_a("a")
 
     cluster.engines["a"].apply.changed = Mock(

@@ -1,4 +1,4 @@
-"""Every caller is answered once, in time, and with what is sure."""
+"""Every caller gets one true answer by its deadline."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from tests.support.registry_driver import register, register_all, register_each
 
 
 @pytest.mark.parametrize("lost", ("question", "answer"))
-def test_a_forwarded_command_survives_its_connection(lost: str) -> None:
-    """Question or answer lost with a connection while the leader stays: it is asked again, under
-    the same request_id, and the caller is answered once."""
+def test_a_forwarded_command_is_retried_after_a_lost_connection(lost: str) -> None:
+    """The request or its answer is lost. The retry has the same request id, and the caller gets one
+    answer."""
     cluster = led_by_a("abc", UNJOINED)
     answer = cluster.write("b", "n:alice", "bob")
     cluster.turn("b")
@@ -32,8 +32,8 @@ def test_a_forwarded_command_survives_its_connection(lost: str) -> None:
 
 
 def test_a_change_of_leader_does_not_mean_not_applied() -> None:
-    """Forwarded and in the leader's log when that dies, and committed by the next: the library says
-    "leader changed, without command commit"; namestore asks the next leader and tells the truth."""
+    """The leader dies with the command in its log, and the next leader commits it. The node asks
+    that leader for the result."""
     cluster = Cluster("abc", UNJOINED)
     cluster.first_leader("b")
     dave = cluster.write("c", "n:dave", "dave")
@@ -51,9 +51,9 @@ def test_a_change_of_leader_does_not_mean_not_applied() -> None:
     assert dave.granted
 
 
-def test_overloaded_is_said_only_of_what_was_never_handed_on() -> None:
-    """It means "certainly not applied": what was forwarded before, without an answer, may be in a
-    log although the second attempt met a full queue."""
+def test_overloaded_is_returned_only_for_commands_that_were_never_forwarded() -> None:
+    """The error means "not applied". A first attempt without an answer may be in a log, even if the
+    second one meets a full queue."""
     cluster = led_by_a("abc", Bounds(pending_commands=2, entry_names=1))
     alice = cluster.write("b", "n:alice", "bob")
     cluster.turn("b")
@@ -74,7 +74,7 @@ def test_overloaded_is_said_only_of_what_was_never_handed_on() -> None:
     assert alice.granted or isinstance(alice.heard[0], OutcomeUnknown)
 
 
-def test_a_node_without_room_refuses_only_while_it_leads() -> None:
+def test_a_node_with_a_full_disk_refuses_commands_only_while_it_leads() -> None:
     """As the leader, it also refuses forwarded commands. As a follower, it serves its callers."""
     cluster = led_by_a()
     cluster.engines["a"].proposals.refuses = "make room"
@@ -89,9 +89,9 @@ def test_a_node_without_room_refuses_only_while_it_leads() -> None:
     assert cluster.owner("a", "n:alice") == "bob"
 
 
-def test_a_forward_that_the_network_repeats_is_taken_once() -> None:
-    """The second copy meets a queue that the first has filled: "certainly not applied" would be
-    said of what is about to be applied."""
+def test_a_duplicated_forward_is_handled_once() -> None:
+    """The second copy meets a queue that the first has filled. A refusal would report a command as
+    not applied although it is about to be applied."""
     cluster = led_by_a("abc", Bounds(pending_commands=1, entry_names=1))
     alice = cluster.write("b", "n:alice", "bob")
     cluster.turn("b")
@@ -111,8 +111,7 @@ def _proposal(cluster: Cluster, name: str) -> Proposal:
 
 
 def test_decisions_too_large_for_one_message_reach_their_callers() -> None:
-    """A small question can have a large answer: refusals carry the records in the way. No request
-    of a client may stop a leader."""
+    """A small request can have a large answer, because refusals contain the conflicting records."""
     cluster = led_by_a()
     names = [f"n:{number}" for number in range(1000)]
     taken = [encode_command(register(n, n, "o", b"p" * 1024)) for n in names]
@@ -127,9 +126,7 @@ def test_decisions_too_large_for_one_message_reach_their_callers() -> None:
     assert [len(answer.heard) for answer in answers] == [1] * len(answers)
 
 
-def test_a_forward_is_counted_by_what_it_means() -> None:
-    """Another node may write a batch in a way that we would not: it counts as the names in it, and
-    nothing is raised on the Raft thread."""
+def test_forwarded_names_are_counted_in_any_valid_encoding() -> None:
     cluster = led_by_a()
     data = encode_command(register_each("r", *(f"n:{number}" for number in range(20))))
     long_head = b"\xdc\x00" + bytes((data[0] & 0x0F,)) + data[1:]

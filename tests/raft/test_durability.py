@@ -1,4 +1,4 @@
-"""Acknowledged names that the library loses to a crash: log, vote and snapshot on the disk."""
+"""The log, the vote and snapshots survive crashes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_a_kill_around_a_compaction_loses_nothing(turns: int) -> None:
     assert [name for name in granted if cluster.owner("a", name) is None] == []
 
 
-def test_entries_behind_a_snapshot_are_kept() -> None:
+def test_entries_after_a_snapshot_are_kept() -> None:
     """A log that contains a snapshot's last entry keeps what follows it (paper, figure 13, 6)."""
     cluster = led_by_a("abc", Bounds(entry_names=1))
     cluster.isolate("c")
@@ -80,9 +80,9 @@ def _chunk(checkpoint: Checkpoint, fetch: SnapshotFetch) -> SnapshotChunk:
     )
 
 
-def test_an_emptied_node_does_not_vote_under_its_identity() -> None:
-    """A node that lost its disk could have voted before: every member refuses it, so it brings no
-    majority together with a node that lags."""
+def test_a_node_that_lost_its_disk_does_not_vote() -> None:
+    """It may have voted before. Every member refuses it, so it forms no majority with a lagging
+    node."""
     cluster = led_by_a()
     cluster.isolate("c")
     cluster.grant("a", "n:alice", "bob", among="ab")
@@ -96,8 +96,8 @@ def test_an_emptied_node_does_not_vote_under_its_identity() -> None:
             cluster.elect(node, among="bc")
 
 
-def test_a_vote_outlives_every_crash() -> None:
-    """One vote per term, also across a crash (paper, 5.2): the vote leaves after its sync."""
+def test_a_vote_survives_a_crash() -> None:
+    """A node votes once per term (paper, 5.2), so it sends its vote only after the sync."""
     cluster = Cluster("abc")
     cluster.turn("a", campaign=True)
     cluster.deliver("a", "b")  # pre-vote

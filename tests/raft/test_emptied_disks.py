@@ -1,4 +1,4 @@
-"""A node that lost its disk must not help anybody to lead: it has forgotten what it agreed to."""
+"""A node that lost its disk must not vote, because it has forgotten its earlier promises."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def _has_entries(message: Any) -> bool:
     return isinstance(told, AppendEntries) and bool(told.entries)
 
 
-def test_a_vote_is_that_of_a_disk_where_a_cluster_begins() -> None:
+def test_a_lost_disk_in_the_first_election_does_not_cause_two_leaders() -> None:
     """c votes for b, loses its disk, and votes for a in the same term. The vote of d for b comes
     late, and would have made two leaders of one term, who both gave a name away: whoever begins a
     cluster needs every vote."""

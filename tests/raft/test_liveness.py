@@ -1,4 +1,4 @@
-"""Replicas that never catch up, leaders that fall without need, logs that never end."""
+"""Followers catch up, leaders stay, and logs are compacted."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _c_needs_a_snapshot() -> Cluster:
 
 
 def test_a_follower_that_comes_back_does_not_depose_the_leader() -> None:
-    """Cut off, it wants to be elected all the time (Raft thesis, 9.6)."""
+    """While it is cut off, it starts one pre-vote after another (thesis, 9.6)."""
     cluster = led_by_a()
     term = cluster.engines["a"].raft.term
     cluster.isolate("c")
@@ -36,9 +36,8 @@ def test_a_follower_that_comes_back_does_not_depose_the_leader() -> None:
     assert (cluster.leads("a"), cluster.engines["c"].raft.term) == (True, term)
 
 
-def test_a_former_leader_lets_go_of_the_snapshot_it_offered() -> None:
-    """It keeps disk space, and the log after it: a node that offered one and was deposed shortens
-    its log again."""
+def test_a_former_leader_releases_the_snapshot_that_it_offered() -> None:
+    """The snapshot takes disk space, and keeps the log from being compacted."""
     cluster = _c_needs_a_snapshot()
     cluster.heal("a", "c")
     while not cluster.disks["a"].state.checkpoints_held:
@@ -112,8 +111,8 @@ def test_a_follower_is_never_offered_a_checkpoint_that_it_found_damaged() -> Non
     assert len(set(fetched)) == len(fetched) == 4
 
 
-def test_no_snapshot_is_made_for_a_follower_that_is_away() -> None:
-    """Making one reads the whole state: it waits until somebody is there to fetch it."""
+def test_no_snapshot_is_made_for_a_disconnected_follower() -> None:
+    """Making a snapshot reads the whole state."""
     cluster = _c_needs_a_snapshot()
     cluster.heal("a", "c")
     while not cluster.disks["a"].state.checkpoints_held:
@@ -149,8 +148,8 @@ def test_followers_wait_for_a_first_leader_whose_entries_they_never_got() -> Non
     cluster.grant("a", "n:alice", "bob")
 
 
-def test_a_node_whose_disk_hangs_says_that_it_does_not_serve() -> None:
-    """The thread that would have to answer is held up: callers had gone there all the same."""
+def test_a_node_whose_disk_hangs_reports_that_it_is_not_serving() -> None:
+    """Otherwise callers would keep choosing a node that cannot answer."""
     cluster = led_by_a()
     cluster.settle()
     assert [cluster.engines[node].status().serving for node in "abc"] == [True] * 3
@@ -159,7 +158,7 @@ def test_a_node_whose_disk_hangs_says_that_it_does_not_serve() -> None:
     assert [cluster.engines[node].status().serving for node in "abc"] == [False, True, False]
 
 
-def test_a_full_disk_does_not_end_a_node_at_rest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_does_not_stop_an_idle_node(monkeypatch: pytest.MonkeyPatch) -> None:
     """Idle nodes all compact their files at once, so a full disk could stop them all."""
     cluster = led_by_a()
     # A background job returns its error to the code that started it.

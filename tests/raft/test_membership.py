@@ -1,4 +1,4 @@
-"""Beginnings and changes of a cluster: whose disk counts, and what it is counted for."""
+"""Starting a cluster and changing its members."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def _added_again(cluster: Cluster, node: str) -> None:
     assert isinstance(added[-1], Membership)
 
 
-def test_a_leader_by_its_own_vote_speaks_after_it_is_durable() -> None:
+def test_a_single_voter_sends_entries_only_after_its_vote_is_durable() -> None:
     """One leader per term (paper, 5.2), also when one vote is a majority: what a learner received
     of a leadership that a crash undid could otherwise differ from what the same term brings
     later."""
@@ -71,9 +71,8 @@ def test_a_leader_by_its_own_vote_speaks_after_it_is_durable() -> None:
     assert all(term <= log.durable_vote[0] for term in spoken)
 
 
-def test_a_newcomer_counts_only_for_what_its_present_disk_holds() -> None:
-    """A learner that is wiped before it becomes a voter begins anew: what the disk before had
-    acknowledged is not on this one (thesis, 4.2.1)."""
+def test_acknowledgements_of_a_learners_earlier_disk_do_not_count() -> None:
+    """A learner that is wiped before it becomes a voter has to catch up again (thesis, 4.2.1)."""
     cluster = _one_voter()
     for number in range(100):
         cluster.write("a", f"n:{number}", "u")
@@ -272,7 +271,7 @@ def test_a_node_that_learns_of_its_removal_from_a_snapshot_stops(chunk_bytes: in
     assert cluster.engines["c"].removed
 
 
-def test_a_removed_node_that_reaches_only_a_follower_is_told() -> None:
+def test_a_removed_node_that_reaches_only_a_follower_learns_of_its_removal() -> None:
     """The leader may have moved since, so the follower must give it the node's address."""
     cluster = _behind_its_removal(Bounds(), entries=1, seconds=12)
     cluster.rejoin("c")

@@ -1,4 +1,4 @@
-"""Reads that show the past, and who believes to lead."""
+"""Linearizable reads never return outdated data."""
 
 from __future__ import annotations
 
@@ -9,9 +9,8 @@ from namestore.raft.messages import AppendEntries, encode
 from tests.raft.cluster import UNJOINED, Cluster, led_by_a
 
 
-def test_a_leader_that_is_cut_off_answers_no_read_meanwhile() -> None:
-    """Also before it knows that it was deposed: a read waits for a round of heartbeats that began
-    after it came (thesis, 6.4)."""
+def test_a_leader_that_is_cut_off_answers_no_read() -> None:
+    """A read waits for a round of heartbeats that began after it arrived (thesis, 6.4)."""
     cluster = led_by_a("abc", UNJOINED)
     cluster.isolate("a")
     assert cluster.leads("a")
@@ -29,8 +28,7 @@ def test_a_leader_that_is_cut_off_answers_no_read_meanwhile() -> None:
 
 
 @pytest.mark.parametrize("reader", ("a", "b"))
-def test_a_read_sees_what_was_acknowledged_before(reader: str) -> None:
-    """At any node: the library has no read index, so a follower's state may lag by any amount."""
+def test_a_read_at_any_node_sees_all_acknowledged_writes(reader: str) -> None:
     cluster = led_by_a()
     cluster.cut("a", "b")
     bob = cluster.write("a", "n:alice", "bob")

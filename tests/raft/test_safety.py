@@ -22,9 +22,8 @@ def _compacted_behind_a_deposed_leader() -> tuple[Any, Answer, Answer]:
     return cluster, bob, mallory
 
 
-def test_snapshot_messages_commit_nothing_of_our_log() -> None:
-    """The commit index follows only what this very message was verified to agree with: a snapshot
-    under way says nothing about the follower's log (paper, figure 2 and section 7)."""
+def test_snapshot_messages_do_not_commit_the_followers_entries() -> None:
+    """A snapshot says nothing about the follower's log (paper, figure 2 and section 7)."""
     cluster, _, mallory = _compacted_behind_a_deposed_leader()
     cluster.rejoin("a")
     cluster.pass_time()
@@ -36,9 +35,8 @@ def test_snapshot_messages_commit_nothing_of_our_log() -> None:
     assert cluster.owner("a", "n:alice") == "bob"
 
 
-def test_late_answers_meet_nobody_after_a_restart() -> None:
-    """An answer meant for the process before is not an answer to this one's question: request
-    numbers begin anywhere, and are not reused (compare paper, section 8)."""
+def test_answers_to_an_earlier_process_are_ignored() -> None:
+    """Request numbers start at a random value in each process (compare paper, section 8)."""
     cluster = led_by_a("abc", UNJOINED)
     assert not cluster.write("a", "n:alice", "bob").granted
     cluster.settle()

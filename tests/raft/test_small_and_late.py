@@ -1,4 +1,4 @@
-"""What only an odd log, a late answer or a short life brings about."""
+"""Unusual sizes of entries, late answers, slow links and frequent restarts."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from tests.support.messages import decode
 from tests.support.registry_driver import register
 
 
-def test_a_follower_hears_more_small_entries_than_fit_into_one_message() -> None:
-    """They are few bytes, and many: the leader sends them in parts."""
+def test_many_small_entries_are_sent_in_several_messages() -> None:
     bounds = Bounds(entry_names=1, uncommitted_entries=2000, pending_commands=10**6)
     cluster = led_by_a("abc", bounds)
     cluster.isolate("c")
@@ -34,7 +33,7 @@ def test_a_follower_hears_more_small_entries_than_fit_into_one_message() -> None
     )
 
 
-def test_a_leader_whose_caller_gave_up_does_not_say_that_another_one_leads() -> None:
+def test_an_expired_forward_does_not_make_the_follower_forget_its_leader() -> None:
     """The leader's log is full, and has room again in the turn in which a caller gives up. The
     follower must not forget its leader and send everything again under this load."""
     cluster = led_by_a("abc", Bounds(entry_names=1, uncommitted_entries=2))
@@ -62,8 +61,7 @@ def _wish(number: int) -> Register:
     return register(f"r{number}", f"n:{number}")
 
 
-def test_a_log_is_shortened_by_its_size_however_often_its_node_is_restarted() -> None:
-    """Few entries may be many bytes."""
+def test_a_large_log_is_compacted_despite_frequent_restarts() -> None:
     cluster = led_by_a("a", Bounds(log_entries=10**6, log_bytes=10_000, entry_names=1))
     for life in range(30):
         for number in range(9):
@@ -110,8 +108,8 @@ def _catch_up_slowly(cluster: Cluster, bytes_per_s: int, seconds_max: int) -> li
 
 
 def test_a_snapshot_gets_through_a_slow_link() -> None:
-    """A piece takes longer than the leader waits before it repeats its offer. Each repetition asked
-    for the piece again, until nothing else was on the way."""
+    """A piece takes longer than the interval between offers. If each offer caused another request,
+    repeated pieces would fill the link."""
     cluster = led_by_a("abc", Bounds(log_entries=20, entry_names=1, chunk_bytes=8192))
     _leave_behind(cluster)
     cluster.rejoin("c")
@@ -135,9 +133,8 @@ def test_a_snapshot_reaches_a_node_that_the_majority_needs(
     _catch_up_slowly(cluster, bytes_per_s=20_000, seconds_max=100)
 
 
-def test_what_no_message_could_hold_is_refused() -> None:
-    """Long names under two policies become many times as long. A node that proposed them ended, and
-    so did each one that was asked next."""
+def test_a_proposal_that_exceeds_the_message_limit_is_refused() -> None:
+    """Policies can make long names many times as long. Sending them would stop the node."""
     cluster = led_by_a()
     for node in "ab":
         answer = cluster.propose(node, [b"x" * 1024] * (9 * 1024))

@@ -80,10 +80,10 @@ def test_a_cluster_is_upgraded_node_by_node(cluster: Cluster, order: tuple[str, 
 
 
 @pytest.mark.parametrize(("old", "new"), ((FIRST, SECOND), (SECOND, THIRD)))
-def test_an_upgrade_to_the_next_release_is_undone(
+def test_an_upgrade_to_the_next_release_can_be_undone(
     cluster: Cluster, old: Formats, new: Formats
 ) -> None:
-    """Node by node, also after the cluster began to write what is new."""
+    """This works node by node, even after the cluster has begun to write the new format."""
     for number, release in enumerate((old, new, old)):
         for node in "abc":
             _install(cluster, node, release)
@@ -106,13 +106,13 @@ def test_a_format_is_not_raised_while_a_member_is_away(cluster: Cluster) -> None
 
 
 def test_a_release_that_cannot_read_the_log_is_refused(cluster: Cluster) -> None:
-    """A node that goes back by two releases says so at once, and the others refuse it."""
+    """A node that is downgraded by two releases stops with an error, and the others refuse it."""
     for node in "abc":
         _install(cluster, node, THIRD)
     _write_everywhere(cluster, "new")
     cluster.crash("c")
     cluster.formats["c"] = FIRST
-    with pytest.raises(StorageError, match="start the node with the release"):
+    with pytest.raises(StorageError, match="start the node with the same release"):
         cluster.boot("c")
     cluster.wipe("c")
     cluster.boot("c")

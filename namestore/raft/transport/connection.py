@@ -236,7 +236,9 @@ class Connection:
         try:
             self._sock.shutdown(socket.SHUT_WR)
         except OSError as error:
-            raise ConnectionLost(f"cannot end: {error.strerror or error}") from error
+            raise ConnectionLost(
+                f"cannot close the connection: {error.strerror or error}"
+            ) from error
 
     def close(self) -> None:
         """Closes the socket and clears all buffers. Idempotent."""
@@ -338,23 +340,27 @@ class Gate:
         own = self.hello()
         if max(own.format_min, hello.format_min) > min(own.format_max, hello.format_max):
             return (
-                f"formats {hello.format_min} to {hello.format_max} are read there, and "
-                f"{own.format_min} to {own.format_max} here; upgrade in smaller steps"
+                f"{hello.node_id!r} reads formats {hello.format_min} to {hello.format_max}, but "
+                f"{self.self_id!r} reads {own.format_min} to {own.format_max}; upgrade in smaller "
+                "steps"
             )
         if hello.cluster_name != self.cluster_name:
-            return f"cluster {hello.cluster_name!r} there, {self.cluster_name!r} here"
+            return (
+                f"{hello.node_id!r} belongs to cluster {hello.cluster_name!r}, but "
+                f"{self.self_id!r} belongs to {self.cluster_name!r}"
+            )
         if connection.tls is not None:
             expected = node_uri(hello.cluster_name, hello.node_id)
             uris = connection.tls.peer_uris()
             if uris != [expected]:
                 found = ", ".join(uris) or "no namestore:// URI"
-                return f"its certificate names {found}, its hello {expected}"
+                return f"its certificate names {found}, but its greeting names {expected}"
         if hello.raft_address and not is_address(hello.raft_address):
             return f"its raft address {hello.raft_address!a} is not host:port"
         if hello.node_id == self.self_id:
-            return f"{hello.node_id!r} is the id of the node that was asked: two nodes share it"
+            return f"two nodes have the id {hello.node_id!r}"
         if dialed_id is not None and hello.node_id != dialed_id:
-            return f"node {hello.node_id!r} answers where {dialed_id!r} was expected"
+            return f"node {hello.node_id!r} answers at the address of {dialed_id!r}"
         return self.accept(hello)
 
 
@@ -432,7 +438,7 @@ class Link:
         if self.phase is Phase.CLOSING:
             self.connection.reader.clear()
         elif self.phase is Phase.GREETING and self.connection.bytes_read > _STRANGER_BYTES_MAX:
-            raise ConnectionLost("too many bytes before a hello")
+            raise ConnectionLost("the peer sent too many bytes before its greeting")
 
     def next_body(self) -> bytes | None:
         """The body of the next complete frame, or None. Raises Refuse or ConnectionLost."""
@@ -475,7 +481,7 @@ class Link:
         try:
             hello = decode_greeting(body)
         except MalformedMessage as error:
-            raise Refuse(f"expected a hello: {printable(str(error))}") from error
+            raise Refuse(f"expected a greeting: {printable(str(error))}") from error
         if isinstance(hello, Refused):
             raise PeerRefused(printable(hello.reason))
         verdict = self._gate.judge(hello, self.connection, self.node_id or None)
@@ -531,15 +537,15 @@ class Link:
         if now < self.due():
             return
         if self.phase is not Phase.LIVE:
-            raise ConnectionLost(f"took too long over its {self.phase.value}")
+            raise ConnectionLost(f"the {self.phase.value} timed out")
         if not self.dialed:
-            raise ConnectionLost("silent for too long")
+            raise ConnectionLost("the peer has sent nothing for too long")
         written = self.connection.bytes_written
         # The ping may be queued behind megabytes of data. Until it is sent, any progress is a sign
         # of life. After that it is not: the peer's kernel accepts data even for a stopped process.
         stuck = written == self._written_seen or self._written_seen >= self._ping_ends
         if self._pinged and stuck:
-            raise ConnectionLost("does not answer pings")
+            raise ConnectionLost("the peer does not answer pings")
         if not self._pinged:
             self._pinged = True
             self.connection.queue(PING_FRAME)

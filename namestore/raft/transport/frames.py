@@ -76,15 +76,17 @@ class FrameReader:
         (length,) = HEADER.unpack_from(buffer)
         if not 0 < length <= self.body_bytes_max:
             if bytes(buffer[:2]) in _TLS_BEGINNINGS:
-                raise MalformedFrame("TLS is spoken there, and none here")
-            raise MalformedFrame(f"a frame of {length} bytes; 1 to {self.body_bytes_max} are taken")
+                raise MalformedFrame("the peer uses TLS, but this node does not")
+            raise MalformedFrame(
+                f"a frame has {length} bytes, but must have 1 to {self.body_bytes_max}"
+            )
         end = HEADER.size + length
         if len(buffer) < end + _CHECKSUM.size:
             return None
         body = bytes(memoryview(buffer)[HEADER.size : end])
         (checksum,) = _CHECKSUM.unpack_from(buffer, end)
         if crc32(body) != checksum:
-            raise MalformedFrame("a message was damaged on its way")
+            raise MalformedFrame("a message does not match its checksum")
         del buffer[: end + _CHECKSUM.size]
         return body
 

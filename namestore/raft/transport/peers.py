@@ -456,7 +456,7 @@ class Acceptor:
         crowd = len(self.incoming)
         if hello.node_id in self.incoming or crowd < self._net.limits.peers_max:
             return None
-        return f"{crowd} nodes are connected already"
+        return f"{crowd} nodes are already connected, which is the maximum"
 
     def has_newer(self, link: Link) -> bool:
         """Whether the same node has a newer connection."""

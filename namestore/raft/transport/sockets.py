@@ -181,7 +181,7 @@ class Sockets:
         try:
             sock = socket.socket(target.family, socket.SOCK_STREAM)
         except OSError as error:
-            raise ConnectionLost(f"no socket can be made: {error.strerror}") from error
+            raise ConnectionLost(f"cannot create a socket: {error.strerror}") from error
         try:
             tune(sock, peer_timeout_ms)
             sock.connect(target.address)
@@ -262,5 +262,5 @@ def _bind_message(address: str, error: OSError) -> str:
             "or give this node another `raft` port in every node's configuration"
         )
     if error.errno == errno.EADDRNOTAVAIL:
-        return f"raft address {address}: not an address of this machine; give one of its own"
+        return f"raft address {address}: not an address of this machine; use a local address"
     return f"raft address {address}: cannot listen there ({error.strerror}); give another address"

@@ -72,7 +72,7 @@ class ConnectionLog:
             self._log.info(event, node=link.node_id, remote=link.remote, reason=reason)
         elif link.phase is Phase.GREETING and not link.dialed:
             self._quiet.warning(
-                "transport.stranger_left", link.remote, remote=link.remote, reason=reason
+                "transport.greeting_failed", link.remote, remote=link.remote, reason=reason
             )
 
 
@@ -260,7 +260,7 @@ class TcpTransport(Transport):
         body_bytes_max = self._limits.frame_bytes_max
         if len(body) > body_bytes_max:
             raise MalformedMessage(
-                f"{type(message).__name__}: {len(body)} bytes, at most {body_bytes_max} may be sent"
+                f"{type(message).__name__}: {len(body)} bytes exceed the limit of {body_bytes_max}"
             )
         queued_bytes = link.connection.queued_bytes + len(body) + HEADER.size
         if queued_bytes > self._limits.queue_bytes_max:
@@ -334,7 +334,7 @@ class TcpTransport(Transport):
                 self._due_by(self._dialer.due())
         if Listener.SOURCE in sources:
             for link in self._acceptor.accept(now):
-                self._drop(link, "pushed out by newer connections")
+                self._drop(link, "too many connections wait for a greeting")
             self._due_by(self._listener.due())
         waiting, self._backlog = self._backlog, {}
         for link in dict.fromkeys((*waiting, *links)):
@@ -450,7 +450,7 @@ class TcpTransport(Transport):
     def _admit(self, link: Link, now: float) -> None:
         """Handles a link that has just become live."""
         if not link.dialed and self._acceptor.has_newer(link):
-            self._drop(link, "older than the connection there is")
+            self._drop(link, "a newer connection exists")
             return
         self._connection_log.live(link)
         if link.dialed:

@@ -1,4 +1,4 @@
-"""How a cluster begins, and who is let into it afterwards."""
+"""How a cluster starts, and which nodes it accepts afterwards."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _known(cluster_id: str = "ours") -> Membership:
     return Membership(members, cluster_id, 1)
 
 
-def test_a_cluster_begins_when_all_its_members_are_there_and_new() -> None:
+def test_a_cluster_starts_when_all_members_are_connected_and_new() -> None:
     """Then none of them can have voted before."""
     greetings = {node: [_hello(node)] * 2 for node in "bc"}
     assert all_new("a", INITIAL, greetings.__getitem__)
@@ -59,7 +59,7 @@ def test_the_first_membership_records_every_disk() -> None:
     assert first == _known()
 
 
-def test_a_member_that_took_anothers_place_is_let_in_by_those_who_lag() -> None:
+def test_a_lagging_node_accepts_a_replaced_member() -> None:
     """A node that slept through a replacement would refuse its own leader; one that knows of it
     goes on refusing the disk that was replaced."""
     newcomer = _hello("b", "new-disk", "ours", fresh=False, membership_index=90)

@@ -39,7 +39,7 @@ def now(time: ClusterTime, voters: tuple[str, ...] = VOTERS) -> int | None:
     return time.now_ms("n1", voters, len(voters) // 2 + 1)
 
 
-def test_cluster_time_is_unknown_until_a_majority_said_it(time: ClusterTime) -> None:
+def test_cluster_time_is_unknown_until_a_majority_has_reported(time: ClusterTime) -> None:
     """One clock of three is no time; one of one is."""
     assert now(time) is None
     assert now(time, ("n1",)) == NOON
@@ -87,7 +87,7 @@ def test_cluster_time_does_not_run_away_with_a_monotonic_clock_that_is_fast(
     assert last >= clocks.wall_ms
 
 
-def test_cluster_time_goes_on_from_what_a_leader_applies_after_its_election(
+def test_cluster_time_catches_up_with_entries_applied_after_the_election(
     time: ClusterTime, clocks: Clocks
 ) -> None:
     """A node that was restarted may be elected with entries still to apply, and these may be ahead
@@ -101,7 +101,7 @@ def test_cluster_time_goes_on_from_what_a_leader_applies_after_its_election(
     assert now(time) == NOON + HOUR + 900
 
 
-def test_cluster_time_forgets_what_voters_said_to_an_earlier_leadership(time: ClusterTime) -> None:
+def test_cluster_time_ignores_reports_from_an_earlier_term(time: ClusterTime) -> None:
     """A clock may have been set since."""
     time.heard("n2", NOON)
     time.begin(0)

@@ -22,7 +22,7 @@ def test_the_addresses_of_a_host_take_turns_and_one_that_works_is_kept() -> None
     assert peer.choose([first, second], 0.0) == first
 
 
-def test_a_connection_that_had_lasted_is_looked_into_at_once() -> None:
+def test_a_long_lived_connection_is_dialed_again_at_once() -> None:
     """Its peer may have ended, and others wait for that. One that did not last is no reason to dial
     without a pause: it may end at once again."""
     peer = Peer(Node("n2"), ["h:1"], 0.0)
@@ -52,7 +52,7 @@ def test_a_host_is_deserted_once_each_of_its_addresses_refused() -> None:
     assert peer.refused(6.0)
 
 
-def test_a_node_that_moved_is_looked_for_where_it_was_and_where_it_is() -> None:
+def test_a_moved_node_is_dialed_at_its_old_and_new_address() -> None:
     """The first may be another way to it. It has ended only if it is at neither."""
     found = [SocketAddress(2, ("127.0.0.1", 1))]
     peer = Peer(Node("n2"), ["old:1", "new:1"], 0.0)

@@ -1,4 +1,4 @@
-"""What followers do when their leader's host says that nobody listens there any more."""
+"""Early elections after the leader's host has refused a connection."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_leader_that_only_falls_silent_is_waited_for() -> None:
     assert not cluster.leads("b")
 
 
-def test_who_is_refused_alone_asks_once_and_deposes_nobody() -> None:
+def test_a_node_that_alone_loses_the_leader_asks_once_and_does_not_depose_it() -> None:
     """A firewall can refuse in a host's name: as long as a majority hears the leader it stays, and
     it is not asked again before an election timeout is over."""
     cluster = led_by_a()
@@ -74,7 +74,7 @@ def test_who_is_refused_alone_asks_once_and_deposes_nobody() -> None:
     assert cluster.engines["a"].raft.term == 1
 
 
-def test_those_who_lost_the_leader_stand_at_moments_of_their_own() -> None:
+def test_early_elections_start_at_different_times() -> None:
     """On no grid: the naps of the Raft thread end when the moment has come."""
     cluster = led_by_a("abcde")
     cluster.crash("a")
@@ -90,7 +90,7 @@ def test_those_who_lost_the_leader_stand_at_moments_of_their_own() -> None:
 
 
 @pytest.mark.parametrize("ahead", ("", "b", "c"))
-def test_two_that_stand_at_once_do_not_keep_each_other_from_leading(ahead: str) -> None:
+def test_two_simultaneous_candidates_do_not_block_each_other(ahead: str) -> None:
     """One gives way before either has a new term: else both would vote for themselves, and wait for
     a timeout after all. Who cannot be elected, as its log is behind, keeps nobody waiting."""
     cluster = led_by_a()
@@ -110,7 +110,7 @@ def test_two_that_stand_at_once_do_not_keep_each_other_from_leading(ahead: str) 
     assert cluster.leads(ahead or "b")
 
 
-def test_who_alone_can_be_elected_asks_again_when_the_other_one_asks() -> None:
+def test_the_only_electable_node_repeats_its_pre_vote() -> None:
     """It had asked before the other one found out that the leader has ended."""
     cluster = led_by_a()
     cluster.write("a", "n:alice", "bob")

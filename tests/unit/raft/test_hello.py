@@ -1,4 +1,4 @@
-"""Greetings and what is said to those who are refused."""
+"""Greetings and refusals."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_a_refusal_is_shortened_and_cannot_steer_a_terminal() -> None:
     assert printable("ключ") == "ключ"
 
 
-def test_a_stranger_cannot_have_lists_made() -> None:
+def test_a_greeting_cannot_allocate_large_lists() -> None:
     """A greeting of a few bytes would otherwise cost thousands of times as much to read."""
     nested = [1, *[[[]] * 50] * 10]
     with pytest.raises(MalformedMessage, match="got `array`"):
@@ -58,7 +58,7 @@ def test_a_stranger_cannot_have_lists_made() -> None:
 @pytest.mark.parametrize(
     ("address", "let_in"), (("", True), ("h:7201", True), ("h", False), ("h:7201/../x", False))
 )
-def test_a_node_says_where_it_is_reached_or_nothing(address: str, let_in: bool) -> None:
+def test_a_greeting_has_a_valid_address_or_none(address: str, let_in: bool) -> None:
     """What is kept as an address is dialed, and told to others."""
     hello = Hello(1, 1, "demo", "", "n2", "ab", fresh=False, raft_address=address)
     gate = Gate("n1", "demo", lambda: hello, lambda _: None)
@@ -66,7 +66,7 @@ def test_a_node_says_where_it_is_reached_or_nothing(address: str, let_in: bool) 
     assert (gate.judge(hello, connection, None) is None) == let_in
 
 
-def test_a_peer_that_is_gone_before_it_was_met_is_a_lost_connection() -> None:
+def test_a_reset_during_connect_is_a_lost_connection() -> None:
     """It accepts and resets at once, as a node does that is just being killed."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
@@ -88,7 +88,7 @@ def test_a_peer_that_is_gone_before_it_was_met_is_a_lost_connection() -> None:
         connection.close()
 
 
-def test_a_damaged_message_is_no_message() -> None:
+def test_a_damaged_frame_is_refused() -> None:
     """Whichever bit of it has changed on its way. TCP alone would miss some."""
     whole = frame(b"register alice")
     for bit in range(8 * 4, 8 * len(whole)):
@@ -96,5 +96,5 @@ def test_a_damaged_message_is_no_message() -> None:
         damaged[bit // 8] ^= 1 << bit % 8
         reader = FrameReader()
         reader.feed(damaged)
-        with pytest.raises(MalformedFrame, match="damaged"):
+        with pytest.raises(MalformedFrame, match="checksum"):
             reader.next_frame()

@@ -1,4 +1,4 @@
-"""Who belongs to the cluster, and what is a majority of it."""
+"""Members and majorities."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_a_quorum_is_more_than_half_of_the_voters(voters: str, quorum: int) -> N
     assert _of(voters, "xyz").quorum == quorum
 
 
-def test_learners_and_strangers_count_towards_nothing() -> None:
+def test_learners_and_non_members_do_not_count_towards_a_quorum() -> None:
     """Only voters make a majority."""
     membership = _of("abc", "xy")
     assert membership.majority_of("ab")

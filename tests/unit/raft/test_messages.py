@@ -1,4 +1,4 @@
-"""The messages between nodes: their bytes, and what is not one of them."""
+"""The encoding of messages between nodes, and the refusal of invalid ones."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_a_missing_or_additional_field_is_refused(message: m.Message, golden: st
 
 
 @pytest.mark.parametrize("name", ("../x", "/x", "a/b", "a\\b", "..", ".", "", "a\0b", "é" * 128))
-def test_a_snapshot_file_name_leads_nowhere_else(name: str) -> None:
+def test_a_snapshot_file_name_cannot_leave_its_directory(name: str) -> None:
     """The receiver writes a file of that name: it must stay in the directory."""
     with pytest.raises(MalformedMessage, match="matching"):
         encode(m.SnapshotOffer(7, b"s", 9, 6, [(name, 1, SHA)]))
@@ -97,7 +97,6 @@ def test_a_snapshot_file_name_leads_nowhere_else(name: str) -> None:
 
 @given(st.binary(max_size=200))
 def test_any_bytes_are_a_message_or_malformed(body: bytes) -> None:
-    """Nothing else ever comes out of a decoder that strangers feed."""
     try:
         message = decode(body)
     except MalformedMessage:
@@ -105,8 +104,7 @@ def test_any_bytes_are_a_message_or_malformed(body: bytes) -> None:
     assert decode(encode(message)) == message
 
 
-def test_any_byte_of_a_greeting_changed_makes_a_greeting_or_malformed() -> None:
-    """A stranger can send anything; most of it could be a greeting, and is nothing else."""
+def test_a_greeting_with_any_changed_byte_is_valid_or_malformed() -> None:
     kinds = set()
     body = encode(Hello(1, 1, "demo", "", "n1", "ab", fresh=False))
     for place, value in itertools.product(range(len(body)), range(256)):

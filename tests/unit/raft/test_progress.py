@@ -1,4 +1,4 @@
-"""What a leader knows of one follower, and how much it has under way to it."""
+"""The leader's view of one follower, and the messages in flight to it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_a_rejection_never_moves_below_what_matches() -> None:
     assert progress.next_index == 6
 
 
-def test_a_second_rejection_of_one_gap_says_nothing_new() -> None:
+def test_a_second_rejection_of_the_same_gap_is_ignored() -> None:
     """Several messages behind one gap are all rejected; only the first moves anything (the
     library's livelock, and the entries it sends twice)."""
     progress = _replicating(5)
@@ -35,7 +35,7 @@ def test_a_second_rejection_of_one_gap_says_nothing_new() -> None:
     assert not progress.may_send(*WIDE)
 
 
-def test_a_probe_is_doubted_less_and_less() -> None:
+def test_the_pause_between_probes_doubles() -> None:
     """It may be long, and the link slow: copies of it would only make what is needed later."""
     progress = Progress(next_index=8, now=0.0)
     left = []

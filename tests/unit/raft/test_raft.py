@@ -56,7 +56,7 @@ def test_one_vote_a_term() -> None:
     )
 
 
-def test_a_node_that_hears_its_leader_elects_nobody() -> None:
+def test_a_node_that_hears_its_leader_grants_no_vote() -> None:
     """A node that was cut off deposes no leader when it returns (thesis, 4.2.3 and 9.6)."""
     check(
         """
@@ -121,7 +121,7 @@ def test_entries_of_older_terms_are_committed_with_one_of_the_leaders_own() -> N
     )
 
 
-def test_a_follower_commits_what_was_compared_only() -> None:
+def test_a_follower_commits_only_verified_entries() -> None:
     """The leader has committed three entries; of our three, only two are known to be its own."""
     check(
         """

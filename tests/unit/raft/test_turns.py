@@ -1,4 +1,4 @@
-"""What one turn of the Raft thread may take."""
+"""The limits on one turn of the Raft thread."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_a_leader_does_not_run_ahead_of_its_followers() -> None:
     assert engine.raft.commit_index == committed + 4
 
 
-def test_what_waits_goes_on_as_soon_as_there_is_room() -> None:
+def test_waiting_proposals_are_appended_as_soon_as_there_is_room() -> None:
     """The turn after the commit that makes room follows at once: nobody else wakes the node."""
     cluster = led_by_a("abc", Bounds(entry_names=1, uncommitted_entries=4))
     answers = _asked(cluster, 10, 5.0)
@@ -114,7 +114,7 @@ def test_what_waits_goes_on_as_soon_as_there_is_room() -> None:
 
 
 @pytest.mark.parametrize("names", (1, 500, 1000))
-def test_an_entry_asks_for_no_more_names_than_it_may(names: int) -> None:
+def test_the_number_of_names_in_an_entry_is_limited(names: int) -> None:
     """Heartbeats wait while one is applied: a batch that is written as one command counts as the
     names in it. Nothing is lost by that: what does not fit goes into the next entry."""
     cluster = led_by_a("a", Bounds(entry_names=2000))

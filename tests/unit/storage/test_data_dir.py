@@ -107,7 +107,7 @@ def test_a_creation_interrupted_before_the_identity_is_not_foreign(
     assert {"identity", "log", "lost+found", "state"} <= {each.name for each in tmp_path.iterdir()}
 
 
-def test_what_was_read_at_the_start_is_synced(used: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_read_at_the_start_are_synced(used: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The process that wrote it may have died between a rename and its sync. A power failure could
     then take back that this node ever took part."""
     synced: list[str] = []
@@ -216,7 +216,7 @@ def test_an_emptied_directory_is_refused(used: Path, lost: str) -> None:
     """A node without its log or state may have voted: it does not start over by itself."""
     shutil.rmtree(used / lost)
     held = _open(used)
-    with pytest.raises(DiskDamaged, match="is gone"):
+    with pytest.raises(DiskDamaged, match="is missing"):
         held.open_log() and held.open_state()
     held.close()
 
@@ -307,7 +307,7 @@ def test_wiping_removes_the_data_and_nothing_else(used: Path) -> None:
     _open(used).close()  # a backup may come without the lock
 
 
-def test_there_may_be_nothing_to_wipe(tmp_path: Path) -> None:
+def test_wiping_an_absent_or_empty_directory_succeeds(tmp_path: Path) -> None:
     """A lost directory, or a new disk."""
     (tmp_path / "lost+found").mkdir()
     for path in (tmp_path, tmp_path / "gone"):

@@ -61,7 +61,7 @@ FITTING = {
 
 
 @pytest.mark.parametrize("case", FITTING)
-def test_the_log_goes_on_from_its_state(case: str) -> None:
+def test_the_log_continues_from_its_state(case: str) -> None:
     """What was applied was committed. Only a snapshot removes entries, and it does so durably."""
     log, state, expected = FITTING[case]
     reconcile(log, state)

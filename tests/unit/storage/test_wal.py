@@ -188,9 +188,9 @@ def _add_record(directory: Path, meta: WalMeta) -> None:
 @pytest.mark.parametrize(
     ("damage", "finding"),
     (
-        (lambda log: [path.unlink() for path in _segments(log)], "is gone"),
-        (lambda log: (log / MARK).unlink(), "is gone"),
-        (lambda log: (log / MARK).write_bytes(b""), "how far"),
+        (lambda log: [path.unlink() for path in _segments(log)], "is missing"),
+        (lambda log: (log / MARK).unlink(), "is missing"),
+        (lambda log: (log / MARK).write_bytes(b""), "high-water mark"),
         (lambda log: _segments(log)[0].write_bytes(b"#!/bin/sh\n" * 5000), "header"),
         (lambda log: _segments(log)[-1].rename(log / segment_name(1000)), "begins with record"),
         (_use_segment_of_another_log, "another log"),

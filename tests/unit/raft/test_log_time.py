@@ -1,4 +1,4 @@
-"""What a leader says of the log's time, to whoever keeps house on its node."""
+"""The cluster time that a leader reports for its housekeeping."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def cluster() -> Cluster:
     return made
 
 
-def test_a_leader_says_what_most_clocks_show_although_its_own_is_behind(
+def test_a_leader_with_a_slow_clock_uses_the_time_of_the_majority(
     cluster: Cluster,
 ) -> None:
     """What most clocks have passed is over, whatever the clock of the leader of then shows; also
