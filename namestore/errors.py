@@ -4,7 +4,8 @@ The first level says whether the request was applied:
 
     NamestoreError
     ├── InvalidRequest          not applied; change the request
-    │   └── InvalidName
+    │   ├── InvalidName
+    │   └── RequestIdReused     the request_id belongs to a different request
     ├── Refused                 not applied; the state does not allow it
     │   ├── NameNotFound
     │   ├── NotOwner
@@ -71,6 +72,12 @@ class InvalidName(InvalidRequest):
     """The name is invalid in every namespace."""
 
     REASON = "INVALID_NAME"
+
+
+class RequestIdReused(InvalidRequest):
+    """The request_id was used for a different request. A new request needs a new id."""
+
+    REASON = "REQUEST_ID_REUSED"
 
 
 class Refused(NamestoreError):

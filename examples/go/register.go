@@ -77,7 +77,7 @@ func main() {
 		fmt.Println("granted", answer.Record.Name)
 	case err == nil:
 		fmt.Println("refused:", answer.Refusal)
-	case reason == "INVALID_NAME" || reason == "INVALID_ARGUMENT":
+	case reason == "INVALID_NAME" || reason == "INVALID_ARGUMENT" || reason == "REQUEST_ID_REUSED":
 		fmt.Println(reason, err) // not applied; a retry does not help
 	default:
 		// Perhaps applied. To find out, send the same request again, with the same request_id.

@@ -79,7 +79,7 @@ async function main([endpoints, name, owner]) {
     console.log(answer.registered ? `granted ${answer.record.name}` : `refused: ${answer.refusal}`);
   } catch (error) {
     const reason = reasonOf(error);
-    if (reason === 'INVALID_NAME' || reason === 'INVALID_ARGUMENT') {
+    if (['INVALID_NAME', 'INVALID_ARGUMENT', 'REQUEST_ID_REUSED'].includes(reason)) {
       console.log(`${reason}: ${error.details}`); // not applied; a retry does not help
     } else {
       // Perhaps applied. To find out, send the same request again, with the same requestId.

@@ -53,6 +53,7 @@ class Code(IntEnum):
 STATUS_OF_ERROR: dict[type[errors.NamestoreError], Code] = {
     errors.InvalidRequest: Code.INVALID_ARGUMENT,
     errors.InvalidName: Code.INVALID_ARGUMENT,
+    errors.RequestIdReused: Code.INVALID_ARGUMENT,
     errors.NameNotFound: Code.NOT_FOUND,
     errors.NotOwner: Code.FAILED_PRECONDITION,
     errors.StaleFence: Code.FAILED_PRECONDITION,

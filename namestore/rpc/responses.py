@@ -33,6 +33,7 @@ from namestore.errors import (
     NotOwner,
     OutcomeUnknown,
     OwnerLimit,
+    RequestIdReused,
     StaleFence,
     Unavailable,
 )
@@ -383,11 +384,11 @@ def _reused(path: str) -> InvalidRequest:
             " (of an independent batch, the other requests were decided: send them again to hear "
             "how)"
         )
-    return InvalidRequest(message, field=path + "request_id")
+    return RequestIdReused(message, field=path + "request_id")
 
 
 def _reused_in_names(place: int) -> InvalidRequest:
-    return InvalidRequest(
+    return RequestIdReused(
         f"names[{place}]: its request_id, that of the batch and this place, was used for a "
         "different request before. A retry sends the same list again, and another list needs "
         "another request_id; what became of the other names is found by looking them up",

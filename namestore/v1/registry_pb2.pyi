@@ -44,6 +44,10 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     """INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`."""
     ERROR_REASON_INVALID_ARGUMENT: _ErrorReason.ValueType  # 2
     """INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`."""
+    ERROR_REASON_REQUEST_ID_REUSED: _ErrorReason.ValueType  # 17
+    """INVALID_ARGUMENT. Not applied: the request_id was used for a different request. Metadata:
+    `field`.
+    """
     ERROR_REASON_NAME_NOT_FOUND: _ErrorReason.ValueType  # 3
     """NOT_FOUND. The name is not held."""
     ERROR_REASON_NOT_OWNER: _ErrorReason.ValueType  # 4
@@ -89,6 +93,10 @@ ERROR_REASON_INVALID_NAME: ErrorReason.ValueType  # 1
 """INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`."""
 ERROR_REASON_INVALID_ARGUMENT: ErrorReason.ValueType  # 2
 """INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`."""
+ERROR_REASON_REQUEST_ID_REUSED: ErrorReason.ValueType  # 17
+"""INVALID_ARGUMENT. Not applied: the request_id was used for a different request. Metadata:
+`field`.
+"""
 ERROR_REASON_NAME_NOT_FOUND: ErrorReason.ValueType  # 3
 """NOT_FOUND. The name is not held."""
 ERROR_REASON_NOT_OWNER: ErrorReason.ValueType  # 4

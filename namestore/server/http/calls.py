@@ -16,6 +16,7 @@ import re
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from hashlib import sha256
 from http import HTTPStatus
 from math import isfinite
 from typing import Any, TypeVar
@@ -48,8 +49,9 @@ from namestore.v1 import registry_pb2 as pb
 T = TypeVar("T")
 
 KEY_HEADER = "Idempotency-Key"
-# Some calls append the place of a name to the key.
-KEY_CHARS_MAX = REQUEST_ID_BYTES_MAX - 2
+KEY_CHARS_MAX = 255
+# Some calls append the place of a name to the request id.
+_PLAIN_KEY_CHARS_MAX = REQUEST_ID_BYTES_MAX - 2
 REVISION_HEADER = "Namestore-Revision"
 _JSON = "application/json"
 
@@ -114,8 +116,10 @@ class Call:
 
     @property
     def request_id(self) -> bytes:
-        """The key as the node's request_id."""
-        return self.key.encode("latin-1")
+        """The key as the node's request_id. A long key is hashed."""
+        key = self.key.encode("latin-1")
+        # A header cannot contain a line break, so no short key equals a hashed one.
+        return key if len(key) <= _PLAIN_KEY_CHARS_MAX else b"\n" + sha256(key).digest()
 
 
 Serve = Callable[[Operation, Call], Awaitable[Response]]
@@ -277,10 +281,16 @@ async def off_loop(size: int, work: Callable[[], T]) -> T:
 
 
 def _key_of(request: Request) -> str | None:
-    """Returns the caller's Idempotency-Key, without the quotes that the IETF draft requires."""
-    key = request.headers.get(KEY_HEADER)
-    if key is None:
+    """Returns the caller's Idempotency-Key, without quotes.
+
+    draft-ietf-httpapi-idempotency-key-header requires the quotes, but most callers omit them.
+    """
+    keys = request.headers.getlist(KEY_HEADER)
+    if not keys:
         return None
+    if len(keys) > 1:
+        raise InvalidRequest(f"{KEY_HEADER} is given twice", field="request_id")
+    (key,) = keys
     if len(key) > 1 and key[0] == key[-1] == '"':
         key = key[1:-1]
     if not 1 <= len(key) <= KEY_CHARS_MAX:

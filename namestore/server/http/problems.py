@@ -34,6 +34,7 @@ SAFE, SAME_ID, NEVER = "safe", "same-id", "never"
 ANSWERS: dict[type[errors.NamestoreError], tuple[HTTPStatus, str]] = {
     errors.InvalidRequest: (HTTPStatus.BAD_REQUEST, NEVER),
     errors.InvalidName: (HTTPStatus.BAD_REQUEST, NEVER),
+    errors.RequestIdReused: (HTTPStatus.UNPROCESSABLE_ENTITY, NEVER),
     errors.NameNotFound: (HTTPStatus.NOT_FOUND, NEVER),
     errors.NotOwner: (HTTPStatus.CONFLICT, NEVER),
     errors.StaleFence: (HTTPStatus.CONFLICT, NEVER),
@@ -100,7 +101,17 @@ def of_error(error: errors.NamestoreError, code: Code | None = None) -> dict[str
     if code is Code.INTERNAL:
         status, retry = HTTPStatus.INTERNAL_SERVER_ERROR, SAFE
     more = {_camel(key): value for key, value in error.metadata.items()}
-    return problem(status, error.message, error.REASON, retry, more)
+    detail = _key_reused(error) if isinstance(error, errors.RequestIdReused) else error.message
+    return problem(status, detail, error.REASON, retry, more)
+
+
+def _key_reused(error: errors.RequestIdReused) -> str:
+    """Returns the detail for a reused request id, which HTTP callers know as a header."""
+    detail = "this Idempotency-Key was used for a different request; use a new key for each request"
+    item = error.metadata.get("field", "").removesuffix("request_id").removesuffix(".")
+    if item:
+        detail += f"; this concerns {item}, and other names of the batch may have been registered"
+    return detail
 
 
 def of_http(error: HTTPException) -> dict[str, Any]:

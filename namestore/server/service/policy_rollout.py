@@ -28,10 +28,10 @@ from namestore.core.transaction import Transaction
 from namestore.core.values import Decision, NamespaceState, Outcome, Record, Verdict, decode_policy
 from namestore.errors import (
     ChangeUnderWay,
-    InvalidRequest,
     InvariantViolation,
     OutcomeUnknown,
     Overloaded,
+    RequestIdReused,
     StaleFence,
     Unavailable,
 )
@@ -311,7 +311,7 @@ class Namespaces:
             case Verdict.POLICY_BUSY:
                 raise _busy()
             case Verdict.REQUEST_ID_REUSED:
-                raise InvalidRequest(
+                raise RequestIdReused(
                     "request_id was used for a different request before", field="request_id"
                 )
             case verdict:

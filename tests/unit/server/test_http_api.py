@@ -193,7 +193,7 @@ def test_callers_pause_before_they_repeat_a_request() -> None:
 async def test_a_lost_answer_is_recovered_with_its_idempotency_key(
     client: httpx.AsyncClient, replica: FakeReplica
 ) -> None:
-    """The problem names the key, also if the node made it. Another request cannot use it."""
+    """The problem names the key, also if the node made it."""
     replica.switches.drop_answers = True
     lost = await client.put("/v1/names/user:new?timeout=0.05", json=ANN)
     assert (lost.status_code, lost.json()["retry"]) == (504, "same-id")
@@ -203,8 +203,49 @@ async def test_a_lost_answer_is_recovered_with_its_idempotency_key(
     for headers in (key, {"Idempotency-Key": f'"{key["Idempotency-Key"]}"'}):
         found = await client.put("/v1/names/user:new", json=ANN, headers=headers)
         assert (found.status_code, found.json()["createRevision"]) == (201, "3")
-    other = await client.put("/v1/names/user:new", json={"owner": "bob"}, headers=key)
-    assert (other.status_code, other.json()["field"]) == (400, "request_id")
+
+
+@pytest.mark.parametrize("key", ("short", "k" * 255), ids=len)
+@pytest.mark.parametrize(
+    ("verb", "path", "body", "other"),
+    (
+        ("PUT", "/v1/names/user:new", ANN, {"owner": "bob"}),
+        ("PATCH", "/v1/names/user:a", {**ANN, "payload": "YQ=="}, {"payload": "Yg=="}),
+        ("POST", "/v1/names/user:a:rename", {**ANN, "toName": "user:x"}, {"toName": "user:y"}),
+        ("POST", "/v1/names?prefix=post:", ANN, {"owner": "bob"}),
+        ("POST", "/v1/names:batch", {"names": ["user:x"]}, {"owner": "bob"}),
+        (
+            "POST",
+            "/v1/names:batch",
+            {"requests": [{"name": "user:x"}]},
+            {"requests": [{"name": "user:x", **ANN}]},
+        ),
+        ("PUT", "/v1/namespaces/team", {"policy": {"lengthMin": 2}}, {"policy": {"lengthMin": 3}}),
+    ),
+)
+async def test_a_key_belongs_to_one_request(
+    client: httpx.AsyncClient, key: str, verb: str, path: str, body: Any, other: Any
+) -> None:
+    """A retry gets the first answer. A different request gets 422, which names the header."""
+    send = partial(client.request, verb, path, headers={"Idempotency-Key": key})
+    first = (await send(json=body)).raise_for_status()
+    assert (await send(json=body)).json() == first.json()
+    reused = await send(json=body | other)
+    assert (reused.status_code, reused.json()["reason"]) == (422, "REQUEST_ID_REUSED")
+    assert "Idempotency-Key" in reused.json()["detail"]
+
+
+async def test_long_keys_differ_by_their_last_character(client: httpx.AsyncClient) -> None:
+    for last, status in (("a", 201), ("b", 409), ("a", 201)):
+        key = {"Idempotency-Key": "k" * 254 + last}
+        assert (await client.put("/v1/names/user:new", json=ANN, headers=key)).status_code == status
+
+
+@pytest.mark.parametrize("keys", ([""], ['""'], ["k" * 256], ["a", "b"]))
+async def test_an_unusable_key_is_refused(client: httpx.AsyncClient, keys: list[str]) -> None:
+    headers = [("Idempotency-Key", key) for key in keys]
+    answer = await client.put("/v1/names/user:new", json=ANN, headers=headers)
+    assert (answer.status_code, "Idempotency-Key" in answer.json()["detail"]) == (400, True)
 
 
 async def test_a_repeated_call_finds_its_generated_slug(client: httpx.AsyncClient) -> None:
