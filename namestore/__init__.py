@@ -34,6 +34,7 @@ if TYPE_CHECKING:
         NodeStatus,
         NoRecord,
         NotGranted,
+        OpenClaim,
         PeerState,
         PolicyConflict,
         PutResult,
@@ -55,6 +56,7 @@ __all__ = [
     "Refusal",
     "CheckResult",
     "LookupResult",
+    "OpenClaim",
     # Changes and streams
     "NameEvent",
     "NameHistory",

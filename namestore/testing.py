@@ -47,7 +47,7 @@ from namestore.rpc import methods
 from namestore.rpc.methods import Method
 from namestore.rpc.request_ids import draw_request_id
 from namestore.storage.interfaces import StateView
-from namestore.v1.registry_pb2 import RegisterManyRequest
+from namestore.v1.registry_pb2 import ClaimRequest, RegisterManyRequest
 
 __all__ = ["MemoryStore", "registry"]
 
@@ -143,6 +143,9 @@ class _Channel(Channel):
         elif ending == "taken" and method in (methods.REGISTER, methods.REGISTER_MANY):
             self._planned.popleft()
             await super().call(method, _by_somebody_else(request), timeout)
+        elif ending == "taken" and isinstance(request, ClaimRequest) and request.names:
+            self._planned.popleft()
+            await super().call(methods.REGISTER_MANY, _by_somebody_else(request), timeout)
         return await super().call(method, request, timeout, opened)
 
     def _fail(self, method: Method, request: Any, timeout: float, failure: Failure) -> NoReturn:
@@ -151,7 +154,7 @@ class _Channel(Channel):
         raise InvariantViolation("there was no time for another attempt")
 
 
-def _by_somebody_else(request: Register | RegisterManyRequest) -> Register | RegisterManyRequest:
+def _by_somebody_else(request: Any) -> Register | RegisterManyRequest:
     """Returns a request for the same names by another owner."""
     if isinstance(request, Register):
         return Register(request.name, SOMEBODY_ELSE, b"", draw_request_id(), request.ttl_ms)

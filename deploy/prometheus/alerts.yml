@@ -77,6 +77,14 @@ groups:
           summary: "{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: Replace the file. The node needs no restart.
 
+      - alert: NamestorePendingNameOld
+        # The minimum, because a node that lags still has claims that are settled.
+        expr: min by (job) (namestore_oldest_claim_age_seconds) > 3600
+        labels: {severity: ticket}
+        annotations:
+          summary: A name has been pending for {{ $value | humanizeDuration }}
+          description: An application does not sweep, or its database is gone. See namestore-cli claims list.
+
       - alert: NamestoreBackupOld
         expr: time() - max by (job) (namestore_backup_last_success_timestamp_seconds) > 3600
         for: 10m

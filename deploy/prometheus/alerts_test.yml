@@ -20,6 +20,8 @@ tests:
       - {series: 'namestore_certificate_expiry_timestamp_seconds{job="namestore", instance="n1", file="node.pem"}', values: 9000000x120}
       - {series: 'namestore_backup_last_success_timestamp_seconds{job="namestore", instance="n1"}', values: 0+60x120}
       - {series: 'namestore_backup_last_success_timestamp_seconds{job="namestore", instance="n2"}', values: 0x120}
+      - {series: 'namestore_oldest_claim_age_seconds{job="namestore", instance="n1"}', values: 50x120}
+      - {series: 'namestore_oldest_claim_age_seconds{job="namestore", instance="n2"}', values: 0+60x120}
       - {series: 'namestore_warnings{job="namestore", instance="n1"}', values: 0x60 2x5 0x60}
     promql_expr_test:
       - {expr: count(ALERTS), eval_time: 2h, exp_samples: []}
@@ -38,6 +40,7 @@ tests:
       - {series: 'namestore_disk_free_bytes{job="namestore", instance="n1"}', values: 500000000x120}
       - {series: 'namestore_certificate_expiry_timestamp_seconds{job="namestore", instance="n1", file="node.pem"}', values: 600000x120}
       - {series: 'namestore_backup_last_success_timestamp_seconds{job="namestore", instance="n1"}', values: 60x120}
+      - {series: 'namestore_oldest_claim_age_seconds{job="namestore", instance="n1"}', values: 0+60x120}
       - {series: 'namestore_warnings{job="namestore", instance="n1"}', values: 2x120}
     promql_expr_test:
       - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
@@ -46,6 +49,7 @@ tests:
           - {labels: '{alertname="NamestoreUnavailable", severity="page"}', value: 1}
           - {labels: '{alertname="NamestoreNodeDown", severity="ticket"}', value: 1}
           - {labels: '{alertname="NamestoreWarnings", severity="ticket"}', value: 1}
+          - {labels: '{alertname="NamestorePendingNameOld", severity="ticket"}', value: 1}
           - {labels: '{alertname="NamestoreBackupOld", severity="ticket"}', value: 1}
           - {labels: '{alertname="NamestoreNodeRestarts", severity="ticket"}', value: 1}
           - {labels: '{alertname="NamestoreCallsFail", severity="page"}', value: 1}

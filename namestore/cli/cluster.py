@@ -8,6 +8,7 @@ from __future__ import annotations
 import shlex
 import subprocess
 from collections.abc import Sequence
+from datetime import timedelta
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Any, Final
 
@@ -72,6 +73,10 @@ def status_command(session: Session) -> int:
             session.result("", value)
     else:
         emit(table(tuple(_COLUMNS), [_cells(value) for value in values], _NUMBERS))
+        newest = max(_nodes(answers), key=lambda node: node.applied_index, default=None)
+        if newest is not None and newest.oldest_claim_age is not None:
+            age = timedelta(seconds=int(newest.oldest_claim_age.total_seconds()))
+            emit(f"open claims: {newest.claim_count:,}; the oldest name has been pending for {age}")
         emit(_readiness(answers))
         print_warnings(answers)
         for answer in answers:
@@ -163,6 +168,8 @@ def _as_json(answer: EndpointStatus, answers: Sequence[EndpointStatus]) -> dict[
         "applied_index": node.applied_index,
         "revision": node.revision,
         "name_count": node.name_count,
+        "claim_count": node.claim_count,
+        "oldest_claim_age_seconds": (node.oldest_claim_age or timedelta()).total_seconds(),
         "lag_entries": _lag(node, answers),
         "response_time_ms_mean": node.response_time_ms_mean,
         "error_rate": node.error_rate,

@@ -15,7 +15,7 @@ import click
 from click.shell_completion import BashComplete, FishComplete, ZshComplete
 
 from namestore import __version__
-from namestore.cli import backup, cluster, name_files, names, namespaces, reconcile
+from namestore.cli import backup, claims, cluster, name_files, names, namespaces, reconcile
 from namestore.cli.options import Session, command, owner_option, shared_options
 from namestore.cli.output import (
     BAD_USAGE,
@@ -113,6 +113,7 @@ for _command in (
     backup.backup_command,
     cluster.status_command,
     namespaces.namespace_command,
+    claims.claims_command,
     cluster.members_command,
     cluster.cluster_command,
     completion_command,

@@ -61,7 +61,8 @@ _ADVICE: Final[dict[type[NamestoreError], str]] = {
     errors.OutcomeUnknown: "it may have been done; run the same command again to find out",
     errors.NameNotFound: "check the spelling, or list the names: namestore-cli list PREFIX",
     errors.NotOwner: "use the name's current owner as --owner; see: namestore-cli lookup NAME",
-    errors.ChangeUnderWay: "see the progress with: namestore-cli members list, or namespace get",
+    errors.ChangeUnderWay: "see the progress with: namestore-cli members list, namespace get, or "
+    "claims list",
     errors.SlugsExhausted: "try again, with more --attempts or without --short",
     errors.Unauthenticated: "identify yourself, for example with --token-file",
     errors.PermissionDenied: "ask an operator of the cluster for the right to do this",

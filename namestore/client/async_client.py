@@ -52,13 +52,16 @@ from namestore.client.values import (
     NamespaceState,
     NewName,
     NotGranted,
+    OpenClaim,
     PutResult,
     RegisterResult,
     check_result_from,
+    claim_from,
     granted_from,
     history_from,
     members_from,
     namespace_from,
+    not_granted_from,
     policy_message,
     put_result_from,
     record_from,
@@ -442,6 +445,63 @@ class NameStore:
         request = registry.HistoryRequest(name=_checked_name(name), consistency=_consistency(stale))
         response = await self._call(request, self._seconds(timeout))
         return history_from(response)
+
+    # -- claims -------------------------------------------------------------------------------
+
+    async def claim(
+        self,
+        claim_id: str,
+        database: str,
+        owner: str = "",
+        *,
+        names: Iterable[str] = (),
+        old_name: str | None = None,
+        follows: Iterable[str] = (),
+        timeout: float | None = None,
+    ) -> NameRecord | None:
+        """Claims the names of a row; see `namestore.NameStore.claim`."""
+        request = registry.ClaimRequest(
+            claim_id=_checked_text(claim_id, "claim_id"),
+            database=_checked_text(database, "database"),
+            owner=_checked_text(owner),
+            names=[_checked_name(name) for name in several(names)],
+            old_name=_checked_text(old_name or "", "old_name", InvalidName),
+            follows=[_checked_text(each, "follows") for each in several(follows)],
+        )
+        response = await self._call(request, self._seconds(timeout))
+        if not response.claimed:
+            raise refused(not_granted_from(request.names[0], response, b""))
+        return record_from(response.record) if request.names else None
+
+    async def settle(
+        self,
+        database: str,
+        *,
+        committed: Iterable[str] = (),
+        rolled_back: Iterable[str] = (),
+        timeout: float | None = None,
+    ) -> builtins.list[str]:
+        """Ends claims; see `namestore.NameStore.settle`."""
+        request = registry.SettleRequest(
+            database=_checked_text(database, "database"),
+            committed=[_checked_text(each, "committed") for each in several(committed)],
+            rolled_back=[_checked_text(each, "rolled_back") for each in several(rolled_back)],
+        )
+        return list((await self._call(request, self._seconds(timeout))).settled)
+
+    async def list_claims(
+        self, database: str = "", *, timeout: float | None = None
+    ) -> builtins.list[OpenClaim]:
+        """Returns the claims that are not settled; see `namestore.NameStore.list_claims`."""
+        found: list[OpenClaim] = []
+        database, token, seconds = _checked_text(database, "database"), "", self._seconds(timeout)
+        while True:
+            request = registry.ListClaimsRequest(database=database, page_token=token)
+            response = await self._call(request, seconds)
+            found += map(claim_from, response.claims)
+            token = response.next_page_token
+            if not token:
+                return found
 
     # -- many names, and their changes --------------------------------------------------------
 

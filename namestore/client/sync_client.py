@@ -24,6 +24,7 @@ from namestore.client.values import (
     NameRecord,
     NamespaceState,
     NewName,
+    OpenClaim,
     PutResult,
     RegisterResult,
 )
@@ -456,6 +457,94 @@ class NameStore:
     ) -> NameHistory:
         """Returns who held a name and when, as far back as the registry keeps history."""
         return _run(self._names.history, name, stale=stale, timeout=timeout)
+
+    # -- claims -------------------------------------------------------------------------------
+
+    def claim(
+        self,
+        claim_id: str,
+        database: str,
+        owner: str = "",
+        *,
+        names: Iterable[str] = (),
+        old_name: str | None = None,
+        follows: Iterable[str] = (),
+        timeout: float | None = None,
+    ) -> NameRecord | None:
+        """Makes the new and the old name of a row pending, until `settle`.
+
+        This is one step of the protocol in docs/claims.md. Applications use `namestore.contrib` or
+        `namestore.claims`, which take all steps.
+
+        Args:
+            claim_id: A new random id: 1 to 64 of A-Z, a-z, 0-9, ".", "_" and "-".
+            database: The name of the database that has the row, in the same form.
+            owner: The owner of the row.
+            names: Up to 100 candidates. The row takes the first that can be granted. Empty: the
+                row is deleted.
+            old_name: The name that the row has now. Ignored unless the owner holds it permanently.
+            follows: Up to 1000 claims whose ids the transaction sees in the table of claims.
+            timeout: See the class.
+
+        Returns:
+            The record of the new name, whose `display_name` is the candidate. None without `names`.
+
+        Raises:
+            NameTaken: No candidate can be granted, and nothing was changed.
+            ChangeUnderWay: The old name has 100 claims, and some are not settled.
+
+        Retry: with the same arguments.
+        """
+        return _run(
+            self._names.claim,
+            claim_id,
+            database,
+            owner,
+            names=several(names),
+            old_name=old_name,
+            follows=several(follows),
+            timeout=timeout,
+        )
+
+    def settle(
+        self,
+        database: str,
+        *,
+        committed: Iterable[str] = (),
+        rolled_back: Iterable[str] = (),
+        timeout: float | None = None,
+    ) -> builtins.list[str]:
+        """Ends 1 to 1000 claims. Returns the ids of those that were not settled before.
+
+        Args:
+            database: As for `claim`.
+            committed: Ids of claims. Their new names are confirmed and their old names released.
+            rolled_back: Ids of claims. Their new names are released and their old names stay.
+            timeout: See the class.
+
+        Raises:
+            NotOwner: A claim belongs to another database. The others were settled.
+
+        Retry: with the same arguments.
+        """
+        return _run(
+            self._names.settle,
+            database,
+            committed=several(committed),
+            rolled_back=several(rolled_back),
+            timeout=timeout,
+        )
+
+    def list_claims(
+        self, database: str = "", *, timeout: float | None = None
+    ) -> builtins.list[OpenClaim]:
+        """Returns the claims of a database that are not settled, oldest first.
+
+        Args:
+            database: As for `claim`. Empty: all databases.
+            timeout: Seconds for each page of 1000 claims. None: the client's timeout.
+        """
+        return _run(self._names.list_claims, database, timeout=timeout)
 
     # -- many names, and their changes --------------------------------------------------------
 

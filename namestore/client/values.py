@@ -98,6 +98,8 @@ class NameRecord:
         mod_revision: The revision of the last change.
         create_time: In UTC, by the cluster's clock.
         expire_time: When a reservation ends. None: the name is permanent.
+        database: The database whose claim gave the name to a row. Empty: no claim did.
+        pending: A claim is taking the name or giving it up, and is not settled yet.
     """
 
     name: str
@@ -108,6 +110,27 @@ class NameRecord:
     mod_revision: int
     create_time: datetime
     expire_time: datetime | None
+    database: str = ""
+    pending: bool = False
+
+
+@value
+class OpenClaim:
+    """A claim that is not settled. Its names are pending.
+
+    Attributes:
+        database: The database that decides the claim.
+        name: The canonical name that the row takes. Empty: a deletion.
+        old_name: The canonical name that the row gives up. Empty: a sign-up.
+        create_time: In UTC, by the cluster's clock.
+    """
+
+    claim_id: str
+    database: str
+    owner: str
+    name: str
+    old_name: str
+    create_time: datetime
 
 
 @value
@@ -332,6 +355,20 @@ def record_from(message: registry_pb2.NameRecord) -> NameRecord:
         message.mod_revision,
         time_from(message.create_time),
         time_from(message.expire_time) if message.HasField("expire_time") else None,
+        message.database,
+        message.pending,
+    )
+
+
+def claim_from(message: registry_pb2.OpenClaim) -> OpenClaim:
+    """Converts a claim."""
+    return OpenClaim(
+        message.claim_id,
+        message.database,
+        message.owner,
+        message.name,
+        message.old_name,
+        time_from(message.create_time),
     )
 
 
@@ -374,7 +411,7 @@ def register_result_from(
     """Converts the answer to a register request for `name`."""
     if message.registered:
         return Granted(name, record_from(message.record), message.revision, request_id)
-    return _not_granted(name, message, request_id)
+    return not_granted_from(name, message, request_id)
 
 
 def rename_result_from(
@@ -383,14 +420,17 @@ def rename_result_from(
     """Converts the answer to a rename request."""
     if message.renamed:
         return Granted(to_name, record_from(message.record), message.revision, request_id)
-    return _not_granted(to_name, message, request_id)
+    return not_granted_from(to_name, message, request_id)
 
 
-def _not_granted(
+def not_granted_from(
     name: str,
-    message: registry_pb2.RegisterResponse | registry_pb2.RenameResponse,
+    message: registry_pb2.RegisterResponse
+    | registry_pb2.RenameResponse
+    | registry_pb2.ClaimResponse,
     request_id: bytes,
 ) -> NotGranted:
+    """Converts an answer that refuses `name`."""
     return NotGranted(
         name,
         _known(registry_pb2.Refusal, message.refusal, Refusal.OTHER) if message.refusal else None,
@@ -623,6 +663,8 @@ class NodeStatus:
         watchers: The number of feeds that it serves.
         serving: False: it is joining, catching up or stopping, or has no leader.
         cluster_id: A restored cluster has a new one. Empty: the node never knew a leader.
+        claim_count: The number of claims that are not settled.
+        oldest_claim_age: For how long the oldest pending name has waited. None: there is none.
     """
 
     node_id: str
@@ -648,6 +690,8 @@ class NodeStatus:
     watchers: int = 0
     serving: bool = True
     cluster_id: str = ""
+    claim_count: int = 0
+    oldest_claim_age: timedelta | None = None
 
 
 @value
@@ -694,6 +738,8 @@ def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
         warnings=tuple(message.warnings),
         watchers=message.watchers,
         serving=not message.not_serving,
+        claim_count=message.claim_count,
+        oldest_claim_age=message.oldest_claim_age.ToTimedelta() if message.claim_count else None,
     )
 
 

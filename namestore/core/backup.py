@@ -25,6 +25,7 @@ from namestore.core.commands import (
     PutNamespace,
     Register,
     Restore,
+    Settle,
     names_count,
 )
 from namestore.core.integrity import KINDS, Row
@@ -122,7 +123,7 @@ def restore(txn: Transaction, command: Restore) -> Outcome:
 def refuse_during_restore(command: Command) -> Decision:
     """The answer to any other command during a restore. The command has no effect."""
     verdict = _REFUSALS.get(type(command), Verdict.POLICY_CHANGED)
-    count = names_count(command) if isinstance(command, Register | Expire) else 1
+    count = names_count(command) if isinstance(command, Register | Expire | Settle) else 1
     return (Outcome(verdict, 0),) * count
 
 

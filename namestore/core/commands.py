@@ -17,7 +17,7 @@ from typing import Annotated, Any, TypeVar
 from msgspec import Meta, MsgspecError, Struct, structs
 from msgspec.msgpack import Decoder
 
-from namestore.core.limits import BATCH_REQUESTS_MAX, REQUEST_ID_BYTES_MAX
+from namestore.core.limits import BATCH_REQUESTS_MAX, CANDIDATES_MAX, REQUEST_ID_BYTES_MAX
 from namestore.core.values import decode_policy, encode
 from namestore.errors import InvariantViolation
 
@@ -252,6 +252,87 @@ class Rename(Change, frozen=True, tag=5, kw_only=True):
     judgements: Judgements = ()
 
 
+# -- claims -------------------------------------------------------------------------------------
+
+ClaimLabel = Annotated[str, Meta(min_length=1, max_length=REQUEST_ID_BYTES_MAX)]
+
+
+class Candidate(Part, frozen=True):
+    """A name that a `Claim` may take. The first three fields are those of `Wanted`.
+
+    Attributes:
+        is_allowed: False if the policy refuses the name. It stays in the command, so that the
+            request has the same fingerprint under any policy.
+    """
+
+    name: Name
+    written: str = ""
+    judgements: Judgements = ()
+    is_allowed: bool = True
+
+
+class Claim(Command, frozen=True, tag=20):
+    """Changes the name of a row in an application's database; see `claims`.
+
+    Attributes:
+        claim_id: The id of the claim, which also identifies the request.
+        database: The database that decides the claim.
+        owner: The owner of the row.
+        candidates: The row takes the first that can be granted. All names share a namespace.
+        old_name: The canonical name that the row gives up; may be empty.
+        follows: Claims that are certain to commit if this one does.
+        old_written: `old_name` as the caller wrote it, as in `Change`.
+        policy_version: As in `Change`.
+        by: The caller that sent the request; empty if unknown.
+    """
+
+    claim_id: ClaimLabel
+    database: ClaimLabel
+    owner: str
+    candidates: Annotated[tuple[Candidate, ...], Meta(max_length=CANDIDATES_MAX)] = ()
+    old_name: str = ""
+    follows: Annotated[tuple[ClaimLabel, ...], Meta(max_length=BATCH_REQUESTS_MAX)] = ()
+    old_written: str = ""
+    policy_version: RevisionOrNone = 0
+    by: str = ""
+
+    def __post_init__(self) -> None:
+        """Raises `ValueError` if there is no name."""
+        if not self.candidates and not self.old_name:
+            raise ValueError("a claim without a name")
+
+    @property
+    def request_id(self) -> bytes:
+        """The id under which the outcome is remembered."""
+        return claim_request_id(self.claim_id)
+
+    @property
+    def any_name(self) -> str:
+        """One of the names, which tells the namespace."""
+        return self.old_name or self.candidates[0].name
+
+
+def claim_request_id(claim_id: str) -> bytes:
+    """The request id of a claim. Its prefix keeps it apart from a caller's own ids."""
+    return b"\0c" + claim_id.encode()
+
+
+class Settle(Command, frozen=True, tag=21):
+    """Ends claims. It is idempotent and needs no request id.
+
+    Attributes:
+        items: The id of each claim, and whether it has committed.
+        database: The database of the claims.
+        by: The caller that sent the request; empty if unknown.
+    """
+
+    items: Annotated[
+        tuple[tuple[ClaimLabel, bool], ...], Meta(min_length=1, max_length=BATCH_REQUESTS_MAX)
+    ]
+    database: ClaimLabel
+    by: str = ""
+
+
 # -- policies and background work ---------------------------------------------------------------
 
 
@@ -354,6 +435,8 @@ _decode: Any = Decoder(
     | Confirm
     | Update
     | Rename
+    | Claim
+    | Settle
     | Expire
     | IndexNames
     | PutNamespace

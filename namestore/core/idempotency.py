@@ -21,7 +21,16 @@ from hashlib import blake2b
 from msgspec.structs import astuple, replace
 
 from namestore.core import keys
-from namestore.core.commands import PERMANENT, Change, Command, PutNamespace, Rename, Wanted
+from namestore.core.commands import (
+    PERMANENT,
+    Candidate,
+    Change,
+    Claim,
+    Command,
+    PutNamespace,
+    Rename,
+    Wanted,
+)
 from namestore.core.transaction import Transaction
 from namestore.core.values import Outcome, Record, Value, Verdict, decoder, encode
 
@@ -72,6 +81,15 @@ def asked_by_command(command: Command) -> bytes:
         if isinstance(command, Rename):
             to_name = command.to_written or command.to_name
             command = replace(command, to_name=to_name, to_written="", judgements=())
+    elif isinstance(command, Claim):
+        command = replace(
+            command,
+            candidates=tuple(Candidate(each.written or each.name) for each in command.candidates),
+            old_name=command.old_written or command.old_name,
+            old_written="",
+            policy_version=0,
+            by="",
+        )
     elif isinstance(command, PutNamespace):
         command = replace(command, by="")
     return _fingerprint(command)

@@ -30,6 +30,8 @@ from namestore.core.values import (
     decode_held_back,
     decode_holding,
     decode_namespace,
+    decode_open_claim,
+    decode_pending,
     decode_policy,
     decode_record,
 )
@@ -68,6 +70,12 @@ def _names(key: bytes, value: bytes) -> int:
     return sum(hash((key, name)) for name in value.split(b"\0"))
 
 
+def _marks(key: bytes, value: bytes) -> int:
+    """Its parts are the record that is pending, and each claim that is not settled."""
+    marks = decode_pending(value).marks
+    return hash(key) + sum(hash((key, mark.claim_id)) for mark in marks if not mark.committed)
+
+
 def _decode_policies(data: bytes) -> object:
     space = decode_namespace(data)
     return decode_policy(space.policy), decode_policy(space.pending)
@@ -81,6 +89,9 @@ KINDS = {
     keys.HELD_BACK_END_PREFIX: Kind("the index of hold-backs", bytes.decode, _entry),
     keys.UNIQUE_PREFIX: Kind("the index of look-alikes", bytes.decode, _names),
     keys.EXPIRY_PREFIX: Kind("the index of reservations", keys.read_number, _entry),
+    keys.CLAIM_PREFIX: Kind("the claims", decode_open_claim, None),
+    keys.CLAIM_TIME_PREFIX: Kind("the index of claims", decode_open_claim, _entry),
+    keys.PENDING_PREFIX: Kind("the marks of pending names", decode_pending, _marks),
     keys.OWNER_COUNT_PREFIX: Kind("the counts of names per owner", keys.read_number, _count),
     keys.NAME_COUNT_PREFIX: Kind("the counts of names per namespace", keys.read_number, _count),
     keys.HOLDING_PREFIX: Kind("the histories", decode_holding, None),
@@ -105,13 +116,18 @@ def check(state: StateReader, meta: StateMeta) -> None:
         for key, value in _derived(state, meta):
             if hash_of := KINDS[key[:1]].hash_of:
                 sums[key[:1]] -= hash_of(key, value)
+        sums[keys.PENDING_PREFIX] -= sum(_parts_of_marks(state))
         _check_feed(state, meta)
     except (ValueError, OverflowError) as error:
         raise InvariantViolation(f"a row cannot be read: {error}") from error
     for prefix, difference in sums.items():
         if difference:
             raise InvariantViolation(f"the records do not match {KINDS[prefix].what}")
-    stated = {keys.NAME_PREFIX: meta.name_count, keys.NAMESPACE_PREFIX: meta.namespace_count}
+    stated = {
+        keys.NAME_PREFIX: meta.name_count,
+        keys.NAMESPACE_PREFIX: meta.namespace_count,
+        keys.CLAIM_PREFIX: meta.claim_count,
+    }
     for prefix, count in stated.items():
         if counts[prefix] != count:
             raise InvariantViolation(
@@ -136,10 +152,14 @@ def _stored(state: StateReader) -> tuple[Counter[bytes], Counter[bytes]]:
 
 
 def _derived(state: StateReader, meta: StateMeta) -> Iterator[Row]:
-    """Yields the rows that follow from records and hold-backs. They may come in parts."""
+    """Yields the rows that follow from records, claims and hold-backs. They may come in parts."""
     stored = state.scan(keys.NAME_PREFIX, keys.NAME_PREFIX)
     while some := list(islice(stored, _RECORDS_AT_ONCE)):
         yield from _rows_of_records(some, meta)
+    for _, value in state.scan(keys.CLAIM_PREFIX, keys.CLAIM_PREFIX):
+        claim = decode_open_claim(value)
+        if claim.time_ms >= meta.oldest_claim_ms > 0:  # otherwise, lists would miss it
+            yield keys.claim_time_key(claim.time_ms, claim.claim_id), value
     for key, value in state.scan(keys.HELD_BACK_PREFIX, keys.HELD_BACK_PREFIX):
         name, left = key[1:].decode(), decode_held_back(value)
         if left.until_ms:
@@ -148,6 +168,17 @@ def _derived(state: StateReader, meta: StateMeta) -> Iterator[Row]:
         for place, names in zip(places, state.get_many(places), strict=True):
             if key[1:] in (names or b"").split(b"\0"):  # a full list forgets held-back names
                 yield place, key[1:]
+
+
+def _parts_of_marks(state: StateReader) -> Iterator[int]:
+    """Yields the hashes that `_marks` adds up, from the claims and the records."""
+    for _, value in state.scan(keys.CLAIM_PREFIX, keys.CLAIM_PREFIX):
+        claim = decode_open_claim(value)
+        for name in {claim.name, claim.old_name} - {""}:
+            yield hash((keys.pending_key(name), claim.claim_id))
+    for _, value in state.scan(keys.NAME_PREFIX, keys.NAME_PREFIX):
+        if (record := decode_record(value)).pending:
+            yield hash(keys.pending_key(record.name))
 
 
 def _rows_of_records(stored: Iterable[Row], meta: StateMeta) -> Iterator[Row]:

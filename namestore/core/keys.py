@@ -10,6 +10,9 @@
 | `b` + canonical name                      | `HeldBack`                                          |
 | `d` + until (8) + canonical name          | empty; sorts hold-backs by their end                |
 | `x` + expire time (8) + canonical name    | create_revision (8) of the reservation              |
+| `q` + claim id                            | `OpenClaim`                                         |
+| `u` + time (8) + claim id                 | the same; sorts claims by their age                 |
+| `j` + canonical name                      | `Pending`                                           |
 | `w` + (namespace, owner)                  | number of the owner's counted names there (8)       |
 | `s` + namespace                           | number of names held there (8)                      |
 | `p` + namespace                           | `NamespaceState`                                    |
@@ -39,6 +42,9 @@ UNIQUE_PREFIX = b"k"
 HELD_BACK_PREFIX = b"b"
 HELD_BACK_END_PREFIX = b"d"
 EXPIRY_PREFIX = b"x"
+CLAIM_PREFIX = b"q"
+CLAIM_TIME_PREFIX = b"u"
+PENDING_PREFIX = b"j"
 OWNER_COUNT_PREFIX = b"w"
 NAME_COUNT_PREFIX = b"s"
 NAMESPACE_PREFIX = b"p"
@@ -133,6 +139,21 @@ def held_back_end_key(until_ms: int, name: str) -> bytes:
 def expiry_key(expire_time_ms: int, name: str) -> bytes:
     """The key that sorts a reservation by its end."""
     return EXPIRY_PREFIX + number(expire_time_ms) + name.encode()
+
+
+def claim_key(claim_id: str) -> bytes:
+    """The key of a claim that is not settled."""
+    return CLAIM_PREFIX + claim_id.encode()
+
+
+def claim_time_key(time_ms: int, claim_id: str) -> bytes:
+    """The key that sorts a claim by its age."""
+    return CLAIM_TIME_PREFIX + number(time_ms) + claim_id.encode()
+
+
+def pending_key(name: str) -> bytes:
+    """The key of the marks of a pending name."""
+    return PENDING_PREFIX + name.encode()
 
 
 def owner_count_key(namespace: str, owner: str) -> bytes:

@@ -4,7 +4,7 @@ Invariants:
 
 - Only the owner changes a holding, and only with a name checked under the active policy.
 - A unique key leads to exactly the names whose record or hold-back has it, newest first. If one of
-  them is held, it is the first.
+  them is held, it is the first. While a claim renames a name to its look-alike, both are held.
 - An owner's count is the number of the owner's records with `counts_for_owner`.
 - The expiry index contains exactly the reservations.
 - A name is never both held and held back.
@@ -114,6 +114,8 @@ def held(txn: Transaction, command: Change) -> Record | Outcome:
         return Outcome(Verdict.NOT_OWNER, txn.revision, record)
     if command.create_revision not in (0, record.create_revision):
         return Outcome(Verdict.STALE_FENCE, txn.revision, record)
+    if record.pending:
+        return Outcome(Verdict.PENDING, txn.revision)
     return record
 
 
@@ -167,7 +169,7 @@ def change(txn: Transaction, old: Record, new: Record, kind: EventKind, by: str)
         by: The caller that requested the change.
     """
     new = replace(new, mod_revision=txn.revision + 1, asked=asked_for(old))
-    if new.keys != old.keys:
+    if new.keys != old.keys or old.pending:  # a pending name may not be the first of its keys
         _unindex_keys(txn, old.name, old.keys)
         _index_keys(txn, new.name, new.keys)
     _leave_indexes(txn, old)
@@ -205,17 +207,18 @@ def end(
         _hold_back(txn, record, to_name, to_revision)
 
 
-def index(txn: Transaction, record: Record, new: tuple[UniqueKey, ...], *, counted: bool) -> None:
-    """Adds the unique keys of a pending policy to a record, and counts it. Causes no event."""
+def index(txn: Transaction, record: Record, new: tuple[UniqueKey, ...], *, counted: bool) -> Record:
+    """Adds unique keys to a record, and counts it. Returns the stored record. Causes no event."""
     merged = tuple(sorted({*new, *record.keys}))
     indexed = replace(record, keys=merged, counts_for_owner=record.counts_for_owner or counted)
     if indexed == record:
-        return
+        return record
     _unindex_keys(txn, record.name, record.keys)
     _index_keys(txn, record.name, merged)
     if indexed.counts_for_owner and not record.counts_for_owner:
         _count(txn, indexed, 1)
     txn.put(keys.name_key(record.name), encode(indexed))
+    return indexed
 
 
 def _keep_holding(
@@ -242,7 +245,7 @@ def _keep_holding(
 def _hold_back(txn: Transaction, record: Record, to_name: str, to_revision: int) -> None:
     policy = txn.namespace_of(record.name).in_force
     period_ms = 0
-    if not record.expire_time_ms:  # reservations that were never confirmed are not held back
+    if not (record.expire_time_ms or record.pending):  # only confirmed names are held back
         period_ms = policy.hold_back.period_ms(txn.time_ms - record.create_time_ms)
     if not policy.redirect_after_rename:
         to_name, to_revision = "", 0

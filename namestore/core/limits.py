@@ -6,10 +6,15 @@ they bound, in `names` and `commands`.
 
 from __future__ import annotations
 
+import re
+
 OWNER_BYTES_MAX = 256
 REQUEST_ID_BYTES_MAX = 64
 BATCH_REQUESTS_MAX = 1000
 PAGE_SIZE_MAX = 1000
+CANDIDATES_MAX = 100
+# The form of a claim's id, and of the name of a database.
+CLAIM_LABEL = re.compile(r"[A-Za-z0-9._-]{1,64}")
 
 # How many events the feed keeps by default, and for how long.
 EVENTS_KEPT_MAX = 5_000_000

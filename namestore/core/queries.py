@@ -27,6 +27,7 @@ from namestore.core.values import (
     HeldBack,
     Holding,
     NamespaceState,
+    OpenClaim,
     Outcome,
     Record,
     StateMeta,
@@ -34,6 +35,7 @@ from namestore.core.values import (
     decode_held_back,
     decode_holding,
     decode_namespace,
+    decode_open_claim,
     decode_record,
 )
 
@@ -108,6 +110,15 @@ def records(view: View, prefix: str, after: str = "") -> Iterator[Record]:
         record = decode_record(data)
         if not record.has_expired(time_ms):
             yield record
+
+
+def open_claims(view: View, after: tuple[int, str] = (0, "")) -> Iterator[OpenClaim]:
+    """Yields the claims that are not settled, oldest first, after this time and id."""
+    if view.meta.claim_count:
+        # Starting at the oldest claim skips the deleted keys of all settled ones before it.
+        start = keys.claim_time_key(*max(after, (view.meta.oldest_claim_ms, ""))) + b"\0"
+        for _, data in view.scan(start, keys.CLAIM_TIME_PREFIX):
+            yield decode_open_claim(data)
 
 
 # -- events -------------------------------------------------------------------------------------

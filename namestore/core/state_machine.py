@@ -15,9 +15,11 @@ from dataclasses import dataclass
 
 from namestore.core import keys, retention
 from namestore.core.backup import refuse_during_restore, restore
+from namestore.core.claims import claim, oldest_claim_ms, settle
 from namestore.core.commands import (
     AbandonPolicy,
     Change,
+    Claim,
     Command,
     Confirm,
     Entry,
@@ -29,6 +31,7 @@ from namestore.core.commands import (
     Release,
     Rename,
     Restore,
+    Settle,
     Update,
     decode_command,
 )
@@ -91,6 +94,8 @@ def apply_entry(
         events_kept_ms_min=txn.events_kept_ms_min,
         next_hold_end_ms=next_hold_end_ms,
         namespace_count=txn.namespace_count,
+        claim_count=txn.claim_count,
+        oldest_claim_ms=oldest_claim_ms(txn),
     )
     txn.changes[keys.META_KEY] = encode_meta(moved)
     return Applied(txn.changes, moved, decisions)
@@ -137,11 +142,13 @@ def _decide(txn: Transaction, command: Command) -> Decision:
     match command:
         case Register():
             return register(txn, command)
-        case Expire():  # Expire and IndexNames are idempotent, so they need no request id
+        case Expire():  # this and the next two are idempotent, so they need no request id
             return expire(txn, command)
         case IndexNames():
             return (index_names(txn, command),)
-        case Change() | PutNamespace() | AbandonPolicy() | KeepEvents():
+        case Settle():
+            return settle(txn, command)
+        case Change() | Claim() | PutNamespace() | AbandonPolicy() | KeepEvents():
             asked = asked_by_command(command)
             known = answer_to_command(txn, command.request_id, asked)
             if known is not None:
@@ -163,6 +170,8 @@ def _decide_anew(txn: Transaction, command: Command) -> Outcome:
             return update(txn, command)
         case Rename():
             return rename(txn, command)
+        case Claim():
+            return claim(txn, command)
         case PutNamespace():
             return put_namespace(txn, command)
         case AbandonPolicy():

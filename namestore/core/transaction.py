@@ -38,12 +38,14 @@ class Transaction:
         index: The index of the entry.
         time_ms: The log time of the entry.
         revision: The revision of the latest change.
-        name_count: As in `StateMeta`, up to date with the changes; so are the next four.
+        name_count: As in `StateMeta`, up to date with the changes; so are the next five.
         namespace_count: Namespaces with an active or pending policy.
+        claim_count: Claims that are not settled.
         events_kept_max: The number of events that the feed keeps.
         events_kept_ms: The age up to which the feed keeps events, in milliseconds.
         events_kept_ms_min: The age up to which it keeps events beyond `events_kept_max`.
         next_hold_end_ms: A lower limit of the time at which the next hold-back ends.
+        has_settled: Whether this entry has settled a claim.
         changes: Key to new value; None deletes the key.
         remembered: The request ids whose outcomes are in `changes`.
     """
@@ -58,10 +60,12 @@ class Transaction:
         self.revision = meta.revision
         self.name_count = meta.name_count
         self.namespace_count = meta.namespace_count
+        self.claim_count = meta.claim_count
         self.events_kept_max = meta.events_kept_max
         self.events_kept_ms = meta.events_kept_ms
         self.events_kept_ms_min = meta.events_kept_ms_min
         self.next_hold_end_ms = meta.next_hold_end_ms
+        self.has_settled = False
         self.changes: dict[bytes, bytes | None] = {}
         self.remembered: list[bytes] = []
         # The current values of all keys that were read or changed.
@@ -165,6 +169,7 @@ class Transaction:
         self.revision = meta.revision
         self.name_count = meta.name_count
         self.namespace_count = meta.namespace_count
+        self.claim_count = meta.claim_count
         self.events_kept_max = meta.events_kept_max
         self.events_kept_ms = meta.events_kept_ms
         self.events_kept_ms_min = meta.events_kept_ms_min

@@ -85,6 +85,8 @@ class Record(Value, frozen=True):
             fields of the record determine it.
         held_back_until_ms: The end of the hold-back that the holding interrupted. When the holding
             ends, the name is held back at least until then. 0: there was none.
+        database: The database whose claim gave the name to a row; empty if no claim did.
+        pending: Whether the name has claims that are not settled; see `claims`.
     """
 
     name: str
@@ -103,6 +105,8 @@ class Record(Value, frozen=True):
     owner_time_ms: int = 0
     asked: bytes = b""
     held_back_until_ms: int = 0
+    database: str = ""
+    pending: bool = False
 
     @property
     def display_name(self) -> str:
@@ -144,6 +148,78 @@ class HeldBack(Value, frozen=True):
 
 
 decode_held_back: Callable[[bytes], HeldBack] = decoder(HeldBack, "a name held back")
+
+
+# -- claims -------------------------------------------------------------------------------------
+
+
+class OpenClaim(Value, frozen=True):
+    """A claim that is not settled.
+
+    Attributes:
+        claim_id: The id that the application chose.
+        database: The database that decides the claim.
+        owner: The owner of the row.
+        name: The canonical name that the row takes; empty if it takes none.
+        old_name: The canonical name that the row gives up; empty if it gives up none.
+        time_ms: The log time of the claim.
+    """
+
+    claim_id: str
+    database: str
+    owner: str
+    name: str
+    old_name: str
+    time_ms: int
+
+
+decode_open_claim: Callable[[bytes], OpenClaim] = decoder(OpenClaim, "a claim")
+
+
+class Mark(Value, frozen=True):
+    """What a claim means for one of its names. The first three fields are those of `OpenClaim`.
+
+    Attributes:
+        rows: 1: the row takes the name. -1: it gives the name up. 0: it changes the spelling.
+        by: The caller that sent the claim; empty if unknown.
+        written: The spelling that the row takes, as in `Record`.
+        keys: The unique keys of that spelling.
+        to_name: The name that the row takes instead of this one; may be empty.
+        to_revision: The `create_revision` of that name, once the claim is committed.
+        committed: Whether the claim is settled. The mark of a claim that rolled back is removed.
+    """
+
+    claim_id: str
+    database: str
+    owner: str
+    rows: int
+    by: str = ""
+    written: str = ""
+    keys: tuple[UniqueKey, ...] = ()
+    to_name: str = ""
+    to_revision: int = 0
+    committed: bool = False
+
+
+class Pending(Value, frozen=True):
+    """The marks of a pending name, and what the name was before the first one.
+
+    Attributes:
+        marks: In the order of their claims. At least one is not committed.
+        versions: The `NamespaceState.versions` at the first mark.
+        was_held: Whether the name was held.
+        keys: If it was held, its unique keys.
+        left: If it was not held, its hold-back or redirect.
+    """
+
+    marks: tuple[Mark, ...]
+    versions: tuple[int, ...]
+    was_held: bool = False
+    keys: tuple[UniqueKey, ...] = ()
+    left: HeldBack | None = None
+
+
+decode_pending: Callable[[bytes], Pending] = decoder(Pending, "a pending name")
 
 
 # -- events -------------------------------------------------------------------------------------
@@ -308,6 +384,9 @@ class Verdict(IntEnum):
     ACCEPTED = 22
     EXCLUDED = 23  # held in another namespace of its exclusion group
     NAMESPACE_FULL = 24
+    CLAIMED = 30
+    SETTLED = 31
+    PENDING = 32  # the name cannot change before its claims are settled
 
 
 class Outcome(Value, frozen=True):
@@ -316,7 +395,8 @@ class Outcome(Value, frozen=True):
     Attributes:
         verdict: The verdict.
         revision: The revision of the registry after the decision.
-        record: GRANTED, CONFIRMED, UPDATED, RENAMED: the current record. TAKEN, EXCLUDED,
+        record: GRANTED, CONFIRMED, UPDATED, RENAMED: the current record. CLAIMED: the record of the
+            new name, if any, as it will be after the commit. TAKEN, EXCLUDED,
             CONFUSABLE, NOT_OWNER, STALE_FENCE: the record in the way. RELEASED, EXPIRED: the last
             record. POLICY_ABANDONED: the record that collides with `in_way`. Otherwise None.
         until_ms: HELD_BACK: the log time at which the hold-back ends. Otherwise 0.
@@ -470,6 +550,8 @@ class StateMeta(NamedTuple):
         events_kept_ms: The age up to which the feed keeps events, in milliseconds of log time.
         next_hold_end_ms: No hold-back ends earlier; 0 if there is none.
         namespace_count: The number of namespaces with an active or pending policy.
+        claim_count: The number of claims that are not settled.
+        oldest_claim_ms: The log time of the oldest of them; 0 if there is none.
         events_kept_ms_min: The age up to which the feed keeps events beyond `events_kept_max`.
     """
 
@@ -485,6 +567,8 @@ class StateMeta(NamedTuple):
     events_kept_ms: int = EVENTS_KEPT_MS
     next_hold_end_ms: int = 0
     namespace_count: int = 0
+    claim_count: int = 0
+    oldest_claim_ms: int = 0
     events_kept_ms_min: int = EVENTS_KEPT_MS_MIN
 
 

@@ -18,7 +18,7 @@ from namestore.v1 import cluster_pb2, namespaces_pb2, registry_pb2
 
 _NEEDS_CLUSTER = {"AddMember", "RemoveMember", "TransferLeadership"}
 _PATIENT = {*_NEEDS_CLUSTER, "PutNamespace"}
-_SMALL_ANSWER = {"Register", "Lookup", "Release", "Update", "Confirm", "Rename", "Status"}
+_SMALL_ANSWER = {"Register", "Lookup", "Release", "Update", "Confirm", "Rename", "Claim", "Status"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,9 @@ def _method(rpc: MethodDescriptor) -> Method:
         patient=rpc.name in _PATIENT,
         small_answer=rpc.name in _SMALL_ANSWER,
         needs_cluster=rpc.name in _NEEDS_CLUSTER,
-        retry_advice="repeat the call" if is_of_cluster else "retry with the same request_id",
+        retry_advice="retry with the same request_id"
+        if "request_id" in rpc.input_type.fields_by_name and not is_of_cluster
+        else "repeat the call",
     )
 
 

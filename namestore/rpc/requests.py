@@ -25,18 +25,24 @@ from namestore.core.commands import (
     PAYLOAD_BYTES_MAX,
     PERIOD_MS_MAX,
     PERMANENT,
+    Candidate,
+    Claim,
     Confirm,
     Mode,
     PutNamespace,
     Register,
     Release,
     Rename,
+    Settle,
     Update,
     member_ids,
     picked,
 )
+from namestore.core.keys import namespace_of
 from namestore.core.limits import (
     BATCH_REQUESTS_MAX,
+    CANDIDATES_MAX,
+    CLAIM_LABEL,
     OWNER_BYTES_MAX,
     PAGE_SIZE_MAX,
     REQUEST_ID_BYTES_MAX,
@@ -310,6 +316,78 @@ def asked_policy(message: namespaces_pb2.Policy) -> Policy:
     check_known(message)
     check_known(message.hold_back)
     return policy_of(message)
+
+
+# -- claims -------------------------------------------------------------------------------------
+
+
+def claim_command(request: pb.ClaimRequest) -> Claim:
+    """Converts a Claim request to a command. Raises the errors of `register_command`."""
+    check_known(request)
+    if not request.names and not request.old_name:
+        raise InvalidRequest("a claim needs names, old_name or both", field="names")
+    for field, most in (("names", CANDIDATES_MAX), ("follows", BATCH_REQUESTS_MAX)):
+        if len(getattr(request, field)) > most:
+            raise InvalidRequest(f"{field} must have at most {most} entries", field=field)
+    names = [checked_name(name, f"names[{place}]") for place, name in enumerate(request.names)]
+    old_name = request.old_name and checked_name(request.old_name, "old_name")
+    if len({namespace_of(name) for name in (*names, old_name) if name}) > 1:
+        raise InvalidRequest("all names of a claim must be in one namespace", field="names")
+    return Claim(
+        _checked_label(request.claim_id, "claim_id"),
+        _checked_label(request.database, "database"),
+        checked_owner(request.owner, "owner"),
+        tuple(
+            Candidate(name, "" if name == written else written)
+            for name, written in zip(names, request.names, strict=True)
+        ),
+        old_name,
+        tuple(_checked_label(claim_id, "follows") for claim_id in request.follows),
+    )
+
+
+def settle_command(request: pb.SettleRequest) -> Settle:
+    """Converts a Settle request to a command. Raises the errors of `register_command`."""
+    check_known(request)
+    count = len(request.committed) + len(request.rolled_back)
+    if not 1 <= count <= BATCH_REQUESTS_MAX:
+        raise InvalidRequest(
+            f"committed and rolled_back must have 1 to {BATCH_REQUESTS_MAX} ids together",
+            field="committed",
+        )
+    items = {_checked_label(each, "committed"): True for each in request.committed}
+    items |= {_checked_label(each, "rolled_back"): False for each in request.rolled_back}
+    if len(items) < count:
+        raise InvalidRequest("the id of a claim is given twice", field="committed")
+    return Settle(tuple(items.items()), _checked_label(request.database, "database"))
+
+
+def claims_page(request: pb.ListClaimsRequest) -> tuple[str, tuple[int, str]]:
+    """Returns the database, and the time and id of the claim after which the page begins.
+
+    Raises:
+        InvalidRequest: A field is invalid.
+    """
+    database = request.database and _checked_label(request.database, "database")
+    if not request.page_token:
+        return database, (0, "")
+    time_ms, _, claim_id = read_token(request.page_token, f"\0{database}").partition(" ")
+    if not (time_ms.isascii() and time_ms.isdecimal() and len(time_ms) < 19):
+        raise InvalidRequest("page_token is not from ListClaims", field="page_token")
+    return database, (int(time_ms), claim_id)
+
+
+def claims_token(database: str, time_ms: int, claim_id: str) -> str:
+    """Returns the token of the page after a claim."""
+    return write_token(f"{time_ms} {claim_id}", f"\0{database}")
+
+
+def _checked_label(text: str, field: str) -> str:
+    if not CLAIM_LABEL.fullmatch(text):
+        raise InvalidRequest(
+            f"{field} must be 1 to 64 of A-Z, a-z, 0-9, '.', '_' and '-'", field=field
+        )
+    return text
 
 
 # -- reads --------------------------------------------------------------------------------------

@@ -16,16 +16,19 @@ from operator import attrgetter
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from namestore.core.commands import Settle
 from namestore.core.values import (
     Event,
     Holding,
     NamespaceState,
+    OpenClaim,
     Outcome,
     Record,
     Verdict,
     decode_policy,
 )
 from namestore.errors import (
+    ChangeUnderWay,
     InvalidRequest,
     InvariantViolation,
     NameNotFound,
@@ -46,6 +49,9 @@ from namestore.rpc.errors import call_error
 from namestore.rpc.policies import fill_policy
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
+
+# The responses that can refuse a new name.
+Refusable = pb.RegisterResponse | pb.RenameResponse | pb.ClaimResponse
 
 # Refusals by verdict. Both have the same names.
 _REFUSALS = {
@@ -262,7 +268,7 @@ def _fill_register(response: pb.RegisterResponse, result: Result, path: str) -> 
         _fill_outcome(response, outcome)
 
 
-def _fill_refusal(response: pb.RegisterResponse | pb.RenameResponse, result: Result) -> bool:
+def _fill_refusal(response: Refusable, result: Result) -> bool:
     """Fills in why a new name was refused. Returns False if the result is not a refusal."""
     if isinstance(result, RefusedByPolicy):
         refusal = result.refusal
@@ -288,7 +294,7 @@ def _fill_refusal(response: pb.RegisterResponse | pb.RenameResponse, result: Res
 
 
 def _fill_outcome(
-    response: pb.RegisterResponse | pb.RenameResponse | pb.UpdateResponse | pb.ConfirmResponse,
+    response: Refusable | pb.UpdateResponse | pb.ConfirmResponse,
     outcome: Outcome,
 ) -> None:
     response.revision = outcome.revision
@@ -338,6 +344,53 @@ def rename_response(result: Result) -> pb.RenameResponse:
     return response
 
 
+def claim_response(result: Result) -> pb.ClaimResponse:
+    """Returns the response to a claim, whose new names may be refused.
+
+    Raises:
+        ChangeUnderWay: The old name has too many claims that are not settled.
+        RequestIdReused: The claim_id was used for another request.
+        NamestoreError: The request was not decided.
+    """
+    response = pb.ClaimResponse()
+    if not _fill_refusal(response, result):
+        if _decided(result).verdict is Verdict.REQUEST_ID_REUSED:
+            raise RequestIdReused(
+                "claim_id was used for a different request; every claim needs a new id",
+                field="claim_id",
+            )
+        response.claimed = True
+        _fill_outcome(response, _changed(result, Verdict.CLAIMED))
+    return response
+
+
+def settle_response(command: Settle, results: Sequence[Result]) -> pb.SettleResponse:
+    """Returns the response to a Settle.
+
+    Raises:
+        NotOwner: A claim belongs to another database.
+        NamestoreError: The request was not decided.
+    """
+    response = pb.SettleResponse()
+    for (claim_id, _), outcome in zip(command.items, map(_decided, results), strict=True):
+        if outcome.verdict is Verdict.NOT_OWNER:
+            raise NotOwner(
+                f"the claim {claim_id} was not made for the database {command.database}; "
+                "settle it under the name that the database had then"
+            )
+        if outcome.verdict is Verdict.SETTLED:
+            response.settled.append(claim_id)
+        response.revision = outcome.revision
+    return response
+
+
+def fill_claim(message: pb.OpenClaim, claim: OpenClaim) -> None:
+    """Fills an empty message with a claim."""
+    message.claim_id, message.database, message.owner = claim.claim_id, claim.database, claim.owner
+    message.name, message.old_name = claim.name, claim.old_name
+    fill_time(message.create_time, claim.time_ms)
+
+
 def _changed(result: Result, done: Verdict) -> Outcome:
     outcome = _decided(result)
     if outcome.verdict is not done:
@@ -364,6 +417,11 @@ def _refused(outcome: Outcome) -> NamestoreError:
             return NotOwner("another owner holds the name", **fence)
         case Verdict.STALE_FENCE:
             return StaleFence("the name was registered again after that create_revision", **fence)
+        case Verdict.PENDING:
+            return ChangeUnderWay(
+                "the name is pending; retry after its claims are settled (see namestore-cli "
+                "claims list)"
+            )
         case Verdict.OWNER_LIMIT:
             return OwnerLimit(
                 "the new owner has the maximum number of names that the policy allows"

@@ -156,6 +156,8 @@ class StatusResponse(_message.Message):
     WATCHERS_FIELD_NUMBER: _builtins.int
     NOT_SERVING_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    CLAIM_COUNT_FIELD_NUMBER: _builtins.int
+    OLDEST_CLAIM_AGE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_name: _builtins.str
     role: Global___Role.ValueType
@@ -187,6 +189,8 @@ class StatusResponse(_message.Message):
     """Random id of the cluster. A restored cluster gets a new one, so clusters with the same name
     differ in it. Empty: as far as this node knows, the cluster has never had a leader.
     """
+    claim_count: _builtins.int
+    """Number of claims that are not settled. Their names are pending."""
     @_builtins.property
     def uptime(self) -> _duration_pb2.Duration: ...
     @_builtins.property
@@ -200,6 +204,10 @@ class StatusResponse(_message.Message):
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Problems that need an operator's attention, with a remedy if there is one."""
+
+    @_builtins.property
+    def oldest_claim_age(self) -> _duration_pb2.Duration:
+        """Age of the oldest of them, by this node's clock. Absent: there is none."""
 
     def __init__(
         self,
@@ -227,10 +235,12 @@ class StatusResponse(_message.Message):
         watchers: _builtins.int = ...,
         not_serving: _builtins.bool = ...,
         cluster_id: _builtins.str = ...,
+        claim_count: _builtins.int = ...,
+        oldest_claim_age: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat", b"last_heartbeat", "uptime", b"uptime"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat", b"last_heartbeat", "oldest_claim_age", b"oldest_claim_age", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "commit_index", b"commit_index", "error_rate", b"error_rate", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "members", b"members", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "peers", b"peers", "region", b"region", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "role", b"role", "term", b"term", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "claim_count", b"claim_count", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "commit_index", b"commit_index", "error_rate", b"error_rate", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "members", b"members", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "peers", b"peers", "region", b"region", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "role", b"role", "term", b"term", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -78,7 +78,7 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     """UNAVAILABLE. Not applied: this node is shutting down. Retry at another node."""
     ERROR_REASON_CHANGE_UNDER_WAY: _ErrorReason.ValueType  # 15
     """FAILED_PRECONDITION. Another change of the members, or of the namespace's policy, is in
-    progress. Retry later.
+    progress, or the name is pending. Retry later.
     """
     ERROR_REASON_OWNER_LIMIT: _ErrorReason.ValueType  # 16
     """FAILED_PRECONDITION. The new owner has as many names in the namespace as its policy allows."""
@@ -127,7 +127,7 @@ ERROR_REASON_SHUTTING_DOWN: ErrorReason.ValueType  # 14
 """UNAVAILABLE. Not applied: this node is shutting down. Retry at another node."""
 ERROR_REASON_CHANGE_UNDER_WAY: ErrorReason.ValueType  # 15
 """FAILED_PRECONDITION. Another change of the members, or of the namespace's policy, is in
-progress. Retry later.
+progress, or the name is pending. Retry later.
 """
 ERROR_REASON_OWNER_LIMIT: ErrorReason.ValueType  # 16
 """FAILED_PRECONDITION. The new owner has as many names in the namespace as its policy allows."""
@@ -228,6 +228,8 @@ class NameRecord(_message.Message):
     MOD_REVISION_FIELD_NUMBER: _builtins.int
     CREATE_TIME_FIELD_NUMBER: _builtins.int
     EXPIRE_TIME_FIELD_NUMBER: _builtins.int
+    DATABASE_FIELD_NUMBER: _builtins.int
+    PENDING_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The canonical name with its namespace. Names are compared in this form."""
     display_name: _builtins.str
@@ -242,6 +244,10 @@ class NameRecord(_message.Message):
     """
     mod_revision: _builtins.int
     """The revision of the last change."""
+    database: _builtins.str
+    """The database whose claim gave the name to a row. Empty: the name was registered directly."""
+    pending: _builtins.bool
+    """Whether a claim is taking the name or giving it up, and is not settled yet."""
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp:
         """Time of the registration, by the log's clock."""
@@ -261,10 +267,12 @@ class NameRecord(_message.Message):
         mod_revision: _builtins.int = ...,
         create_time: _timestamp_pb2.Timestamp | None = ...,
         expire_time: _timestamp_pb2.Timestamp | None = ...,
+        database: _builtins.str = ...,
+        pending: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_time", b"expire_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "create_time", b"create_time", "display_name", b"display_name", "expire_time", b"expire_time", "mod_revision", b"mod_revision", "name", b"name", "owner", b"owner", "payload", b"payload"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "create_time", b"create_time", "database", b"database", "display_name", b"display_name", "expire_time", b"expire_time", "mod_revision", b"mod_revision", "name", b"name", "owner", b"owner", "payload", b"payload", "pending", b"pending"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -990,6 +998,249 @@ class RenameResponse(_message.Message):
 Global___RenameResponse: _TypeAlias = RenameResponse  # noqa: Y015
 
 @_typing.final
+class ClaimRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLAIM_ID_FIELD_NUMBER: _builtins.int
+    DATABASE_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    OLD_NAME_FIELD_NUMBER: _builtins.int
+    FOLLOWS_FIELD_NUMBER: _builtins.int
+    claim_id: _builtins.str
+    """A new random id, such as a UUID: 1 to 64 of A-Z, a-z, 0-9, ".", "_" and "-". Insert it into the
+    table of claims before this call.
+    """
+    database: _builtins.str
+    """The name of the caller's database, in the same form. No other database may use this name."""
+    owner: _builtins.str
+    """The owner of the row, as in RegisterRequest."""
+    old_name: _builtins.str
+    """The name that the row has now, in the same namespace. Empty: a sign-up. It is ignored unless
+    the owner holds it permanently. A rename keeps the payload, and is exempt from limits.
+    """
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 100 candidates. The row takes the first that can be granted. Empty: a deletion."""
+
+    @_builtins.property
+    def follows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 1000 claims whose ids the caller's transaction sees in the table of claims. If they give
+        up a name, this claim can take it before they are settled.
+        """
+
+    def __init__(
+        self,
+        *,
+        claim_id: _builtins.str = ...,
+        database: _builtins.str = ...,
+        owner: _builtins.str = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+        old_name: _builtins.str = ...,
+        follows: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim_id", b"claim_id", "database", b"database", "follows", b"follows", "names", b"names", "old_name", b"old_name", "owner", b"owner"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClaimRequest: _TypeAlias = ClaimRequest  # noqa: Y015
+
+@_typing.final
+class ClaimResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLAIMED_FIELD_NUMBER: _builtins.int
+    RECORD_FIELD_NUMBER: _builtins.int
+    REFUSAL_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    UNTIL_FIELD_NUMBER: _builtins.int
+    IN_WAY_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    POLICY_REASON_FIELD_NUMBER: _builtins.int
+    claimed: _builtins.bool
+    refusal: Global___Refusal.ValueType
+    """Unset when claimed."""
+    revision: _builtins.int
+    """The other fields: see RegisterResponse."""
+    in_way: _builtins.str
+    message: _builtins.str
+    policy_reason: _builtins.str
+    @_builtins.property
+    def record(self) -> Global___NameRecord:
+        """The record of the new name, whose `display_name` is the candidate. If refused: the record that
+        prevents the first candidate that the policy allows.
+        """
+
+    @_builtins.property
+    def until(self) -> _timestamp_pb2.Timestamp: ...
+    def __init__(
+        self,
+        *,
+        claimed: _builtins.bool = ...,
+        record: Global___NameRecord | None = ...,
+        refusal: Global___Refusal.ValueType = ...,
+        revision: _builtins.int = ...,
+        until: _timestamp_pb2.Timestamp | None = ...,
+        in_way: _builtins.str = ...,
+        message: _builtins.str = ...,
+        policy_reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["record", b"record", "until", b"until"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claimed", b"claimed", "in_way", b"in_way", "message", b"message", "policy_reason", b"policy_reason", "record", b"record", "refusal", b"refusal", "revision", b"revision", "until", b"until"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClaimResponse: _TypeAlias = ClaimResponse  # noqa: Y015
+
+@_typing.final
+class SettleRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DATABASE_FIELD_NUMBER: _builtins.int
+    COMMITTED_FIELD_NUMBER: _builtins.int
+    ROLLED_BACK_FIELD_NUMBER: _builtins.int
+    database: _builtins.str
+    @_builtins.property
+    def committed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The ids of claims: 1 to 1000 in both lists together, all different."""
+
+    @_builtins.property
+    def rolled_back(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        database: _builtins.str = ...,
+        committed: _abc.Iterable[_builtins.str] | None = ...,
+        rolled_back: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "database", b"database", "rolled_back", b"rolled_back"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SettleRequest: _TypeAlias = SettleRequest  # noqa: Y015
+
+@_typing.final
+class SettleResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SETTLED_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    @_builtins.property
+    def settled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The ids of the claims that this call ended."""
+
+    def __init__(
+        self,
+        *,
+        settled: _abc.Iterable[_builtins.str] | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision", "settled", b"settled"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SettleResponse: _TypeAlias = SettleResponse  # noqa: Y015
+
+@_typing.final
+class ListClaimsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DATABASE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    database: _builtins.str
+    """Empty: all databases."""
+    page_token: _builtins.str
+    """From the previous page. Empty: the first page."""
+    def __init__(
+        self,
+        *,
+        database: _builtins.str = ...,
+        page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListClaimsRequest: _TypeAlias = ListClaimsRequest  # noqa: Y015
+
+@_typing.final
+class ListClaimsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLAIMS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
+    """Empty: this was the last page."""
+    @_builtins.property
+    def claims(self) -> _containers.RepeatedCompositeFieldContainer[Global___OpenClaim]:
+        """Up to 1000. A page can be empty although others follow."""
+
+    def __init__(
+        self,
+        *,
+        claims: _abc.Iterable[Global___OpenClaim] | None = ...,
+        next_page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListClaimsResponse: _TypeAlias = ListClaimsResponse  # noqa: Y015
+
+@_typing.final
+class OpenClaim(_message.Message):
+    """A claim that is not settled."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLAIM_ID_FIELD_NUMBER: _builtins.int
+    DATABASE_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    OLD_NAME_FIELD_NUMBER: _builtins.int
+    CREATE_TIME_FIELD_NUMBER: _builtins.int
+    claim_id: _builtins.str
+    database: _builtins.str
+    owner: _builtins.str
+    name: _builtins.str
+    """The canonical name that the row takes. Empty: a deletion."""
+    old_name: _builtins.str
+    """The canonical name that the row gives up. Empty: a sign-up."""
+    @_builtins.property
+    def create_time(self) -> _timestamp_pb2.Timestamp:
+        """By the log's clock."""
+
+    def __init__(
+        self,
+        *,
+        claim_id: _builtins.str = ...,
+        database: _builtins.str = ...,
+        owner: _builtins.str = ...,
+        name: _builtins.str = ...,
+        old_name: _builtins.str = ...,
+        create_time: _timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim_id", b"claim_id", "create_time", b"create_time", "database", b"database", "name", b"name", "old_name", b"old_name", "owner", b"owner"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OpenClaim: _TypeAlias = OpenClaim  # noqa: Y015
+
+@_typing.final
 class ListRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1171,7 +1422,9 @@ class Event(_message.Message):
         REGISTERED: Event._Kind.ValueType  # 1
         RELEASED: Event._Kind.ValueType  # 2
         UPDATED: Event._Kind.ValueType  # 3
+        """Also: a name that was held became pending."""
         CONFIRMED: Event._Kind.ValueType  # 4
+        """A reservation became permanent, or a name is no longer pending and stays."""
         EXPIRED: Event._Kind.ValueType  # 5
         """A reservation ended without being confirmed."""
         RENAMED: Event._Kind.ValueType  # 6
@@ -1196,7 +1449,9 @@ class Event(_message.Message):
     REGISTERED: Event.Kind.ValueType  # 1
     RELEASED: Event.Kind.ValueType  # 2
     UPDATED: Event.Kind.ValueType  # 3
+    """Also: a name that was held became pending."""
     CONFIRMED: Event.Kind.ValueType  # 4
+    """A reservation became permanent, or a name is no longer pending and stays."""
     EXPIRED: Event.Kind.ValueType  # 5
     """A reservation ended without being confirmed."""
     RENAMED: Event.Kind.ValueType  # 6

@@ -79,6 +79,21 @@ class NameRegistryStub(object):
                 request_serializer=namestore_dot_v1_dot_registry__pb2.RenameRequest.SerializeToString,
                 response_deserializer=namestore_dot_v1_dot_registry__pb2.RenameResponse.FromString,
                 _registered_method=True)
+        self.Claim = channel.unary_unary(
+                '/namestore.v1.NameRegistry/Claim',
+                request_serializer=namestore_dot_v1_dot_registry__pb2.ClaimRequest.SerializeToString,
+                response_deserializer=namestore_dot_v1_dot_registry__pb2.ClaimResponse.FromString,
+                _registered_method=True)
+        self.Settle = channel.unary_unary(
+                '/namestore.v1.NameRegistry/Settle',
+                request_serializer=namestore_dot_v1_dot_registry__pb2.SettleRequest.SerializeToString,
+                response_deserializer=namestore_dot_v1_dot_registry__pb2.SettleResponse.FromString,
+                _registered_method=True)
+        self.ListClaims = channel.unary_unary(
+                '/namestore.v1.NameRegistry/ListClaims',
+                request_serializer=namestore_dot_v1_dot_registry__pb2.ListClaimsRequest.SerializeToString,
+                response_deserializer=namestore_dot_v1_dot_registry__pb2.ListClaimsResponse.FromString,
+                _registered_method=True)
         self.List = channel.unary_unary(
                 '/namestore.v1.NameRegistry/List',
                 request_serializer=namestore_dot_v1_dot_registry__pb2.ListRequest.SerializeToString,
@@ -174,6 +189,36 @@ class NameRegistryServicer(object):
     def Rename(self, request, context):
         """Registers `to_name` and releases `from_name` in one step. If `to_name` is not available,
         `renamed` is false. Errors concern `from_name`: NAME_NOT_FOUND, NOT_OWNER, STALE_FENCE.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Claim(self, request, context):
+        """Changes the name of a row in the caller's database: a sign-up, a rename or a deletion. Call it
+        inside the transaction that writes the row, and call Settle after its end; docs/claims.md has
+        the protocol. Until then, the new and the old name are pending: they are held and never expire,
+        and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. If no new name is
+        available, `claimed` is false and nothing changes. Retries with the same `claim_id` get the
+        first answer.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Settle(self, request, context):
+        """Ends claims. If a claim has committed, its new name is confirmed and its old name is released,
+        with the redirect and hold-back of the policy. If it has rolled back, its new name is released
+        without hold-back and its old name stays. A name with several claims changes when the last one
+        is settled, in any order. Unknown claims are skipped, so retries are safe. Error: NOT_OWNER if
+        a claim belongs to another database; the other claims are settled.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListClaims(self, request, context):
+        """Lists the claims that are not settled, oldest first, page by page. The answer is linearizable.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -287,6 +332,21 @@ def add_NameRegistryServicer_to_server(servicer, server):
                     servicer.Rename,
                     request_deserializer=namestore_dot_v1_dot_registry__pb2.RenameRequest.FromString,
                     response_serializer=namestore_dot_v1_dot_registry__pb2.RenameResponse.SerializeToString,
+            ),
+            'Claim': grpc.unary_unary_rpc_method_handler(
+                    servicer.Claim,
+                    request_deserializer=namestore_dot_v1_dot_registry__pb2.ClaimRequest.FromString,
+                    response_serializer=namestore_dot_v1_dot_registry__pb2.ClaimResponse.SerializeToString,
+            ),
+            'Settle': grpc.unary_unary_rpc_method_handler(
+                    servicer.Settle,
+                    request_deserializer=namestore_dot_v1_dot_registry__pb2.SettleRequest.FromString,
+                    response_serializer=namestore_dot_v1_dot_registry__pb2.SettleResponse.SerializeToString,
+            ),
+            'ListClaims': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListClaims,
+                    request_deserializer=namestore_dot_v1_dot_registry__pb2.ListClaimsRequest.FromString,
+                    response_serializer=namestore_dot_v1_dot_registry__pb2.ListClaimsResponse.SerializeToString,
             ),
             'List': grpc.unary_unary_rpc_method_handler(
                     servicer.List,
@@ -557,6 +617,87 @@ class NameRegistry(object):
             '/namestore.v1.NameRegistry/Rename',
             namestore_dot_v1_dot_registry__pb2.RenameRequest.SerializeToString,
             namestore_dot_v1_dot_registry__pb2.RenameResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Claim(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/namestore.v1.NameRegistry/Claim',
+            namestore_dot_v1_dot_registry__pb2.ClaimRequest.SerializeToString,
+            namestore_dot_v1_dot_registry__pb2.ClaimResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Settle(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/namestore.v1.NameRegistry/Settle',
+            namestore_dot_v1_dot_registry__pb2.SettleRequest.SerializeToString,
+            namestore_dot_v1_dot_registry__pb2.SettleResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListClaims(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/namestore.v1.NameRegistry/ListClaims',
+            namestore_dot_v1_dot_registry__pb2.ListClaimsRequest.SerializeToString,
+            namestore_dot_v1_dot_registry__pb2.ListClaimsResponse.FromString,
             options,
             channel_credentials,
             insecure,

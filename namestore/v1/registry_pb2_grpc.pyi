@@ -73,6 +73,23 @@ class NameRegistryStub:
     """Registers `to_name` and releases `from_name` in one step. If `to_name` is not available,
     `renamed` is false. Errors concern `from_name`: NAME_NOT_FOUND, NOT_OWNER, STALE_FENCE.
     """
+    Claim: _grpc.UnaryUnaryMultiCallable[_registry_pb2.ClaimRequest, _registry_pb2.ClaimResponse]
+    """Changes the name of a row in the caller's database: a sign-up, a rename or a deletion. Call it
+    inside the transaction that writes the row, and call Settle after its end; docs/claims.md has
+    the protocol. Until then, the new and the old name are pending: they are held and never expire,
+    and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. If no new name is
+    available, `claimed` is false and nothing changes. Retries with the same `claim_id` get the
+    first answer.
+    """
+    Settle: _grpc.UnaryUnaryMultiCallable[_registry_pb2.SettleRequest, _registry_pb2.SettleResponse]
+    """Ends claims. If a claim has committed, its new name is confirmed and its old name is released,
+    with the redirect and hold-back of the policy. If it has rolled back, its new name is released
+    without hold-back and its old name stays. A name with several claims changes when the last one
+    is settled, in any order. Unknown claims are skipped, so retries are safe. Error: NOT_OWNER if
+    a claim belongs to another database; the other claims are settled.
+    """
+    ListClaims: _grpc.UnaryUnaryMultiCallable[_registry_pb2.ListClaimsRequest, _registry_pb2.ListClaimsResponse]
+    """Lists the claims that are not settled, oldest first, page by page. The answer is linearizable."""
     List: _grpc.UnaryUnaryMultiCallable[_registry_pb2.ListRequest, _registry_pb2.ListResponse]
     """Lists names that start with a prefix, sorted by the bytes of their canonical form, page by
     page. Each page is from one revision; use Export to get all names at one revision.
@@ -147,6 +164,23 @@ class NameRegistryAsyncStub(NameRegistryStub):
     """Registers `to_name` and releases `from_name` in one step. If `to_name` is not available,
     `renamed` is false. Errors concern `from_name`: NAME_NOT_FOUND, NOT_OWNER, STALE_FENCE.
     """
+    Claim: _aio.UnaryUnaryMultiCallable[_registry_pb2.ClaimRequest, _registry_pb2.ClaimResponse]  # type: ignore[assignment]
+    """Changes the name of a row in the caller's database: a sign-up, a rename or a deletion. Call it
+    inside the transaction that writes the row, and call Settle after its end; docs/claims.md has
+    the protocol. Until then, the new and the old name are pending: they are held and never expire,
+    and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. If no new name is
+    available, `claimed` is false and nothing changes. Retries with the same `claim_id` get the
+    first answer.
+    """
+    Settle: _aio.UnaryUnaryMultiCallable[_registry_pb2.SettleRequest, _registry_pb2.SettleResponse]  # type: ignore[assignment]
+    """Ends claims. If a claim has committed, its new name is confirmed and its old name is released,
+    with the redirect and hold-back of the policy. If it has rolled back, its new name is released
+    without hold-back and its old name stays. A name with several claims changes when the last one
+    is settled, in any order. Unknown claims are skipped, so retries are safe. Error: NOT_OWNER if
+    a claim belongs to another database; the other claims are settled.
+    """
+    ListClaims: _aio.UnaryUnaryMultiCallable[_registry_pb2.ListClaimsRequest, _registry_pb2.ListClaimsResponse]  # type: ignore[assignment]
+    """Lists the claims that are not settled, oldest first, page by page. The answer is linearizable."""
     List: _aio.UnaryUnaryMultiCallable[_registry_pb2.ListRequest, _registry_pb2.ListResponse]  # type: ignore[assignment]
     """Lists names that start with a prefix, sorted by the bytes of their canonical form, page by
     page. Each page is from one revision; use Export to get all names at one revision.
@@ -272,6 +306,41 @@ class NameRegistryServicer(metaclass=_abc_1.ABCMeta):
         """Registers `to_name` and releases `from_name` in one step. If `to_name` is not available,
         `renamed` is false. Errors concern `from_name`: NAME_NOT_FOUND, NOT_OWNER, STALE_FENCE.
         """
+
+    @_abc_1.abstractmethod
+    def Claim(
+        self,
+        request: _registry_pb2.ClaimRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_registry_pb2.ClaimResponse, _abc.Awaitable[_registry_pb2.ClaimResponse]]:
+        """Changes the name of a row in the caller's database: a sign-up, a rename or a deletion. Call it
+        inside the transaction that writes the row, and call Settle after its end; docs/claims.md has
+        the protocol. Until then, the new and the old name are pending: they are held and never expire,
+        and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. If no new name is
+        available, `claimed` is false and nothing changes. Retries with the same `claim_id` get the
+        first answer.
+        """
+
+    @_abc_1.abstractmethod
+    def Settle(
+        self,
+        request: _registry_pb2.SettleRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_registry_pb2.SettleResponse, _abc.Awaitable[_registry_pb2.SettleResponse]]:
+        """Ends claims. If a claim has committed, its new name is confirmed and its old name is released,
+        with the redirect and hold-back of the policy. If it has rolled back, its new name is released
+        without hold-back and its old name stays. A name with several claims changes when the last one
+        is settled, in any order. Unknown claims are skipped, so retries are safe. Error: NOT_OWNER if
+        a claim belongs to another database; the other claims are settled.
+        """
+
+    @_abc_1.abstractmethod
+    def ListClaims(
+        self,
+        request: _registry_pb2.ListClaimsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_registry_pb2.ListClaimsResponse, _abc.Awaitable[_registry_pb2.ListClaimsResponse]]:
+        """Lists the claims that are not settled, oldest first, page by page. The answer is linearizable."""
 
     @_abc_1.abstractmethod
     def List(

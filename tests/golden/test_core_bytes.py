@@ -17,7 +17,9 @@ from namestore.core.backup import chunks, read_chunk
 from namestore.core.commands import (
     ENTRY_VERSION,
     AbandonPolicy,
+    Candidate,
     Change,
+    Claim,
     Command,
     Confirm,
     IndexNames,
@@ -29,6 +31,7 @@ from namestore.core.commands import (
     Release,
     Rename,
     Restore,
+    Settle,
     Update,
     Wanted,
     decode_command,
@@ -94,6 +97,13 @@ def life() -> RegistryDriver:
     due = due_expirations(registry.view(), registry.clock_ms)
     assert due is not None
     registry.apply(due, register([Wanted("post:y", b"y1", "eve", ttl_ms=9000)]))
+    renamed = Candidate("user:d", "user:D", (Judgement(version, ((1, "d"),)),))
+    registry.apply(
+        Claim("c1", "eu", "ann", (renamed,), "user:c", policy_version=version, by="page"),
+        Claim("c2", "eu", "ann", old_name="user:d", follows=("c1",), policy_version=version),
+        Claim("c3", "us", "bob", (Candidate("post:b"), Candidate("post:z"))),
+    )
+    registry.apply(Settle((("c1", True), ("c0", False)), "eu"), Settle((("c3", False),), "us"))
     pending = PutNamespace(b"n4", "user", encode_policy(Policy(length_max=9)), version)
     registry.apply(
         pending, Restore(((keys.name_key("post:y"), b""),), encode_meta(StateMeta()), is_last=False)

@@ -45,7 +45,9 @@ class Scenario(NamedTuple):
 
 
 SCENARIOS = {
-    "three sign-ups": Scenario({}, [[Change("eu1", "a")], [Change("eu2", "a")], [Change("us", "a")]]),
+    "three sign-ups": Scenario(
+        {}, [[Change("eu1", "a")], [Change("eu2", "a")], [Change("us", "a")]]
+    ),
     "rename and back": Scenario(
         {"eu1": "a"}, [[Change("eu1", "b")], [Change("eu1", "a")], [Change("us", "a")]]
     ),
@@ -143,9 +145,9 @@ class Model:
     def settle(self, s: State, claim: Id, committed: bool) -> State:
         """The rpc Settle."""
         new = self.change(claim).name
-        if new and not committed and Rule.SETTLING_IS_CONDITIONAL_ON_THE_CLAIM not in self.rules:
-            if claim not in unsettled(s):
-                return put(s, new, Name())
+        is_conditional = Rule.SETTLING_IS_CONDITIONAL_ON_THE_CLAIM in self.rules
+        if not is_conditional and new and not committed and claim not in unsettled(s):
+            return put(s, new, Name())
         for label in "ab":
             name: Name = getattr(s, label)
             own = [mark for mark in name.marks if mark.claim == claim and not mark.committed]

@@ -33,6 +33,7 @@ _BASE: dict[str, Any] = {"name": "user:a", "owner": "ann", "request_id": b"r"}
 _BATCH = {"names": ["user:a", "user:b"], "owner": "ann", "request_id": b"r"}
 _COLUMNS = {"ids": [1], "names": ["user:a"], "owners": ["ann"], "request_ids": [b"r"]}
 _RENAME = {"from_name": "user:a", "to_name": "user:b", "owner": "ann", "request_id": b"r"}
+_CLAIM = {"claim_id": "c", "database": "eu", "owner": "ann", "names": ["user:a"]}
 WRITES: tuple[tuple[type[Message], dict[str, Any], Callable[[Any], Any]], ...] = (
     (pb.RegisterRequest, _BASE, requests.register_command),
     (pb.RegisterManyRequest, _BATCH, requests.register_many_command),
@@ -41,6 +42,8 @@ WRITES: tuple[tuple[type[Message], dict[str, Any], Callable[[Any], Any]], ...] =
     (pb.ConfirmRequest, _BASE, requests.confirm_command),
     (pb.UpdateRequest, _BASE, requests.update_command),
     (pb.RenameRequest, _RENAME, requests.rename_command),
+    (pb.ClaimRequest, _CLAIM, requests.claim_command),
+    (pb.SettleRequest, {"database": "eu", "committed": ["c"]}, requests.settle_command),
 )
 # About the call and its answer, not about what is written.
 _OF_THE_CALL = {"ids", "timeout_ms", "short_answer"}
@@ -113,7 +116,7 @@ def test_every_field_of_a_record_is_returned() -> None:
     short = {"name", "display_name", "owner", "payload", "create_revision", "create_time"}
     for field in pb.NameRecord.DESCRIPTOR.fields:
         name = own.get(field.name, field.name)
-        value = {str: "other", bytes: b"other", int: 9}[type(getattr(record, name))]
+        value = {str: "other", bytes: b"other", int: 9, bool: True}[type(getattr(record, name))]
         changed = replace(record, **{name: value})
         assert responses.name_record(changed) != plain, field.name
         if field.name not in short:

@@ -170,6 +170,11 @@ def _update_owners(request: pb.UpdateRequest) -> Sequence[str]:
     return (request.owner, *((request.new_owner,) if request.HasField("new_owner") else ()))
 
 
+def _database(request: Any) -> Sequence[str]:
+    """Returns the database of a request in the form of a prefix, as in the right `claim:eu:`."""
+    return (f"{request.database}:" if request.database else "",)
+
+
 def _policy_scope(request: namespaces_pb2.PutNamespaceRequest) -> Sequence[str]:
     """Returns the names that a policy affects. An exclusion group includes other namespaces."""
     space = request.namespace
@@ -186,6 +191,7 @@ class Rule:
         are_names: True for names, which a policy may spell differently, and False for prefixes.
         owners: Returns the owners on whose behalf the request acts.
         is_logged: True if operators want to know who made the call, and its result.
+        also: Further rules that must allow the call.
     """
 
     verbs: tuple[str, ...] = ()
@@ -193,10 +199,13 @@ class Rule:
     are_names: bool = False
     owners: Callable[[Any], Sequence[str]] = _no_owners
     is_logged: bool = False
+    also: tuple[Rule, ...] = ()
 
 
 _REGISTER, _LOOK_UP = ("register",), ("read", "check")
 _CHANGE = Rule(("change",), _name, are_names=True, owners=_owner)
+_CLAIM = Rule(("claim",), _database)
+_GIVE_UP = Rule(("change",), lambda request: [*filter(None, [request.old_name])], are_names=True)
 _OPERATE = Rule(("operate",), is_logged=True)
 
 # By the name of the call in `Node`. The calls of a `Session` have the rules of the unary calls.
@@ -215,6 +224,15 @@ RULES = {
         are_names=True,
         owners=_owner,
     ),
+    "claim": Rule(
+        _REGISTER,
+        lambda request: request.names,
+        are_names=True,
+        owners=_owner,
+        also=(_CLAIM, _GIVE_UP),
+    ),
+    "settle": _CLAIM,
+    "list_claims": _CLAIM,
     "list": Rule(("list",), _prefix),
     "export": Rule(("list",), _prefix),
     "watch": Rule(("watch",), _prefix),
@@ -380,6 +398,9 @@ class GuardedNode:
                     raise self._not_for(owner)
         for place in await self._beyond(rule, names, timeout):
             raise self._lacks(rule, names[place])
+        for other in rule.also:
+            for error in (await self._refused(other, other.names(request), timeout)).values():
+                raise error
         if call == "put_namespace" and not caller.rights.allow(rule.verbs, ""):
             # The present policy may exclude names of namespaces that this caller has no right for.
             asked = namespaces_pb2.GetNamespaceRequest(name=request.namespace.name)
@@ -475,12 +496,15 @@ class GuardedNode:
     def _redact_record(self, result: Any, field: str) -> None:
         if field not in result.DESCRIPTOR.fields_by_name or not result.HasField(field):
             return
-        name, rights = getattr(result, field).name, self._caller.rights
+        record, rights = getattr(result, field), self._caller.rights
+        name, pending = record.name, record.pending
         if rights.allow(("read",), name):
             return
         result.ClearField(field)
         if field == "record" and rights.allow(("check", "register", "change"), name):
             result.record.name = name
+            # The application needs to know whether settling its claims could free the name.
+            result.record.pending = pending and "claim" in rights.granted
 
     def _redact_in_way(self, result: Any) -> None:
         """Removes the name that prevents a register. It may be in another namespace."""

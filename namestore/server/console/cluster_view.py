@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Iterable, Mapping
+from datetime import timedelta
 from typing import Any
 
 from namestore.client.async_client import NameStore
@@ -58,13 +59,16 @@ class ClusterView:
         regions |= {node_id: node.region for node_id, node in found.items()}
         voters = {member.node_id for member in me.members if member.voter}
         lags = _lags(found.values())
+        newest = max(found.values(), key=lambda each: each.revision)
         return {
             "clusterName": me.cluster_name,
             "nodeId": me.node_id,
             "leaderId": me.leader_id,
             "hasQuorum": me.has_quorum,
             "revision": max(each.revision for each in found.values()),
-            "nameCount": max(found.values(), key=lambda each: each.revision).name_count,
+            "nameCount": newest.name_count,
+            "claimCount": newest.claim_count,
+            "oldestClaimAgeSeconds": (newest.oldest_claim_age or timedelta()).total_seconds(),
             "nodes": [
                 {
                     "nodeId": node_id,

@@ -63,6 +63,9 @@ METRICS = {
     "such as `granted` or `taken`. Retries count again.",
     "namestore_names{namespace}": f"Registered names. `{OTHER_NAMESPACES}` is the sum of all "
     f"namespaces after the {NAMESPACES_MAX} largest.",
+    "namestore_claims": "Claims that are not settled. Their names are pending.",
+    "namestore_oldest_claim_age_seconds": "Age of the oldest claim that is not settled, and so of "
+    "the oldest pending name. 0 if there is none.",
     "namestore_revision": "Revision of the registry. Each change adds 1.",
     "namestore_watchers": "Open feeds of changes.",
     "namestore_wal_sync_duration_seconds": "Time to sync the log to disk.",
@@ -173,6 +176,8 @@ class Metrics:
             "namestore_info": {(status.node_id, status.cluster_name, status.version): 1},
             "namestore_serving": not status.not_serving,
             "namestore_warnings": len(status.warnings),
+            "namestore_claims": status.claim_count,
+            "namestore_oldest_claim_age_seconds": status.oldest_claim_age.ToMilliseconds() / 1000,
             "namestore_revision": status.revision,
             "namestore_watchers": status.watchers,
             "namestore_disk_free_bytes": {} if free_bytes is None else free_bytes,

@@ -162,6 +162,22 @@ OPERATIONS = (
     ),
     Operation("GET", "/v1/names/{name}/history", "History", "Returns who held a name and when."),
     Operation("GET", "/v1/names", "List", "Lists names that start with a prefix, page by page."),
+    Operation(
+        "PUT",
+        "/v1/claims/{claim_id}",
+        "Claim",
+        "Makes the new and the old name of a row pending, inside its transaction.",
+        body="*",
+    ),
+    Operation(
+        "POST",
+        "/v1/claims:settle",
+        "Settle",
+        "Confirms or releases the names of claims whose transactions have ended.",
+        body="*",
+        body_bytes_max=LONG_BODY_BYTES_MAX,
+    ),
+    Operation("GET", "/v1/claims", "ListClaims", "Lists the claims that are not settled."),
     CREATE_SLUG,
     REGISTER_MANY,
     Operation(

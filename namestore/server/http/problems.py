@@ -23,6 +23,7 @@ from starlette.responses import Response
 from namestore import errors
 from namestore.core.names import shown
 from namestore.rpc.errors import Code
+from namestore.rpc.responses import Refusable
 from namestore.v1 import registry_pb2 as pb
 
 MEDIA_TYPE = "application/problem+json"
@@ -140,7 +141,7 @@ async def handle_http(request: Request, error: Any) -> Response:
 # -- refusals -------------------------------------------------------------------------------------
 
 
-def of_refusal(name: str, answer: pb.RegisterResponse | pb.RenameResponse) -> dict[str, Any]:
+def of_refusal(name: str, answer: Refusable) -> dict[str, Any]:
     """Returns the problem for a name that was not granted, with the details of the answer.
 
     Args:

@@ -212,6 +212,27 @@ class Node:
             result = await self.writes.write_one(command, timeout)
             return responses.rename_response(result)
 
+    async def claim(
+        self, request: pb.ClaimRequest, timeout: float, by: str = ""
+    ) -> pb.ClaimResponse:
+        """Makes the new and the old name of a row pending."""
+        with self.calls("Claim"):
+            command = sent_by(requests.claim_command(request), by)
+            response = responses.claim_response(await self.writes.write_one(command, timeout))
+            if request.names:
+                result = pb.RegisterResponse(registered=response.claimed, refusal=response.refusal)
+                self.metrics.decided(request.names[0], result)
+            return response
+
+    async def settle(
+        self, request: pb.SettleRequest, timeout: float, by: str = ""
+    ) -> pb.SettleResponse:
+        """Confirms or releases the names of claims."""
+        with self.calls("Settle"):
+            command = sent_by(requests.settle_command(request), by)
+            (results,) = await self.writes.write([command], timeout)
+            return responses.settle_response(command, results)
+
     # -- reads ------------------------------------------------------------------------------------
 
     async def lookup(self, request: pb.LookupRequest, timeout: float) -> pb.LookupResponse:
@@ -244,6 +265,15 @@ class Node:
         with self.calls("List"):
             read = partial(read_path.list_page, page=requests.list_page(request))
             return await self.reads.read(read, request.consistency, timeout)
+
+    async def list_claims(
+        self, request: pb.ListClaimsRequest, timeout: float
+    ) -> pb.ListClaimsResponse:
+        """Returns a page of the claims that are not settled."""
+        with self.calls("ListClaims"):
+            database, after = requests.claims_page(request)
+            read = partial(read_path.list_claims, database=database, after=after)
+            return await self.reads.read(read, pb.LINEARIZABLE, timeout)
 
     async def history(self, request: pb.HistoryRequest, timeout: float) -> pb.HistoryResponse:
         """Returns who held a name, and when."""

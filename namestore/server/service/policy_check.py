@@ -21,7 +21,9 @@ from msgspec.structs import replace
 
 from namestore.core.commands import (
     UNIQUE_KEY_CHARS_MAX,
+    Candidate,
     Change,
+    Claim,
     Command,
     Judgement,
     Mode,
@@ -248,6 +250,8 @@ def names_in(commands: Iterable[Command]) -> list[str]:
             names.append(command.name)
             if isinstance(command, Rename):
                 names.append(command.to_name)
+        elif isinstance(command, Claim):
+            names.append(command.any_name)
     return names
 
 
@@ -273,6 +277,8 @@ def check(book: Rulebook, command: Command, revision: int) -> Checked:
     """
     if isinstance(command, Register):
         return _check_register(book, command, revision)
+    if isinstance(command, Claim):
+        return _check_claim(book, command, revision)
     if not isinstance(command, Change):
         return Checked(command, {})
     name = canonical_name(book, command.name)
@@ -293,6 +299,32 @@ def check(book: Rulebook, command: Command, revision: int) -> Checked:
     return Checked(
         replace(spelled, to_name=to_name, to_written=to_written, judgements=judgements), {}
     )
+
+
+def _check_claim(book: Rulebook, command: Claim, revision: int) -> Checked:
+    rules = book.get(namespace_of(command.any_name))
+    if rules is None:
+        return Checked(command, {})
+    old_name = command.old_name and canonical_name(book, command.old_name)
+    candidates, refusals = [], []
+    for candidate in command.candidates:
+        exists = bool(old_name) and canonical_name(book, candidate.name) == old_name
+        judged = _judge(book, candidate.name, candidate.written, exists=exists)
+        if isinstance(judged, Refusal):
+            candidates.append(replace(candidate, is_allowed=False))
+            refusals.append(judged)
+        else:
+            candidates.append(Candidate(*judged))
+    if refusals and len(refusals) == len(candidates):
+        return Checked(command, {0: RefusedByPolicy(refusals[0], revision)})
+    checked = replace(
+        command,
+        candidates=tuple(candidates),
+        old_name=old_name,
+        old_written="" if old_name == command.old_name else command.old_name,
+        policy_version=rules.version,
+    )
+    return Checked(checked, {})
 
 
 def _check_register(book: Rulebook, command: Register, revision: int) -> Checked:

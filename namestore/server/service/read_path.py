@@ -17,16 +17,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import repeat
+from itertools import islice, repeat
 from typing import TypeVar
 
 from namestore.core import queries
 from namestore.core.keys import name_keys
+from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.core.values import Record, StateMeta
 from namestore.engine import Engine
 from namestore.errors import NamestoreError, NoLeader, NoQuorum, Overloaded
 from namestore.rpc import responses
-from namestore.rpc.requests import Page, write_token
+from namestore.rpc.requests import Page, claims_token, write_token
 from namestore.server.service.admission import Admission
 from namestore.server.service.callbacks import CallbackQueue, PendingFuture
 from namestore.server.service.policy_check import NotCompiled, Rulebook, canonical_name, rulebook
@@ -344,6 +345,18 @@ def list_page(view: StateView, *, page: Page) -> pb.ListResponse:
         message = response.records.add()
         responses.fill_record(message, record)
         size_bytes += message.ByteSize()
+    return response
+
+
+def list_claims(view: StateView, *, database: str, after: tuple[int, str]) -> pb.ListClaimsResponse:
+    """Returns a database's claims among the next thousand. Empty `database`: all of them."""
+    response = pb.ListClaimsResponse()
+    claims = list(islice(queries.open_claims(view, after), PAGE_SIZE_MAX))
+    for claim in claims:
+        if database in ("", claim.database):
+            responses.fill_claim(response.claims.add(), claim)
+    if len(claims) == PAGE_SIZE_MAX:
+        response.next_page_token = claims_token(database, claims[-1].time_ms, claims[-1].claim_id)
     return response
 
 

@@ -88,6 +88,7 @@ class StatusReport:
             applied_index=status.applied_index,
             revision=status.meta.revision,
             name_count=status.meta.name_count,
+            claim_count=status.meta.claim_count,
             response_time_ms_mean=figures.response_time_ms_mean,
             error_rate=figures.error_rate,
             region=self._region,
@@ -98,6 +99,9 @@ class StatusReport:
             members=[member_message(member) for member in status.members],
             warnings=warnings,
         )
+        if status.meta.claim_count:
+            age_s = max(0.0, self._wall_clock() - status.meta.oldest_claim_ms / 1000)
+            response.oldest_claim_age.CopyFrom(_duration(age_s))
         if status.heartbeat_age_ms is not None:
             heard_ms = self._wall_clock() * 1000 - status.heartbeat_age_ms
             response.last_heartbeat.CopyFrom(timestamp(int(heard_ms)))

@@ -84,6 +84,8 @@ CASES: dict[str, tuple[tuple[str, ...], bytes, int]] = {
     ),
     "namespace_policy": (("namespace", "policy"), b"", 0),
     "watch": (("watch", "--from-revision", "4", "--count", "10"), b"", 0),
+    "claims_list": (("claims", "list"), b"", 0),
+    "claims_settle": (("claims", "settle", "eu", "--all", "--rolled-back"), b"", 0),
     "usage": (("lookup",), b"", 2),
 }
 
@@ -161,6 +163,9 @@ def test_json_output_matches_the_golden_files(
     arguments, given, code = CASES[case]
     if case in LIFE:
         live(store)
+    if case.startswith("claims"):
+        store.names.claim("c1", "eu", "account-17", names=["user:alina"], old_name="user:alice")
+        store.names.claim("c2", "us", "o", names=["user:bob"])
     drawn = iter(range(1, 100))
     draws = "namestore.client.async_client.draw_request_id"
     monkeypatch.setattr(draws, lambda: bytes([next(drawn)]) * 16)

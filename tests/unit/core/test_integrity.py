@@ -36,7 +36,7 @@ def test_a_wrong_or_additional_row_of_a_counter_or_an_index_is_found() -> None:
         if key != keys.META_KEY and KINDS[key[:1]].hash_of:
             for wrong in ({key: value + b"\1"}, {key + b"x": value}):
                 registry.state.content = whole | wrong
-                with pytest.raises(InvariantViolation, match=KINDS[key[:1]].what):
+                with pytest.raises(InvariantViolation, match=f"{KINDS[key[:1]].what}|be read"):
                     check(registry.state, meta)
 
 

@@ -42,6 +42,7 @@ FREE = {
     "policyReason": "",
 }
 ANN = {"owner": "ann"}
+EU = {"database": "eu"}
 
 # For each operation: a yes, a no, and a request that is wrong. ann has user:a, bob has user:b.
 EXAMPLES: dict[str, tuple[Example, ...]] = {
@@ -108,6 +109,20 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
         ("?name=a", None, 400, {"reason": "INVALID_NAME"}),
         ("?name=user:a&count=101", None, 400, {**INVALID, "field": "count"}),
         ("?name=user:a&count=x", None, 400, {**INVALID, "field": "count"}),
+    ),
+    "PUT /v1/claims/{claim_id}": (
+        ("c1", {**ANN, **EU, "names": ["user:c"], "oldName": "user:a"}, 200, {"claimed": True}),
+        ("c2", {**ANN, **EU, "names": ["user:b"]}, 409, TAKEN),
+        ("c3", {**ANN, **EU}, 400, {"field": "names"}),
+        ("c%204", {**ANN, **EU, "names": ["user:c"]}, 400, {"field": "claim_id"}),
+    ),
+    "POST /v1/claims:settle": (
+        ("", {**EU, "committed": ["c1"]}, 200, {"settled": []}),
+        ("", {**EU, "committed": ["c1"], "rolledBack": ["c1"]}, 400, {"field": "committed"}),
+    ),
+    "GET /v1/claims": (
+        ("?database=eu", None, 200, {"claims": []}),
+        ("?page_token=x", None, 400, {"field": "page_token"}),
     ),
     "GET /v1/status": (("", None, 200, {"nodeId": "dev", "hasQuorum": True}),),
     "GET /v1/namespaces": (

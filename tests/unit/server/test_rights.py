@@ -60,6 +60,9 @@ NEEDS = {
     "Update": "change",
     "Confirm": "change",
     "Rename": "change",
+    "Claim": "*",  # it needs several; see test_a_claim_needs_the_rights_for_its_database_and_names
+    "Settle": "claim",
+    "ListClaims": "claim",
     "List": "list",
     "Export": "list",
     "Watch": "watch",
@@ -148,6 +151,12 @@ def requests(method: str, namespace: str) -> Iterator[Message]:
         case "Rename":
             yield make(from_name="user:b", to_name=name)
             yield make(from_name=name, to_name="user:b")
+        case "Claim":
+            yield make(database=namespace, names=["user:b"])
+            yield make(database="user", names=["user:b", name])
+            yield make(database="user", names=["user:b"], old_name=name)
+        case "Settle" | "ListClaims":
+            yield make(database=namespace)
         case "List" | "Export" | "Watch":
             yield make(prefix=f"{namespace}:")
             yield make(prefix=name)
@@ -177,6 +186,25 @@ async def test_every_call_needs_its_right(method: str) -> None:
                     for request in requests(method, namespace):
                         found = await outcome(served, kind, method, request)
                         assert found == expected, (kind, verb + scope, request)
+
+
+@pytest.mark.parametrize("missing", ("", "claim:eu:", "register:user:", "change:user:"))
+async def test_a_claim_needs_the_rights_for_its_database_and_names(missing: str) -> None:
+    node: Any = Reached()
+    rights = Rights({"claim:eu:", "claim:eu-2:", "register:user:", "change:user:"} - {missing})
+    request = pb.ClaimRequest(database="eu", names=["user:b"], old_name="user:a")
+    with pytest.raises(PermissionDenied if missing else NameNotFound):
+        await GuardedNode(node, Caller("app", rights)).claim(request, 5)
+    with pytest.raises(PermissionDenied):
+        await GuardedNode(node, Caller("app", rights)).list_claims(pb.ListClaimsRequest(), 5)
+
+
+async def test_an_application_without_read_sees_that_a_name_is_pending(node: Node) -> None:
+    guarded = GuardedNode(node, Caller("app", Rights({"claim:eu:", "register:user:"})))
+    for claim_id in "12":
+        request = pb.ClaimRequest(claim_id=claim_id, database="eu", names=["user:a"], owner="ann")
+        answer = await guarded.claim(request, 5)
+    assert answer.record == pb.NameRecord(name="user:a", pending=True)
 
 
 async def test_every_rpc_is_a_method_of_the_node(node: Node) -> None:
@@ -262,8 +290,13 @@ async def test_every_call_over_http_needs_the_right_of_its_rpc(operation: Operat
         for namespace in ("user", "post"):
             name = namespace if "namespaces" in operation.path else f"{namespace}:a"
             several = {"names": [name]}
-            body = {"Rename": {"toName": name}, "RegisterMany": several, "Check": several}
-            query = {"prefix": f"{namespace}:", "name": name}
+            body: dict[str, Any] = {
+                "Rename": {"toName": name},
+                "RegisterMany": several,
+                "Check": several,
+            }
+            body |= {"Claim": {"database": namespace, **several}, "Settle": {"database": namespace}}
+            query = {"database": namespace, "prefix": f"{namespace}:", "name": name}
             known = {*operation.in_query, *operation.parameters}
             answer = await client.request(
                 operation.verb,

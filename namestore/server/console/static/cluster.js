@@ -111,6 +111,8 @@ function parts(cluster, verdict) {
       figure("Changes per second", now ? number(Math.round(now.changes)) : "–", chart("changes")),
       figure("Response time", responseMs ? [decimal(responseMs), h("small", null, " ms")] : "–", chart("responseMs")),
       figure("Failed calls", errors ? `${decimal(errors * 100)} %` : "none")),
+    cluster.oldestClaimAgeSeconds >= 60 && h("p", { class: "hint" }, `${count(cluster.claimCount, "open claim")}. `,
+      `The oldest name has been pending for ${count(Math.floor(cluster.oldestClaimAgeSeconds / 60), "minute")}. To list them: namestore-cli claims list`),
     h("h2", null, "Nodes"),
     table("Nodes", COLUMNS, cluster.nodes.map(row)),
     h("p", { class: "hint" }, "Response times and failed calls cover the last minute. The summary shows the slowest node. The charts start when you open this page, and show up to five minutes."),

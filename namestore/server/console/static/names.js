@@ -97,22 +97,23 @@ async function showNamespaces(place, label, signal) {
 
 // `holding` is the present owner's. The owner may have got the name from another one.
 function held(record, holding) {
-  const { name, owner, displayName, payload, createRevision, modRevision, createTime, expireTime, ...further } = record;
+  const { name, owner, displayName, payload, createRevision, modRevision, createTime, expireTime, pending, ...further } = record;
   if (!createTime) {
     return [h("p", { class: "verdict warning" }, "Taken"), h("p", { class: "lead" }, "Your token does not allow you to see the owner.")];
   }
   const content = decoded(payload), since = holding?.fromTime ?? createTime;
   return [
-    h("p", { class: "verdict" }, expireTime ? "Reserved by " : "Held by ", owner ? text(owner) : "an unnamed owner"),
+    h("p", { class: "verdict" }, pending ? "Pending for " : expireTime ? "Reserved by " : "Held by ", owner ? text(owner) : "an unnamed owner"),
     h("p", { class: "lead" }, "Since ", time(since), `, ${ago(since)}.`,
-      expireTime && [" The reservation ends ", time(expireTime), " unless it is confirmed."]),
+      expireTime && [" The reservation ends ", time(expireTime), " unless it is confirmed."],
+      pending && " An application is taking this name or giving it up. It cannot be changed until that claim is settled."),
     h("dl", { class: "facts" },
       displayName !== name && fact("Stored as", text(name)),
       content && fact("Data", text(content)),
       Object.entries(further).map(([field, value]) => value && fact(labelOf(field), text(String(value)))),
       since !== createTime && fact("Registered", time(createTime)),
       fact("Revision", number(createRevision), modRevision !== createRevision && `, last changed in ${number(modRevision)}`)),
-    may("change", name) && h("div", { class: "buttons" },
+    !pending && may("change", name) && h("div", { class: "buttons" },
       expireTime && h("button", { type: "button", onclick: () => confirmName(record) }, "Confirm…"),
       h("button", { type: "button", onclick: () => handOver(record) }, "Change owner…"),
       h("button", { type: "button", onclick: () => rename(record) }, "Rename…"),

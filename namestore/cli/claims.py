@@ -1,0 +1,84 @@
+"""The commands with which operators list claims, and settle those of a database that is gone."""
+
+from __future__ import annotations
+
+import click
+
+from namestore.cli.options import Session, command
+from namestore.cli.output import DONE, REFUSED, fields_of, shown, shown_owner, time_text
+from namestore.client.values import OpenClaim
+from namestore.core.limits import BATCH_REQUESTS_MAX
+from namestore.terminal import tell
+
+
+@click.group("claims")
+def claims_command() -> None:
+    """Show the claims behind pending names, and settle them."""
+
+
+@command("list", group=claims_command, reads=True)
+@click.argument("database", default="")
+def list_claims(session: Session, database: str) -> int:
+    """List the claims that are not settled, oldest first; with DATABASE, only its own."""
+    with session.store() as store:
+        claims = store.list_claims(database)
+    for claim in claims:
+        session.result(_line(claim), claim)
+    if not claims:
+        tell("no name is pending")
+    return DONE
+
+
+@command("settle", group=claims_command)
+@click.argument("database")
+@click.argument("claim_ids", metavar="[ID]...", nargs=-1)
+@click.option("--all", "settle_all", is_flag=True, help="Settle every claim of DATABASE.")
+@click.option("--committed", is_flag=True, help="Confirm the new names and release the old ones.")
+@click.option("--rolled-back", is_flag=True, help="Release the new names and keep the old ones.")
+def settle_claims(
+    session: Session,
+    database: str,
+    claim_ids: tuple[str, ...],
+    settle_all: bool,
+    committed: bool,
+    rolled_back: bool,
+) -> int:
+    """Settle claims of a DATABASE that is gone.
+
+    If the database still exists, run the application's sweep instead: a wrong decision here can
+    give one name to two rows. The exit code is 1 if an ID is not a claim of DATABASE.
+    """
+    if committed == rolled_back:
+        raise click.UsageError("give either --committed or --rolled-back.")
+    if settle_all == bool(claim_ids):
+        raise click.UsageError("give either the IDs of claims or --all.")
+    if not database:
+        raise click.UsageError("DATABASE is empty.")
+    result = "committed" if committed else "rolled back"
+    with session.store() as store:
+        claims = {claim.claim_id: claim for claim in store.list_claims(database)}
+        if unknown := [each for each in claim_ids if each not in claims]:
+            tell(
+                f"not a claim of {shown(database)}, or already settled: {shown(', '.join(unknown))}"
+                "\n  nothing was changed; see: namestore-cli claims list"
+            )
+            return REFUSED
+        wanted, count = list(dict.fromkeys(claim_ids) or claims), 0
+        for start in range(0, len(wanted), BATCH_REQUESTS_MAX):
+            part = wanted[start : start + BATCH_REQUESTS_MAX]
+            lists = (part, ()) if committed else ((), part)
+            for claim_id in store.settle(database, committed=lists[0], rolled_back=lists[1]):
+                claim, count = claims[claim_id], count + 1
+                value = {**fields_of(claim), "committed": committed}
+                session.result(f"{result}  {_line(claim)}", value)
+    tell(f"claims of {shown(database)} settled as {result}: {count:,}")
+    return DONE
+
+
+def _line(claim: OpenClaim) -> str:
+    takes = f"  takes {shown(claim.name)}" if claim.name else ""
+    gives_up = f"  gives up {shown(claim.old_name)}" if claim.old_name else ""
+    return (
+        f"{claim.claim_id}  database={claim.database}  owner={shown_owner(claim.owner)}  "
+        f"since {time_text(claim.create_time)}{takes}{gives_up}"
+    )

@@ -1,0 +1,321 @@
+"""Claims: names that change together with a row in an application's database.
+
+A claim marks the name that a row takes and the name that it gives up. A name is pending while it
+has an unsettled mark. When the last one is settled, the committed marks are added up, and the name
+stays if a row has it. A sum has no order, so claims can be settled in any order.
+
+Invariants:
+
+- A pending name is held. Only settling its claims can change or end it.
+- A row may take a pending name only if no other row has it, however its claims are settled.
+- A record is pending exactly if it has a `Pending`, whose unsettled marks are the stored claims.
+
+`tests/properties/test_claims_protocol.py` shows why these rules are enough, and needed.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from namestore.core import keys
+from namestore.core.commands import Candidate, Claim, Settle, claim_request_id
+from namestore.core.lifecycle import (
+    begin,
+    change,
+    end,
+    holder,
+    index,
+    is_full,
+    owner_limit_reached,
+)
+from namestore.core.register import held_back, is_checked, keys_of, look_alike
+from namestore.core.transaction import Transaction
+from namestore.core.values import (
+    Decision,
+    EventKind,
+    HeldBack,
+    Mark,
+    OpenClaim,
+    Outcome,
+    Pending,
+    Record,
+    Verdict,
+    decode_open_claim,
+    decode_pending,
+    encode,
+)
+from namestore.errors import InvariantViolation
+
+# How many claims a name can collect until all of them are settled.
+MARKS_MAX = 100
+
+
+# -- claiming -----------------------------------------------------------------------------------
+
+
+def claim(txn: Transaction, command: Claim) -> Outcome:
+    """Marks the first candidate that can be granted, and the old name. Or changes nothing."""
+    space = txn.namespace_of(command.any_name)
+    allowed = [candidate for candidate in command.candidates if candidate.is_allowed]
+    if space.version != command.policy_version or not all(
+        is_checked(space, candidate.judgements) for candidate in allowed
+    ):
+        return Outcome(Verdict.POLICY_CHANGED, txn.revision)
+    if _open_claim(txn, command.claim_id) is not None:
+        return Outcome(Verdict.REQUEST_ID_REUSED, txn.revision)
+    old = _given_up(txn, command)
+    if old is not None and _has_no_room(txn, old):
+        return Outcome(Verdict.PENDING, txn.revision)
+    first_conflict = None
+    for candidate in allowed:
+        conflict = _conflict(txn, command, candidate, old)
+        if conflict is None:
+            return _grant(txn, command, candidate, old)
+        first_conflict = first_conflict or conflict
+    if first_conflict is not None:
+        return replace(first_conflict, revision=txn.revision)
+    return _grant(txn, command, None, old)
+
+
+def _given_up(txn: Transaction, command: Claim) -> Record | None:
+    """The record of the old name, unless the row has a name that was never registered for it."""
+    record = holder(txn, command.old_name) if command.old_name else None
+    if record is None or record.expire_time_ms:
+        return None
+    owners = (record.owner, *(mark.owner for mark in _marks(txn, record)))
+    return record if command.owner in owners else None
+
+
+def _conflict(
+    txn: Transaction, command: Claim, candidate: Candidate, old: Record | None
+) -> Outcome | None:
+    name, owner = candidate.name, command.owner
+    own_keys = keys_of(txn.namespace_of(name), candidate.judgements)
+    if old is not None and name == old.name:  # another spelling
+        return look_alike(txn, name, owner, [key for key in own_keys if key not in old.keys])
+    there = holder(txn, name)
+    if there is not None and not _is_vacated(txn, there, command):
+        return Outcome(Verdict.TAKEN, txn.revision, there)
+    found = held_back(txn, name, owner) or look_alike(
+        txn, name, owner, own_keys, leaving="" if old is None else old.name
+    )
+    if found is not None or old is not None:  # a rename does not add a name
+        return found
+    if there is None and is_full(txn, name):
+        return Outcome(Verdict.NAMESPACE_FULL, txn.revision)
+    if (there is None or there.owner != owner) and owner_limit_reached(txn, name, owner):
+        return Outcome(Verdict.OWNER_LIMIT, txn.revision)
+    return None
+
+
+def _is_vacated(txn: Transaction, record: Record, command: Claim) -> bool:
+    """Whether a held name has no row if this claim commits, and is not about to be held back."""
+    if not record.pending or _has_no_room(txn, record):
+        return False
+    pending = _pending(txn, record.name)
+    rows_max = pending.was_held + sum(
+        mark.rows
+        for mark in pending.marks
+        if mark.rows > 0 or mark.committed or mark.claim_id in command.follows
+    )
+    if rows_max > 0:
+        return False
+    hold_back = txn.namespace_of(record.name).in_force.hold_back
+    return command.owner == pending.marks[-1].owner or not (
+        hold_back.period_ms(txn.time_ms - record.create_time_ms)
+        or record.held_back_until_ms > txn.time_ms
+    )
+
+
+def _grant(txn: Transaction, command: Claim, new: Candidate | None, old: Record | None) -> Outcome:
+    mark = Mark(command.claim_id, command.database, command.owner, rows=-1, by=command.by)
+    name, old_name = new.name if new else "", old.name if old else ""
+    if old is not None and old_name != name:
+        _add_mark(txn, old, replace(mark, to_name=name))
+    record = None
+    if new is not None:
+        space = txn.namespace_of(name)
+        rows = 0 if old_name == name else 1
+        mark = replace(mark, rows=rows, written=new.written, keys=keys_of(space, new.judgements))
+        there = txn.record(name)
+        if there is None:
+            record = _begin_pending(txn, name, mark, old)
+        else:
+            there = _add_mark(txn, there, mark)
+            record = there if there.owner == mark.owner else _new_record(txn, name, mark)
+            record = replace(record, written=mark.written, database=mark.database, pending=True)
+    if name or old_name:
+        stored = OpenClaim(
+            command.claim_id, command.database, command.owner, name, old_name, txn.time_ms
+        )
+        _put_claim(txn, stored, encode(stored))
+        txn.claim_count += 1
+    return Outcome(Verdict.CLAIMED, txn.revision, record)
+
+
+def _begin_pending(txn: Transaction, name: str, mark: Mark, old: Record | None) -> Record:
+    versions = txn.namespace_of(name).versions
+    txn.put(keys.pending_key(name), encode(Pending((mark,), versions, left=txn.held_back(name))))
+    record = replace(_new_record(txn, name, mark), pending=True)
+    if old is not None:  # until the commit, the owner's count includes only the old name
+        payload = old.payload if old.owner == mark.owner else b""
+        record = replace(record, payload=payload, counts_for_owner=False)
+    return begin(txn, record, EventKind.REGISTERED)
+
+
+def _new_record(txn: Transaction, name: str, mark: Mark) -> Record:
+    revision = txn.revision + 1
+    return Record(
+        name,
+        claim_request_id(mark.claim_id),
+        mark.owner,
+        revision,
+        revision,
+        txn.time_ms,
+        written=mark.written,
+        by=mark.by,
+        keys=mark.keys,
+        counts_for_owner=txn.namespace_of(name).limits_owners,
+        database=mark.database,
+    )
+
+
+def _add_mark(txn: Transaction, record: Record, mark: Mark) -> Record:
+    """Marks a held name. It has the unique keys of all its spellings while it is pending."""
+    if record.pending:
+        pending = _pending(txn, record.name)
+    else:
+        versions = txn.namespace_of(record.name).versions
+        pending = Pending((), versions, was_held=True, keys=record.keys)
+        record = change(txn, record, replace(record, pending=True), EventKind.UPDATED, mark.by)
+    txn.put(keys.pending_key(record.name), encode(replace(pending, marks=(*pending.marks, mark))))
+    return index(txn, record, mark.keys, counted=False)
+
+
+# -- settling -----------------------------------------------------------------------------------
+
+
+def settle(txn: Transaction, command: Settle) -> Decision:
+    """Settles claims. Skips unknown ones: they were refused, are settled, or have not arrived."""
+    outcomes = []
+    for claim_id, committed in command.items:
+        stored = _open_claim(txn, claim_id)
+        if stored is None:
+            verdict = Verdict.NAME_NOT_FOUND
+        elif stored.database != command.database:
+            verdict = Verdict.NOT_OWNER
+        else:
+            verdict = Verdict.SETTLED
+            _put_claim(txn, stored, None)
+            txn.claim_count -= 1
+            txn.has_settled = True
+            to_revision = 0
+            for name in dict.fromkeys(filter(None, (stored.name, stored.old_name))):
+                to_revision = _settle_mark(txn, name, claim_id, committed, to_revision, command.by)
+        outcomes.append(Outcome(verdict, txn.revision))
+    return tuple(outcomes)
+
+
+def _settle_mark(
+    txn: Transaction, name: str, claim_id: str, committed: bool, to_revision: int, by: str
+) -> int:
+    """Commits or removes the mark of a claim. Returns the name's latest `create_revision`."""
+    record, pending = txn.record(name), _pending(txn, name)
+    if record is None:
+        raise InvariantViolation(f"the claim {claim_id} has lost its name")
+    marks = []
+    for mark in pending.marks:
+        if mark.claim_id != claim_id:
+            marks.append(mark)
+        elif committed:
+            marks.append(replace(mark, committed=True, to_revision=to_revision))
+            if mark.rows > 0:
+                record = index(txn, record, (), counted=txn.namespace_of(name).limits_owners)
+    pending = replace(pending, marks=tuple(marks))
+    if all(mark.committed for mark in marks):
+        txn.put(keys.pending_key(name), None)
+        _finish(txn, record, pending, by)
+    else:
+        txn.put(keys.pending_key(name), encode(pending))
+    return (txn.record(name) or record).create_revision
+
+
+def _finish(txn: Transaction, record: Record, pending: Pending, by: str) -> None:
+    """Confirms or releases a name whose marks are all committed."""
+    settled = replace(record, pending=False)
+    if not pending.was_held and not pending.marks:
+        end(txn, record, EventKind.RELEASED, by=by)  # no hold-back, because it is still pending
+        _restore_redirect(txn, record.name, pending.left)
+        return
+    if pending.was_held + sum(mark.rows for mark in pending.marks) <= 0:
+        last = pending.marks[-1]
+        kind = EventKind.RENAMED_AWAY if last.to_name else EventKind.RELEASED
+        end(txn, settled, kind, last.to_name, last.to_revision, last.by)
+        return
+    own_keys = pending.keys
+    taken = next((mark for mark in reversed(pending.marks) if mark.rows >= 0), None)
+    if taken is not None:
+        settled = replace(settled, written=taken.written, database=taken.database)
+        own_keys = taken.keys
+    space = txn.namespace_of(record.name)
+    if space.versions == pending.versions and not space.pending_version:
+        settled = replace(settled, keys=own_keys)  # otherwise a rollout may have added keys
+    if taken is None or taken.owner == record.owner:
+        change(txn, record, settled, EventKind.CONFIRMED, by)
+    else:
+        end(txn, replace(record, pending=False), EventKind.RELEASED, by=taken.by)
+        new = replace(_new_record(txn, record.name, taken), keys=settled.keys)
+        begin(txn, new, EventKind.REGISTERED)
+
+
+def _restore_redirect(txn: Transaction, name: str, left: HeldBack | None) -> None:
+    """Restores the redirect that a name had before a claim that rolled back."""
+    if left is not None and left.redirect:
+        restored = replace(
+            txn.held_back(name) or HeldBack("", 0, 0),
+            create_revision=left.create_revision,
+            redirect=left.redirect,
+            redirect_revision=left.redirect_revision,
+        )
+        txn.put(keys.held_back_key(name), encode(restored))
+
+
+def oldest_claim_ms(txn: Transaction) -> int:
+    """Returns the new `StateMeta.oldest_claim_ms`. Call it at the end of an entry."""
+    before_ms = txn.meta.oldest_claim_ms
+    if not txn.claim_count:
+        return 0
+    if not txn.has_settled or not before_ms:
+        return before_ms or txn.time_ms
+    for key, _ in txn.scan_beneath(keys.claim_time_key(before_ms, ""), keys.CLAIM_TIME_PREFIX):
+        if txn.changes.get(key, b"") is not None:
+            return keys.read_number(key[1:9])
+    return txn.time_ms
+
+
+# -- the state ----------------------------------------------------------------------------------
+
+
+def _open_claim(txn: Transaction, claim_id: str) -> OpenClaim | None:
+    data = txn.get(keys.claim_key(claim_id))
+    return None if data is None else decode_open_claim(data)
+
+
+def _put_claim(txn: Transaction, stored: OpenClaim, data: bytes | None) -> None:
+    txn.put(keys.claim_key(stored.claim_id), data)
+    txn.put(keys.claim_time_key(stored.time_ms, stored.claim_id), data)
+
+
+def _pending(txn: Transaction, name: str) -> Pending:
+    data = txn.get(keys.pending_key(name))
+    if data is None:
+        raise InvariantViolation(f"the pending name {name!a} has no marks")
+    return decode_pending(data)
+
+
+def _marks(txn: Transaction, record: Record) -> tuple[Mark, ...]:
+    return _pending(txn, record.name).marks if record.pending else ()
+
+
+def _has_no_room(txn: Transaction, record: Record) -> bool:
+    return len(_marks(txn, record)) >= MARKS_MAX

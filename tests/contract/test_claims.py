@@ -1,0 +1,178 @@
+"""Claims through the public client: what pending names allow, and what settling does to them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+
+from namestore import NameRecord, NameStore, Refusal, embedded, testing
+from namestore.core.claims import MARKS_MAX
+from namestore.errors import ChangeUnderWay, InvalidRequest, NameTaken, NotOwner
+from namestore.policy import HoldBack, Policy, Profile
+
+USERNAMES = Policy(
+    profile=Profile.USERNAME,
+    look_alikes=True,
+    reserved=("admin",),
+    hold_back=HoldBack.fixed(3600),
+    redirect_after_rename=True,
+    names_per_owner_max=2,
+)
+
+
+@pytest.fixture
+def names() -> Iterator[NameStore]:
+    """A registry in which ann has user:ann."""
+    with testing.registry() as made:
+        made.put_namespace("user", USERNAMES)
+        made.register("user:ann", "ann", b"data")
+        yield made
+
+
+def record(names: NameStore, name: str) -> NameRecord:
+    found = names.lookup(name)
+    assert found is not None
+    return found
+
+
+def held(names: NameStore) -> dict[str, str]:
+    """The owner of each name. No name may be pending."""
+    records = list(names.list())
+    assert not any(each.pending for each in records)
+    return {each.display_name: each.owner for each in records}
+
+
+def test_a_pending_name_is_held_and_only_settling_changes_it(names: NameStore) -> None:
+    names.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ann")
+    for name in ("user:ann", "user:anna"):
+        assert (record(names, name).pending, record(names, name).expire_time) == (True, None)
+        assert names.register(name, "bob").refusal is Refusal.TAKEN
+        for change in (names.release, names.confirm, names.update):
+            with pytest.raises(ChangeUnderWay):
+                change(name, "ann")
+        with pytest.raises(ChangeUnderWay):
+            names.rename(name, "user:other", "ann")
+
+
+def test_a_committed_rename_redirects_and_holds_the_old_name_back(names: NameStore) -> None:
+    names.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ANN")
+    assert names.settle("eu", committed=["c1"]) == ["c1"]
+    assert held(names) == {"user:anna": "ann"}
+    new = record(names, "user:anna")
+    assert (new.payload, new.database, names.resolve("user:ann").redirect) == (b"data", "eu", new)
+    assert names.register("user:ann", "bob").refusal is Refusal.HELD_BACK
+
+
+def test_a_claim_that_rolled_back_leaves_nothing_behind(names: NameStore) -> None:
+    names.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ann")
+    names.settle("eu", rolled_back=["c1"])
+    assert held(names) == {"user:ann": "ann"}
+    assert names.register("user:anna", "bob")
+
+
+def test_a_claim_that_rolled_back_restores_redirect_and_hold_back(names: NameStore) -> None:
+    names.rename("user:ann", "user:anna", "ann")
+    names.claim("c1", "eu", "ann", names=["user:ann"], old_name="user:anna")
+    names.settle("eu", rolled_back=["c1"])
+    assert names.resolve("user:ann").redirect == record(names, "user:anna")
+    assert names.register("user:ann", "bob").refusal is Refusal.HELD_BACK
+
+
+def test_a_claim_is_settled_once_and_a_late_copy_of_it_does_nothing(names: NameStore) -> None:
+    first = names.claim("c1", "eu", "bob", names=["user:bob"])
+    names.settle("eu", committed=["c1"])
+    assert names.settle("eu", rolled_back=["c1"]) == []
+    assert names.claim("c1", "eu", "bob", names=["user:bob"]) == first
+    assert held(names)["user:bob"] == "bob"
+    with pytest.raises(InvalidRequest, match="claim_id was used"):
+        names.claim("c1", "eu", "bob", names=["user:bobby"])
+
+
+def test_another_database_cannot_settle_a_claim(names: NameStore) -> None:
+    names.claim("c1", "eu", "bob", names=["user:bob"])
+    with pytest.raises(NotOwner, match="c1"):
+        names.settle("us", rolled_back=["c1"])
+    assert record(names, "user:bob").pending
+
+
+def test_a_pending_rename_counts_once_against_the_limit(names: NameStore) -> None:
+    names.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ann")
+    assert names.register("user:second", "ann")
+    names.claim("c2", "eu", "ann", names=["user:third"], old_name="user:second")
+    names.settle("eu", committed=["c1", "c2"])
+    assert names.register("user:fourth", "ann").refusal is Refusal.OWNER_LIMIT
+
+
+@pytest.mark.parametrize("order", list(permutations("123")))
+def test_changes_of_one_row_can_be_settled_in_any_order(names: NameStore, order: str) -> None:
+    names.claim("1", "eu", "ann", names=["user:anna"], old_name="user:ann")
+    with pytest.raises(NameTaken):  # the first claim could still roll back
+        names.claim("0", "eu", "ann", names=["user:ann"], old_name="user:anna")
+    names.claim("2", "eu", "ann", names=["user:ann"], old_name="user:anna", follows=["1"])
+    names.claim("3", "eu", "ann", names=["user:Ann"], old_name="user:ann")
+    for claim_id in order:
+        names.settle("eu", committed=[claim_id])
+    assert held(names) == {"user:Ann": "ann"}
+
+
+def test_another_owner_follows_a_deletion_unless_the_name_is_held_back(names: NameStore) -> None:
+    names.register("post:a", "ann", b"data")
+    names.claim("1", "eu", "ann", old_name="post:a")
+    names.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
+    names.claim("3", "eu", "ann", old_name="user:ann")
+    with pytest.raises(NameTaken):
+        names.claim("4", "eu", "bob", names=["user:ann"], follows=["3"])
+    names.settle("eu", committed=["2", "1", "3"])
+    assert (held(names), record(names, "post:a").payload) == ({"post:a": "bob"}, b"")
+
+
+def test_the_first_candidate_that_can_be_granted_is_taken(names: NameStore) -> None:
+    candidates = ["user:admin", "user:ANN", "user:Bob", "user:cem"]
+    granted = names.claim("c1", "eu", "bob", names=candidates)
+    assert granted is not None
+    assert (granted.name, granted.display_name) == ("user:bob", "user:Bob")
+    for claim_id, wanted, refusal in (("c2", 1, "RESERVED_WORD"), ("c3", 3, "TAKEN")):
+        with pytest.raises(NameTaken) as refused:
+            names.claim(claim_id, "eu", "cem", names=candidates[:wanted])
+        assert refused.value.result.refusal is Refusal(refusal)
+
+
+def test_an_old_name_of_another_owner_is_left_alone(names: NameStore) -> None:
+    names.claim("c1", "eu", "bob", names=["user:bob"], old_name="user:ann")
+    names.settle("eu", committed=["c1"])
+    assert held(names) == {"user:ann": "ann", "user:bob": "bob"}
+
+
+def test_the_claims_of_a_name_are_limited(names: NameStore) -> None:
+    for number in range(MARKS_MAX):
+        names.claim(str(number), "eu", "ann", old_name="user:ann")
+    with pytest.raises(ChangeUnderWay):
+        names.claim("more", "eu", "ann", old_name="user:ann")
+
+
+def test_claims_are_listed_by_database_across_pages(
+    names: NameStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("namestore.server.service.read_path.PAGE_SIZE_MAX", 2)
+    for number, database in enumerate(("eu", "us", "us", "us", "eu")):
+        names.claim(f"c{number}", database, names=[f"post:{number}"])
+    assert [claim.name for claim in names.list_claims("eu")] == ["post:0", "post:4"]
+    assert len(names.list_claims()) == 5
+
+
+def test_claims_survive_a_restart_and_the_status_shows_the_oldest(tmp_path: Path) -> None:
+    with embedded.open(tmp_path) as names:
+        names.claim("c1", "eu", "ann", names=["user:ann"])
+    with embedded.open(tmp_path) as names:
+        (claim,) = names.list_claims("eu")
+        assert (claim.claim_id, claim.owner, claim.name) == ("c1", "ann", "user:ann")
+        node = names.status()[0].node
+        assert node is not None
+        assert (node.claim_count, node.oldest_claim_age is None) == (1, False)
+        names.settle("eu", committed=["c1"])
+        node = names.status()[0].node
+        assert node is not None
+        assert (node.claim_count, node.oldest_claim_age) == (0, None)
