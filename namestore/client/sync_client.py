@@ -568,8 +568,8 @@ class NameStore:
             with names.export("user:") as export:
                 for record in export: ...
 
-        `export.revision` and `export.time` say which one. Nodes end an export after 15 minutes.
-        `timeout` applies to its start.
+        `export.revision` and `export.time` say which one. A node ends an export that is not read
+        for 30 seconds. `timeout` applies to its start.
 
         Raises:
             Unavailable: The export could not start, or ended early. Start another one.

@@ -153,7 +153,7 @@ class ServerProcess:
         tasks = [
             asyncio.create_task(self._watch_health(node, engine, report)),
             asyncio.create_task(node.run_background()),
-            asyncio.create_task(self._limits.memory.run()),
+            asyncio.create_task(self._limits.memory.run(lambda: engine.meta.name_count)),
         ]
         if self._side_task is not None:
             tasks.append(asyncio.create_task(self._run_side_task(self._side_task, node)))

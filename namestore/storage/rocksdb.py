@@ -7,6 +7,7 @@ wait for the disk.
 
 from __future__ import annotations
 
+import resource
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -45,6 +46,7 @@ TOMBSTONES_SKIPPED_MAX = 20_000
 
 _MEMTABLE_BLOOM_RATIO = 0.01
 _ROW_CACHE_BYTES = 8 * 1024 * 1024
+_OPEN_FILES_MIN = 512
 _ZSTD_LEVEL = 1
 _RAW_DEFLATE = -14  # RocksDB's default window bits; zlib only
 
@@ -86,6 +88,15 @@ class StateLimits:
 _VERIFY_LIMITS = StateLimits(cache_bytes=1 << 20, memtable_bytes=1 << 20)
 
 
+def open_files_max() -> int:
+    """Returns how many files a store may keep open: an eighth of the process's, but at least 512.
+
+    With fewer than it has, RocksDB would reopen files all the time, and read their filters again.
+    """
+    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return max(_OPEN_FILES_MIN, files // 8)
+
+
 def _options(limits: StateLimits, create: bool) -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(create)
@@ -111,7 +122,7 @@ def _options(limits: StateLimits, create: bool) -> Options:
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_target_file_size_base(64 * 1024 * 1024)
     options.set_max_background_jobs(2)
-    options.set_max_open_files(512)
+    options.set_max_open_files(open_files_max())
     # Every snapshot contains the manifest. RocksDB's own logs are of no use here.
     options.set_max_manifest_file_size(4 * 1024 * 1024)
     options.set_max_log_file_size(1024 * 1024)

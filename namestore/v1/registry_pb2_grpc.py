@@ -237,8 +237,8 @@ class NameRegistryServicer(object):
         canonical form. The revision is at least the newest one when the call began.
 
         A node serves a few exports at a time and refuses others with OVERLOADED. It ends an export
-        with OVERLOADED after 15 minutes, or if the caller reads nothing for half a minute, and with
-        SHUTTING_DOWN when it stops. A broken export cannot be continued; start a new one.
+        with OVERLOADED if the caller reads nothing for half a minute, and with SHUTTING_DOWN when it
+        stops. A broken export cannot be continued; start a new one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -99,8 +99,8 @@ class NameRegistryStub:
     canonical form. The revision is at least the newest one when the call began.
 
     A node serves a few exports at a time and refuses others with OVERLOADED. It ends an export
-    with OVERLOADED after 15 minutes, or if the caller reads nothing for half a minute, and with
-    SHUTTING_DOWN when it stops. A broken export cannot be continued; start a new one.
+    with OVERLOADED if the caller reads nothing for half a minute, and with SHUTTING_DOWN when it
+    stops. A broken export cannot be continued; start a new one.
     """
     Watch: _grpc.UnaryStreamMultiCallable[_registry_pb2.WatchRequest, _registry_pb2.Event]
     """Sends every change once and in order: first the changes since a revision, then new ones as they
@@ -190,8 +190,8 @@ class NameRegistryAsyncStub(NameRegistryStub):
     canonical form. The revision is at least the newest one when the call began.
 
     A node serves a few exports at a time and refuses others with OVERLOADED. It ends an export
-    with OVERLOADED after 15 minutes, or if the caller reads nothing for half a minute, and with
-    SHUTTING_DOWN when it stops. A broken export cannot be continued; start a new one.
+    with OVERLOADED if the caller reads nothing for half a minute, and with SHUTTING_DOWN when it
+    stops. A broken export cannot be continued; start a new one.
     """
     Watch: _aio.UnaryStreamMultiCallable[_registry_pb2.WatchRequest, _registry_pb2.Event]  # type: ignore[assignment]
     """Sends every change once and in order: first the changes since a revision, then new ones as they
@@ -362,8 +362,8 @@ class NameRegistryServicer(metaclass=_abc_1.ABCMeta):
         canonical form. The revision is at least the newest one when the call began.
 
         A node serves a few exports at a time and refuses others with OVERLOADED. It ends an export
-        with OVERLOADED after 15 minutes, or if the caller reads nothing for half a minute, and with
-        SHUTTING_DOWN when it stops. A broken export cannot be continued; start a new one.
+        with OVERLOADED if the caller reads nothing for half a minute, and with SHUTTING_DOWN when it
+        stops. A broken export cannot be continued; start a new one.
         """
 
     @_abc_1.abstractmethod

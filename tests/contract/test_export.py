@@ -117,12 +117,9 @@ async def test_a_cancelled_export_closes_its_stream(node: ServedNode) -> None:
             assert [record.name async for record in export] == ["user:a"]
 
 
-@pytest.mark.parametrize("bound", ("UNREAD_S_MAX", "DURATION_S_MAX"))
-def test_an_unread_export_is_ended(
-    node: ServedNode, monkeypatch: pytest.MonkeyPatch, bound: str
-) -> None:
+def test_an_unread_export_is_ended(node: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """The caller gets the pages that were already sent, and then the error."""
-    monkeypatch.setattr(exports, bound, 0.2)
+    monkeypatch.setattr(exports, "UNREAD_S_MAX", 0.2)
     ended = _watch_ends(monkeypatch)
     with NameStore(node.endpoint, timeout=60) as store:
         records = iter(filled(store).export())

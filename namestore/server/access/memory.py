@@ -5,6 +5,9 @@ unread answers until the connection ends, even if the call has ended. The node t
 memory of its process. While that is above the limit, it closes connections whose callers keep it
 waiting, first those with several such calls, the worst one first.
 
+The limit grows with the registry. The store keeps filters and indexes for all keys in memory, and
+closing connections would not free them.
+
 A caller with only an idle connection may lose the connection, but no call.
 """
 
@@ -35,6 +38,10 @@ _GROWTH_BYTES_PER_S_MAX = 4 * 1024**3
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.01, 1.0
 # Minimum interval between garbage collections, because one takes some tens of milliseconds.
 _COLLECT_EVERY_S = 0.2
+
+# The store needs about 3.3 bytes per key. A name has up to four keys: its record, two unique keys
+# and the count of its owner.
+BYTES_PER_NAME = 16
 
 _CLOSED = (
     "the node is above its memory limit and closed a connection with unfinished requests or unread "
@@ -78,7 +85,7 @@ class MemoryGuard:
     """Watches the memory of the process. Belongs to one event loop.
 
     Args:
-        bytes_max: The memory limit of the process.
+        bytes_max: The memory limit of the process with an empty registry.
         note: Called with the reason for each closed connection.
     """
 
@@ -103,23 +110,24 @@ class MemoryGuard:
         finally:
             del self._waits[wait]
 
-    async def run(self) -> None:
-        """Runs until it is cancelled."""
+    async def run(self, name_count: Callable[[], int] = lambda: 0) -> None:
+        """Runs until it is cancelled. `name_count` returns the number of names in the store."""
         # glibc keeps freed memory. Other C libraries do not have this function.
         trim = getattr(ctypes.CDLL(None), "malloc_trim", lambda _: None)
         collect_at = 0.0
         statm = os.open(_STATM, os.O_RDONLY)  # later, no file descriptor may be free
         try:
             while True:
-                full_in_s = (self._bytes_max - _memory_bytes(statm)) / _GROWTH_BYTES_PER_S_MAX
+                bytes_max = self._bytes_max + BYTES_PER_NAME * name_count()
+                full_in_s = (bytes_max - _memory_bytes(statm)) / _GROWTH_BYTES_PER_S_MAX
                 await asyncio.sleep(min(max(full_in_s, _PAUSE_S_MIN), _PAUSE_S_MAX))
-                if _memory_bytes(statm) > self._bytes_max:
+                if _memory_bytes(statm) > bytes_max:
                     now = asyncio.get_running_loop().time()
                     if now >= collect_at:  # frees the messages of cancelled calls
                         gc.collect()
                         collect_at = now + _COLLECT_EVERY_S
                     trim(0)
-                    if _memory_bytes(statm) > self._bytes_max:
+                    if _memory_bytes(statm) > bytes_max:
                         self._close_worst()
         finally:
             os.close(statm)

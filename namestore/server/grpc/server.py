@@ -25,6 +25,7 @@ from namestore.server.access.tls import CertificateFiles
 from namestore.server.grpc.servicers import SESSIONS_MAX, Servicers
 from namestore.server.service.node import Node
 from namestore.server.service.wait import Wait
+from namestore.storage.rocksdb import open_files_max
 
 REGISTRY_SERVICE = "namestore.v1.NameRegistry"
 
@@ -43,8 +44,8 @@ _CALLS_BEYOND_ADMISSION = 2_000
 _STREAMS_MAX, _UNREAD_BYTES_MAX = 500, 64 * 1024
 # gRPC gives up a waiting call after this time, so that abandoned calls do not delay others.
 _PENDING_S_MAX = 5
-# Open files other than gRPC connections. Maximum number of connections if files are unlimited.
-_OWN_FILES, _CONNECTIONS_MAX = 1024 + HTTP_CONNECTIONS_MAX, 1_000_000
+# Open files besides gRPC connections and the state. Most connections if files are unlimited.
+_OWN_FILES, _CONNECTIONS_MAX = 512 + HTTP_CONNECTIONS_MAX, 1_000_000
 
 # Maximum time from the start of a connection to the end of its TLS handshake.
 _HANDSHAKE_MS_MAX = 10_000
@@ -276,7 +277,8 @@ def _calls_max(limits: LimitsConfig) -> int:
 def _connections_max() -> int:
     """Returns the maximum number of connections that leaves enough files for the node itself."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return _CONNECTIONS_MAX if files < 0 else max(files - _OWN_FILES, files // 2)
+    own = _OWN_FILES + open_files_max()
+    return _CONNECTIONS_MAX if files < 0 else max(files - own, files // 2)
 
 
 def _options() -> list[tuple[str, int]]:

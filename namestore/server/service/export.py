@@ -1,9 +1,10 @@
 """`Export` and `Backup`: all names under a prefix, or the whole registry, from one view.
 
-While a view is open, RocksDB cannot remove data that has changed since. So the number of exports,
-their duration, and the time that they wait for callers to read are bounded. A page is read in a
-thread when the caller wants the next one. All exports together read one page at a time, and pause
-for as long as the read took, so they take at most half of the interpreter.
+While a view is open, RocksDB cannot remove data that has changed since. So the number of exports is
+bounded, and so is the time that they wait for a caller to read. Their duration is not, because it
+grows with the registry. A page is read in a thread when the caller wants the next one. All exports
+together read one page at a time, and pause for as long as the read took, so they take at most half
+of the interpreter.
 
 Invariants: all pages of an export have the same revision, which includes every write answered
 before the call. A view is closed exactly once: never while a page is being read, and always before
@@ -29,7 +30,6 @@ from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb
 
 EXPORTS_MAX = 4
-DURATION_S_MAX = 900.0
 UNREAD_S_MAX = 30.0
 
 # A page is one disk read and one message. It is small, because other calls need the interpreter.
@@ -120,9 +120,6 @@ class Exports:
             self._check_count()  # others may have started meanwhile
             view = _PagedView(self._engine.view(), pages)
             self._open[view] = None
-            view.timer = asyncio.get_running_loop().call_later(
-                DURATION_S_MAX, self._end, view, _too_long()
-            )
             return view
 
     def _check_count(self) -> None:
@@ -146,24 +143,17 @@ class Exports:
     def _end(self, view: _PagedView[Any], error: NamestoreError) -> None:
         if view in self._open:
             del self._open[view]
-            if view.timer is not None:
-                view.timer.cancel()
             view.end(error)
 
 
 class _PagedView(Generic[PageT]):
-    """An open view and the position in it. Any thread can call `next_page`, one at a time.
-
-    Attributes:
-        timer: Ends the export if the view is open for too long.
-    """
+    """An open view and the position in it. Any thread can call `next_page`, one at a time."""
 
     def __init__(
         self,
         view: AbstractContextManager[StateView],
         pages: Callable[[StateView], Iterator[PageT]],
     ) -> None:
-        self.timer: asyncio.TimerHandle | None = None
         self._resources = ExitStack()
         self._pages = pages(self._resources.enter_context(view))
         self._resources.callback(self._drop_pages)
@@ -236,11 +226,4 @@ def _empty_page(view: StateView) -> pb.ExportResponse:
 def _unread() -> Overloaded:
     return Overloaded(
         f"the node ended the export, because the caller read nothing for {UNREAD_S_MAX:g} s; retry"
-    )
-
-
-def _too_long() -> Overloaded:
-    return Overloaded(
-        f"the node ended the export after {DURATION_S_MAX:g} s, which is the limit; export smaller "
-        "prefixes, or use a node with less load"
     )

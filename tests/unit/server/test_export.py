@@ -17,7 +17,7 @@ from namestore.server.service import export as exports
 from namestore.server.service.node import Node
 from namestore.storage.interfaces import StateView
 from namestore.v1 import registry_pb2 as pb
-from tests.support.eventually import until
+from tests.support.eventually import turns, until
 from tests.support.registry_driver import register
 from tests.support.replica import FakeReplica
 
@@ -145,3 +145,16 @@ async def test_exports_leave_half_of_the_time_to_others(
     assert len(reads) == 12
     for (began, ended), (then, _) in pairwise(reads):
         assert then - ended > 0.9 * (ended - began)
+
+
+async def test_an_export_that_is_read_has_no_time_limit(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its duration grows with the registry. Here, its caller may take days for each page."""
+    monkeypatch.setattr(exports, "UNREAD_S_MAX", 10 * 86400)
+    loop, pages = asyncio.get_running_loop(), export(node)
+    await anext(pages)
+    now = loop.time
+    monkeypatch.setattr(loop, "time", lambda: now() + 86400)
+    await turns()
+    assert [page.name_count async for page in pages][-1] == 5

@@ -8,12 +8,14 @@ import socket
 import time
 from contextlib import ExitStack
 from math import inf
+from unittest.mock import patch
 
 import pytest
 
 from namestore.server.access import memory
 from namestore.server.access.memory import MemoryGuard, finished
 from namestore.server.service.wait import Wait
+from tests.support.eventually import until
 
 
 async def _keep_waiting(guard: MemoryGuard, peer: str) -> None:
@@ -90,3 +92,22 @@ async def test_an_operation_finishes_although_its_caller_is_cancelled() -> None:
     await asyncio.sleep(0.01)
     gc.collect()
     assert unheard == []
+
+
+async def test_the_limit_grows_with_the_registry() -> None:
+    """Otherwise a node with many names would close idle connections all the time."""
+    reasons: list[str] = []
+    counts = [10**9] * 3  # then the registry is empty
+
+    def name_count() -> int:
+        assert not (counts and reasons)
+        return counts.pop() if counts else 0
+
+    guard = MemoryGuard(0, reasons.append)
+    wait = Wait()
+    with guard.watches(wait, "ipv4:127.0.0.1:1"), patch.object(memory, "_PAUSE_S_MAX", 0.01):
+        wait.since -= 60
+        running = asyncio.create_task(guard.run(name_count))
+        await until(lambda: bool(reasons) or running.done())
+        assert (counts, running.done()) == ([], False)
+        running.cancel()

@@ -529,3 +529,13 @@ def test_a_snapshot_that_does_not_fit_is_refused(
     with pytest.raises(DiskFailed, match="8 MiB are free"):
         incoming.begin(bytes(16), checkpoint.files())
     assert not (tmp_path / "incoming").exists()
+
+
+def test_the_store_may_open_more_files_if_the_process_may(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """512 files hold only 32 GiB."""
+    monkeypatch.setattr("resource.getrlimit", lambda _: (8000, 8000))
+    RocksState.create(tmp_path / "large")
+    options = max((tmp_path / "large").rglob("OPTIONS-*")).read_text()
+    assert "max_open_files=1000\n" in options
