@@ -7,15 +7,11 @@ from __future__ import annotations
 
 import hashlib
 import random
-import tomllib
-from importlib.resources import files
 
-from namestore.policy import policy_from
+from namestore.policy import PRESETS
 
 NAMESPACE = "user"
-POLICY = policy_from(
-    tomllib.loads(files("namestore.cli").joinpath("policy.example.toml").read_text())
-)
+POLICY = PRESETS["username"]
 # The policy refuses these. Systems without a policy refuse them because they are registered first.
 RESERVED = tuple(f"{NAMESPACE}:{word}" for word in ("admin", "Support", "root", "Help", "www"))
 

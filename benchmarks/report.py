@@ -32,7 +32,7 @@ _INTRODUCTION = """\
 `make bench` compares namestore with other systems on one machine and writes this page. All figures
 come from one run, at the commit in the table below.
 
-- namestore runs with the recommended [policy for usernames](policies.md): it normalizes each name,
+- namestore runs with the [preset](policies.md#presets) `username`: it normalizes each name,
   refuses reserved words and look-alikes, and holds released names back. The other systems only
   compare bytes, and so does `namestore-no-policy`.
 - Names look like `Maria.Lopez` or `tom_kim`, followed by twelve digits. Three in five have capital

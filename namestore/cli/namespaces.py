@@ -24,7 +24,7 @@ from namestore.cli.name_files import (
 from namestore.cli.options import Session, command, request_id_option
 from namestore.cli.output import DONE, REFUSED, fields_of, shown
 from namestore.client.values import NamespaceState, PolicyConflict, PutResult
-from namestore.policy import Policy, policy_from, policy_to, read_words
+from namestore.policy import PRESETS, Policy, policy_from, policy_to, read_words
 from namestore.terminal import tell
 
 # Timeout of `set`, during which the server checks all existing names.
@@ -44,11 +44,22 @@ def namespace_command() -> None:
 policy_option = click.option(
     "--policy",
     "policy_file",
-    required=True,
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE",
     help="A TOML file; namestore-cli namespace policy prints an example.",
 )
+preset_option = click.option(
+    "--preset", type=click.Choice(list(PRESETS)), help="A recommended policy, instead of --policy."
+)
+
+
+def chosen_policy(preset: str | None, policy_file: Path | None) -> Policy:
+    """Returns the policy of --preset or --policy. Raises the errors of `load_policy`."""
+    if preset and not policy_file:
+        return PRESETS[preset]
+    if policy_file and not preset:
+        return load_policy(policy_file)
+    raise click.UsageError(f"give either --preset {'|'.join(PRESETS)} or --policy FILE.")
 
 
 def load_policy(path: Path) -> Policy:
@@ -89,7 +100,7 @@ def _key(text: str) -> str:
 
 @command("policy", group=namespace_command, reads=True)
 def policy_command(session: Session) -> int:
-    """Print an example of a policy file, with every field explained.
+    """Print the preset username as a policy file, with every field explained.
 
     Save it to edit it: namestore-cli namespace policy > policy.toml
     """
@@ -104,6 +115,7 @@ def policy_command(session: Session) -> int:
 
 @command("set", group=namespace_command)
 @click.argument("namespace")
+@preset_option
 @policy_option
 @click.option(
     "--expected-version",
@@ -117,7 +129,8 @@ def policy_command(session: Session) -> int:
 def set_command(
     session: Session,
     namespace: str,
-    policy_file: Path,
+    preset: str | None,
+    policy_file: Path | None,
     expected_version: int | None,
     dry_run: bool,
     request_id: bytes | None,
@@ -130,7 +143,7 @@ def set_command(
         raise click.UsageError(
             "--request-id requires --expected-version, so that a retry sends the same request."
         )
-    policy = load_policy(policy_file)
+    policy = chosen_policy(preset, policy_file)
     with session.store() as store:
         if expected_version is None:
             expected_version = store.get_namespace(namespace).policy_version
@@ -222,6 +235,7 @@ def _conflict_json(conflict: PolicyConflict) -> dict[str, Any]:
 @command("check", group=namespace_command, reads=True)
 @click.argument("namespace")
 @file_argument
+@preset_option
 @policy_option
 @format_option
 @name_column_option
@@ -229,7 +243,8 @@ def check_command(
     session: Session,
     namespace: str,
     file: BinaryIO,
-    policy_file: Path,
+    preset: str | None,
+    policy_file: Path | None,
     file_format: str | None,
     name_column: str | None,
 ) -> int:
@@ -240,6 +255,7 @@ def check_command(
     """
     from namestore.policy.check import check  # needs namestore[server]
 
+    policy = chosen_policy(preset, policy_file)
     counts = Counter(INVALID=0, RESERVED=0, EQUAL=0, LOOK_ALIKE=0)
     row, names = Row(""), 0
 
@@ -263,7 +279,7 @@ def check_command(
         tell(f"reading {layout}")
         # `check` yields a finding before it takes the next label, so `row` is the line of the
         # finding.
-        for found in check(load_policy(policy_file), labels()):
+        for found in check(policy, labels()):
             report(found.conflict.value, found.name, found.other, found.message)
     stays = names - counts.total()
     text = ", ".join(f"{_words(kind)} {count:,}" for kind, count in counts.items())

@@ -14,6 +14,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from difflib import get_close_matches
 from enum import IntEnum, StrEnum
+from types import MappingProxyType
 from typing import Any, NoReturn
 
 from namestore.core.names import LABEL_BYTES_MAX
@@ -26,6 +27,7 @@ NAMES_PER_OWNER_MAX = 1_000_000
 HOLD_BACK_PERCENT_MAX = 1000
 
 # These limits keep an encoded policy well below the smallest `entry_bytes_max` (64 KiB).
+CHARACTERS_CHARS_MAX = 256
 RESERVED_WORDS_MAX = 4096
 RESERVED_WORD_CHARS_MAX = 128
 RESERVED_BYTES_MAX = 32 * 1024
@@ -39,6 +41,7 @@ EMAIL_FIELDS = (
     "email_any_dots_domains",
     "email_domain_aliases",
 )
+_FLAGS = ("scoped", "squeeze", "look_alikes", "reserved_shipped", "redirect_after_rename")
 _GROUP = re.compile(r"[a-z0-9-]{1,32}")
 
 
@@ -62,6 +65,7 @@ class KeyKind(IntEnum):
     SQUEEZED = 2  # the canonical form without case and punctuation
     SQUEEZED_LOOKS = 3  # like LOOKS, for labels without punctuation
     GROUP = 4  # the exclusion group with the label: unique across all namespaces of the group
+    FOLDED = 5  # the canonical form after case folding
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +117,14 @@ class Policy:
 
     Attributes:
         profile: The rule for the canonical form of labels.
-        length_min: The minimum length of the canonical form in code points; at least 1.
+        characters: The characters that the canonical form can contain, such as `a-z0-9_`.
+            `[:alpha:]` and `[:digit:]` stand for the letters and digits of any script. Empty: those
+            of the profile. It restricts the profiles `exact` and `username`, and replaces the
+            characters of `slug`. Not available with the profile `email`.
+        scoped: Whether labels have the form `scope/rest`. The rules for labels then apply to the
+            part after the first slash, and only labels with exactly the same scope conflict.
+        length_min: The minimum length of the canonical form in code points; at least 1. Wide
+            characters, such as those of Chinese, Japanese and Korean, count twice.
         length_max: The maximum length of the canonical form in code points; at most 512. The form
             also has at most 512 bytes.
         squeeze: Whether labels conflict that differ only in case and in `-`, `_` and `.`. Not
@@ -144,6 +155,8 @@ class Policy:
     """
 
     profile: Profile = Profile.EXACT
+    characters: str = ""
+    scoped: bool = False
     length_min: int = 1
     length_max: int = LABEL_BYTES_MAX
     squeeze: bool = False
@@ -169,7 +182,9 @@ class Policy:
             _refuse("policy.profile", f"{self.profile!r} is not a profile; use one of {known}")
         if type(self.hold_back) is not HoldBack:
             _refuse("policy.hold_back", f"{self.hold_back!r} is not a HoldBack")
-        for name in ("squeeze", "look_alikes", "reserved_shipped", "redirect_after_rename"):
+        if self.characters != "":
+            _check_word("policy.characters", self.characters, CHARACTERS_CHARS_MAX)
+        for name in _FLAGS:
             if type(getattr(self, name)) is not bool:
                 _refuse(f"policy.{name}", f"{getattr(self, name)!r} is not true or false")
         _check_number("policy.length_max", self.length_max, 1, LABEL_BYTES_MAX)
@@ -191,9 +206,9 @@ class Policy:
         self._check_email()
 
     def _check_email(self) -> None:
-        for name in ("squeeze", "reserved_shipped"):
+        for name in ("characters", "squeeze", "reserved_shipped"):
             if getattr(self, name) and self.profile is Profile.EMAIL:
-                _refuse(f"policy.{name}", "does not apply to e-mail addresses; set it to false")
+                _refuse(f"policy.{name}", "does not apply to e-mail addresses; leave it out")
         group = self.exclusion_group
         if type(group) is not str or (group and not _GROUP.fullmatch(group)):
             _refuse(
@@ -249,9 +264,9 @@ def _refuse(where: str, finding: str) -> NoReturn:
 def checks_alike(one: Policy, other: Policy) -> bool:
     """Whether existing names need no check when one policy replaces the other.
 
-    The policies then agree on canonical forms, lengths and unique keys, and on whether to count
-    names by owner. They may differ in reserved words, which concern only new names, and in the life
-    cycle of names.
+    The policies then agree on canonical forms, characters, lengths and unique keys, and on whether
+    to count names by owner. They may differ in reserved words, which concern only new names, and in
+    the life cycle of names.
     """
     return _checking(one) == _checking(other)
 
@@ -259,6 +274,8 @@ def checks_alike(one: Policy, other: Policy) -> bool:
 def _checking(policy: Policy) -> tuple[object, ...]:
     return (
         policy.profile,
+        policy.characters,
+        policy.scoped,
         policy.length_min,
         policy.length_max,
         policy.squeeze,
@@ -267,6 +284,37 @@ def _checking(policy: Policy) -> tuple[object, ...]:
         policy.exclusion_group,
         policy.names_per_owner_max > 0,
     )
+
+
+# -- presets ------------------------------------------------------------------------------------
+
+_DAY_S = 24 * 3600
+_HALF_THE_TIME_HELD = HoldBack(percent=50, minimum_s=_DAY_S, maximum_s=90 * _DAY_S)
+
+# Recommended policies, by name. A registry stores the values and not the name, so changing a preset
+# does not affect existing namespaces.
+PRESETS: Mapping[str, Policy] = MappingProxyType(
+    {
+        "username": Policy(
+            profile=Profile.USERNAME,
+            characters="[:alpha:][:digit:]_.'-",
+            length_min=3,
+            length_max=30,
+            look_alikes=True,
+            reserved_shipped=True,
+            hold_back=_HALF_THE_TIME_HELD,
+            redirect_after_rename=True,
+        ),
+        "slug": Policy(
+            profile=Profile.SLUG,
+            characters="[:alpha:][:digit:]_.-",
+            length_max=200,
+            hold_back=_HALF_THE_TIME_HELD,
+            redirect_after_rename=True,
+        ),
+        "email": Policy(profile=Profile.EMAIL),
+    }
+)
 
 
 # -- JSON and TOML ------------------------------------------------------------------------------
@@ -285,11 +333,16 @@ _HOLD_BACK_KEYS = [field.name for field in fields(HoldBack)]
 def policy_from(values: Mapping[str, Any]) -> Policy:
     """Creates a policy from plain values. Sorts lists of words and removes duplicates.
 
+    The keys are the fields of `Policy`. With the key `preset`, the missing fields have the values
+    of that entry of `PRESETS`.
+
     Raises:
         InvalidRequest: A key is unknown or a value is invalid; `metadata["field"]` names it.
     """
-    _check_keys("policy", values, _POLICY_KEYS)
+    _check_keys("policy", values, [*_POLICY_KEYS, "preset"])
     found = dict(values)
+    if "preset" in found:
+        found = policy_to(_preset(found.pop("preset"))) | found
     if "profile" in found:
         found["profile"] = _profile(found["profile"])
     if "hold_back" in found:
@@ -318,6 +371,12 @@ def read_words(text: str) -> tuple[str, ...]:
     """Reads reserved words, one per line, sorted and without duplicates. `#` begins a comment."""
     lines = (line.partition("#")[0].strip() for line in text.splitlines())
     return tuple(sorted({line for line in lines if line}))
+
+
+def _preset(name: Any) -> Policy:
+    if not isinstance(name, str) or name not in PRESETS:
+        _refuse("policy.preset", f"{name!a} is not a preset; use one of {', '.join(PRESETS)}")
+    return PRESETS[name]
 
 
 def _profile(value: Any) -> Profile:

@@ -14,6 +14,7 @@ from namestore.core.names import shown
 from namestore.core.policy import KeyKind, Policy
 from namestore.policy.judge import Judge, Judged, Refusal
 from namestore.policy.profiles import Reason
+from namestore.policy.reserved import fold
 
 
 class Conflict(StrEnum):
@@ -122,6 +123,9 @@ def _excluded(judge: Judge, name: str, judged: Judged, first: str) -> Finding:
     earlier = judge.judge(first)
     if isinstance(earlier, Judged) and earlier.canonical == judged.canonical:
         message = f"{shown(name)} and {shown(first)} are the same name, {shown(judged.canonical)}"
+        return Finding(Conflict.EQUAL, name, first, message)
+    if isinstance(earlier, Judged) and fold(earlier.canonical) == fold(judged.canonical):
+        message = f"{shown(name)} and {shown(first)} differ only in case"
         return Finding(Conflict.EQUAL, name, first, message)
     if isinstance(earlier, Judged) and judged.squeezed and earlier.squeezed == judged.squeezed:
         message = f"{shown(name)} and {shown(first)} differ only in punctuation or case"

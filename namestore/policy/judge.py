@@ -7,6 +7,7 @@ registry finds taken names and look-alikes by comparing these keys byte for byte
 
 from __future__ import annotations
 
+import unicodedata
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
@@ -15,18 +16,23 @@ from namestore import needs_server  # noqa: F401
 from namestore.core.names import LABEL_BYTES_MAX, shown
 from namestore.core.policy import KeyKind, Policy, Profile
 from namestore.errors import InvalidName
+from namestore.policy.characters import Characters
 from namestore.policy.confusables import ORIGINAL_BYTES_MAX, skeleton, small_looks
 from namestore.policy.profiles import (
     Reason,
     canonical_exact,
+    canonical_free_slug,
     canonical_slug,
     canonical_username,
     email_form,
+    fold_prefix,
     invalid,
+    invalid_character,
 )
 from namestore.policy.reserved import (
     Hit,
     Reserved,
+    fold,
     path_breaker,
     shipped_words,
     squeeze,
@@ -52,10 +58,13 @@ class Judged(NamedTuple):
             which makes a separate key for `squeezed` unnecessary. None: the policy allows
             look-alikes.
         shown_skeletons: Skeletons of the label as given, if they differ: the capital I of `paypaI`
-            looks like the l of `paypal`, and `ANNA` in Greek letters reads as `anna`.
+            looks like the l of `paypal`, and `ANNA` in Greek letters reads as `anna`. For a
+            username, they include the skeleton after case folding.
         squeezed: The label without punctuation. None: the policy does not squeeze.
         grouped: The key in the exclusion group, including the group's name. For an email address,
             it contains the canonical address, whatever the profile. None: the policy has no group.
+        folded: A username after case folding, which makes `Weiß` and `WEISS` conflict. None: the
+            label is not a username, or another key has the same effect.
     """
 
     original: str
@@ -64,16 +73,19 @@ class Judged(NamedTuple):
     shown_skeletons: tuple[str, ...]
     squeezed: str | None
     grouped: str | None = None
+    folded: str | None = None
 
     @property
     def keys(self) -> tuple[tuple[KeyKind, str], ...]:
         """The keys that no two names of a namespace may share, in addition to the canonical form.
 
-        They are up to three keys of one kind, which depends on the policy, and the key of the
+        They are up to four keys of one kind, which depends on the policy, and the key of the
         exclusion group; sorted.
         """
         if self.skeleton is None:
             keys = [] if self.squeezed is None else [(KeyKind.SQUEEZED, self.squeezed)]
+            if self.folded is not None:
+                keys.append((KeyKind.FOLDED, self.folded))
         else:
             kind = KeyKind.LOOKS if self.squeezed is None else KeyKind.SQUEEZED_LOOKS
             keys = [(kind, self.skeleton)]
@@ -109,23 +121,43 @@ class Judge:
         """Prepares the policy.
 
         Raises:
-            InvalidRequest: The policy has an invalid reserved word or domain.
+            InvalidRequest: The policy has invalid `characters`, reserved words or domains.
         """
         self.policy = policy
         shipped = shipped_words() if policy.reserved_shipped else ()
         self._reserved = Reserved((*policy.reserved, *shipped), policy.squeeze)
         self._address = email_form(policy)
         self._form = _FORMS.get(policy.profile, self._address)
+        self._characters = Characters(policy.characters) if policy.characters else None
+        if policy.characters and policy.profile is Profile.SLUG:
+            self._form = canonical_free_slug
+        # Squeezing folds the case, too.
+        self._folds = policy.profile is Profile.USERNAME and not policy.squeeze
 
     def canonical(self, label: str) -> str:
         """Returns only the canonical form, to look up, release or change existing names.
 
-        It ignores reserved words, and lengths up to 512 bytes, so that names registered under an
-        earlier policy stay accessible.
+        It ignores reserved words, `characters`, and lengths up to 512 bytes, so that names
+        registered under an earlier policy stay accessible.
 
         Raises:
             InvalidName: The label has no canonical form; `metadata["reason"]` is a `Reason`.
         """
+        if not self.policy.scoped:
+            return self._canonical(label)
+        scope, rest = _split_scope(label)
+        canonical = scope + self._canonical(rest)
+        _check_bytes(canonical, LABEL_BYTES_MAX)
+        return canonical
+
+    def prefix(self, text: str) -> str:
+        """Returns how the canonical forms begin whose labels begin with `text`, which is in NFC."""
+        if not self.policy.scoped:
+            return fold_prefix(self.policy.profile, text)
+        scope, slash, rest = text.partition("/")
+        return scope + slash + fold_prefix(self.policy.profile, rest)
+
+    def _canonical(self, label: str) -> str:
         if not label:
             raise invalid(Reason.EMPTY, "the label is empty; write at least one character")
         _check_bytes(label, ORIGINAL_BYTES_MAX)
@@ -138,53 +170,99 @@ class Judge:
 
         Args:
             label: The label as given.
-            exists: The label is another spelling of an existing name. Ignores its length, and
-                reserved words that the name itself matches.
+            exists: The label is another spelling of an existing name. Ignores its length, its
+                characters, and reserved words that the name itself matches.
         """
-        policy = self.policy
         try:
-            canonical = self.canonical(label)
+            if not self.policy.scoped:
+                return self._judge(label, "", exists=exists)
+            scope, rest = _split_scope(label)
+            judged = self._judge(rest, scope, exists=exists)
+            return judged if isinstance(judged, Refusal) else _in_scope(label, scope, judged)
         except InvalidName as error:
             return Refusal(Reason(error.metadata["reason"]), error.message)
-        if not exists and not policy.length_min <= len(canonical) <= policy.length_max:
-            return self._refuse_length(label, canonical)
+
+    def _judge(self, label: str, scope: str, *, exists: bool) -> Judged | Refusal:
+        """Judges a label without its scope. Raises `InvalidName` if its form is invalid."""
+        policy = self.policy
+        canonical = self._canonical(label)
+        if not exists:
+            characters = self._characters
+            if characters and (position := characters.find_other(canonical)) is not None:
+                raise invalid_character(canonical, position, characters.rule)
+            if not policy.length_min <= len(canonical) <= policy.length_max:
+                self._check_length(label, canonical)
         hit = self._reserved.find(canonical, label)
         # Names that are older than a reserved word can still be respelled.
         if hit and not (exists and self._reserved.find(canonical, canonical)):
             return _refuse_reserved(label, hit)
         if policy.reserved_shipped and not exists and (breaker := path_breaker(canonical)):
-            finding = (
-                f"{shown(label)} holds '{breaker}', which means something else in a web address"
-            )
+            finding = f"{shown(label)} contains '{breaker}', which has a special meaning in a URL"
             return Refusal(Reason.RESERVED_WORD, f"{finding}; choose another", breaker)
         squeezed = squeeze(canonical) if policy.squeeze else None
-        grouped = self._grouped(canonical) if policy.exclusion_group else None
+        grouped = self._grouped(scope, canonical) if policy.exclusion_group else None
         if not policy.look_alikes:
-            return Judged(label, canonical, None, (), squeezed, grouped)
+            folded = fold(canonical) if self._folds else None
+            return Judged(label, canonical, None, (), squeezed, grouped, folded)
         looks = skeleton(squeezed or canonical)
         if not looks:
             return Refusal(
                 Reason.NOTHING_VISIBLE,
                 f"{shown(label)} has no visible character; write one that can be seen",
             )
-        if label == canonical and not policy.squeeze:
+        is_ascii = canonical.isascii()
+        if label == canonical and is_ascii and not policy.squeeze:
             return Judged(label, canonical, looks, (), squeezed, grouped)
         as_shown = without_punctuation(label) if policy.squeeze else label
-        shown_looks = {skeleton(as_shown), skeleton(small_looks(as_shown))} - {looks}
+        shown_looks = set()
+        if label != canonical or policy.squeeze:
+            shown_looks = {skeleton(as_shown), skeleton(small_looks(as_shown))}
+        if self._folds and not is_ascii:
+            shown_looks.add(skeleton(fold(canonical)))
+        shown_looks.discard(looks)
         return Judged(label, canonical, looks, tuple(sorted(shown_looks)), squeezed, grouped)
 
-    def _grouped(self, canonical: str) -> str:
+    def _grouped(self, scope: str, canonical: str) -> str:
         if "@" in canonical and self.policy.profile is not Profile.EMAIL:
             with suppress(InvalidName):  # not an email address
                 canonical = self._address(canonical)
-        return f"{self.policy.exclusion_group}:{canonical}"
+        return f"{self.policy.exclusion_group}:{scope}{canonical}"
 
-    def _refuse_length(self, label: str, canonical: str) -> Refusal:
+    def _check_length(self, label: str, canonical: str) -> None:
+        """Wide characters count twice towards the minimum, because each is a syllable or a word."""
         length, smallest, largest = len(canonical), self.policy.length_min, self.policy.length_max
-        reason = Reason.TOO_SHORT if length < smallest else Reason.TOO_LONG
-        return Refusal(
-            reason, f"{shown(label)} has {length} characters; {smallest} to {largest} are allowed"
-        )
+        wide = sum(unicodedata.east_asian_width(char) == "W" for char in canonical)
+        if length > largest or length + wide < smallest:
+            raise invalid(
+                Reason.TOO_SHORT if length < smallest else Reason.TOO_LONG,
+                f"{shown(label)} has {length} characters; {smallest} to {largest} are allowed",
+            )
+
+
+def _split_scope(label: str) -> tuple[str, str]:
+    """Returns the scope in NFC with its slash, and the rest. Raises `InvalidName`."""
+    scope, slash, rest = label.partition("/")
+    if not (scope and slash):
+        message = f"{shown(label)} has no scope; write <scope>/<label>, such as ann/hello"
+        raise invalid(Reason.BAD_FORM, message)
+    return canonical_exact(scope) + slash, rest
+
+
+def _in_scope(label: str, scope: str, judged: Judged) -> Judged:
+    """Puts the scope before the canonical form and the keys. Raises `InvalidName`."""
+
+    def scoped(key: str | None) -> str | None:
+        return None if key is None else scope + key
+
+    _check_bytes(scope + judged.canonical, LABEL_BYTES_MAX)
+    return judged._replace(
+        original=label,
+        canonical=scope + judged.canonical,
+        skeleton=scoped(judged.skeleton),
+        shown_skeletons=tuple(scope + key for key in judged.shown_skeletons),
+        squeezed=scoped(judged.squeezed),
+        folded=scoped(judged.folded),
+    )
 
 
 def _check_bytes(text: str, bytes_max: int) -> None:
@@ -200,7 +278,7 @@ def _check_bytes(text: str, bytes_max: int) -> None:
 
 
 def _refuse_reserved(label: str, hit: Hit) -> Refusal:
-    relation = "looks like" if hit.looks_only else "is covered by"
+    relation = "looks like" if hit.looks_only else "matches"
     return Refusal(
         Reason.RESERVED_WORD,
         f"{shown(label)} {relation} the reserved word {shown(hit.word)}; choose another",

@@ -19,7 +19,7 @@ import precis_i18n
 from precis_i18n.profile import Profile as PrecisProfile
 
 from namestore.core.names import LABEL_BYTES_MAX, canonical_label, shown
-from namestore.core.policy import EVERY_DOMAIN, Policy
+from namestore.core.policy import EVERY_DOMAIN, Policy, Profile
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.policy.confusables import (
     ANY_SCRIPT,
@@ -113,12 +113,46 @@ def canonical_slug(label: str) -> str:
     if _SLUG.fullmatch(label):
         return label.lower()
     if stranger := _SLUG_STRANGER.search(label):
-        raise _invalid_character(label, stranger.start(), _SLUG_RULE)
+        raise invalid_character(label, stranger.start(), _SLUG_RULE)
     if "--" in label:
         finding = f"two hyphens in a row at position {label.index('--') + 1}"
     else:
         finding = f"a hyphen {'first' if label.startswith('-') else 'last'}"
     raise invalid(Reason.BAD_FORM, f"{shown(label)} has {finding}; {_SLUG_RULE} between them")
+
+
+def canonical_free_slug(label: str) -> str:
+    """Returns lower case in NFC, for a policy whose `characters` replace those of the profile.
+
+    Unlike a username, a slug can mix scripts and directions, as titles do. It needs a letter or a
+    digit, so that it cannot be `.` or `..`, which have a meaning in a URL.
+
+    Raises:
+        InvalidName: The label is not a slug.
+    """
+    canonical = _lower(canonical_exact(label))
+    if not canonical.isascii():
+        if _lower(canonical_exact(canonical)) != canonical:
+            raise invalid(Reason.NOT_STABLE, f"{shown(label)} has no stable lower-case form")
+        _check_marks(canonical)
+    if not any(map(str.isalnum, canonical)):
+        raise invalid(Reason.BAD_FORM, f"{shown(label)} must contain a letter or a digit")
+    return canonical
+
+
+def _lower(text: str) -> str:
+    if text.isascii():
+        return text.lower()
+    return unicodedata.normalize("NFC", plain_letters(text).lower())
+
+
+def fold_prefix(profile: Profile, text: str) -> str:
+    """Maps the start of a label as the profile maps whole labels. It refuses nothing."""
+    if profile is Profile.EXACT:
+        return text
+    if profile is not Profile.SLUG:
+        text = _precis().width_mapping_rule(text)
+    return _lower(text)
 
 
 # -- username ------------------------------------------------------------------------------------
@@ -153,7 +187,7 @@ def canonical_username(label: str) -> str:
 _KEYBOARD_LETTERS = {
     ord(char): unicodedata.normalize("NFKC", char)
     for char in "\u0587\u0e33\u0eb3\u0edc\u0edd"  # Armenian yev; Thai and Lao am; Lao ho no, ho mo
-} | {0x130: "i"}
+} | {0x130: "i", 0x2018: "'", 0x2019: "'"}
 # In Thai and Lao, the ring of an am belongs below a tone mark that was typed before it.
 _RING_ABOVE_TONE = re.compile("([\u0e48-\u0e4b])\u0e4d|([\u0ec8-\u0ecb])\u0ecd")
 
@@ -162,7 +196,7 @@ def plain_letters(text: str) -> str:
     """Replaces letters for which Unicode's defaults differ from the writer's intention.
 
     The Turkish capital I with a dot becomes an `i`. Its default lower case is an `i` with a second,
-    invisible dot.
+    invisible dot. The curly apostrophes that phones insert become straight ones.
     """
     text = text.replace("I\u0307", "i").translate(_KEYBOARD_LETTERS)
     return _RING_ABOVE_TONE.sub(lambda found: found[0][::-1], text)
@@ -218,7 +252,7 @@ def _translated(error: UnicodeEncodeError, text: str) -> InvalidName:
         finding = "has no stable canonical form under RFC 8265; write it in lower-case letters"
         return invalid(Reason.NOT_STABLE, f"{shown(text)} {finding}")
     rule = _PRECIS_RULES.get(kind, f"RFC 8264 does not allow it here ({kind.replace('_', ' ')})")
-    return _invalid_character(text, error.start, rule)
+    return invalid_character(text, error.start, rule)
 
 
 def _mixture(canonical: str) -> InvalidName:
@@ -342,11 +376,11 @@ def _canonical_local(local: str) -> str:
     if not local:
         raise invalid(Reason.BAD_FORM, f"there is nothing before the @; {_LOCAL_RULE}")
     if stranger := _LOCAL_STRANGER.search(local):
-        raise _invalid_character(local, stranger.start(), _LOCAL_RULE)
+        raise invalid_character(local, stranger.start(), _LOCAL_RULE)
     canonical = canonical_username(local) if not local.isascii() else local.lower()
     # Check again, because canonicalization may map a full-width character to an @ or a quote.
     if stranger := _LOCAL_STRANGER.search(canonical):
-        raise _invalid_character(canonical, stranger.start(), _LOCAL_RULE)
+        raise invalid_character(canonical, stranger.start(), _LOCAL_RULE)
     if len(canonical.encode()) > LOCAL_BYTES_MAX:
         raise invalid(
             Reason.TOO_LONG,
@@ -377,7 +411,7 @@ def _domain(field: str, domain: str) -> str:
 # -- messages ------------------------------------------------------------------------------------
 
 
-def _invalid_character(text: str, position: int, rule: str) -> InvalidName:
+def invalid_character(text: str, position: int, rule: str) -> InvalidName:
     """Reports the character at `position` (from 0). `rule` is a clause about what is allowed."""
     return invalid(
         Reason.FORBIDDEN_CHARACTER,

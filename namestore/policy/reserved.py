@@ -1,8 +1,8 @@
 """Finds labels that match a reserved word, or look like one. Words can contain wildcards.
 
-Each word is compared, ignoring case, with the canonical label and with its skeleton. If the policy
-squeezes, it is also compared with the squeezed label, except for words with both wildcards and
-punctuation, where the punctuation is significant.
+Each word is compared, ignoring case, with the canonical label and with its skeleton. Words without
+wildcards also match across separators: `login` matches `log-in`. If the policy squeezes, so do
+words with wildcards, unless they contain punctuation, which is then significant.
 
 `*` matches any number of characters, `?` exactly one. In skeletons, too, a match ends only at the
 end of a character: `*n` does not match `adam`, although `m` looks like `rn`.
@@ -150,11 +150,13 @@ class _Index:
         pattern: Callable[[str], str],
     ) -> None:
         self._words: dict[str, str] = {}
+        self._joined: dict[str, str] = {}
         self._patterns: list[tuple[re.Pattern[str], str]] = []
         beginnings, ends, parts = [], [], []
         for word in words:
             if not _WILDCARD.search(word):
                 self._words.setdefault(form(word), word)
+                self._joined.setdefault(_joined(form(word)), word)
                 continue
             self._patterns.append((re.compile(pattern(word), re.DOTALL), word))
             first, *rest = _WILDCARD.split(word)
@@ -170,15 +172,15 @@ class _Index:
 
     def find(self, text: str) -> str | None:
         """Returns the word that matches `text`, which is already in this index's form."""
-        if word := self._words.get(text):
-            return word
+        if word := self._joined.get(_joined(text)):
+            return self._words.get(text, word)
         return self._find_pattern(text) if self._may_fit(text) else None
 
     def find_looks(self, text: str) -> str | None:
         """Returns the word that `text` looks like. `text` is not a skeleton yet."""
         looks = skeleton(text)
-        if word := self._words.get(looks):
-            return word
+        if word := self._joined.get(_joined(looks)):
+            return self._words.get(looks, word)
         return self._find_pattern(units(text)) if self._may_fit(looks) else None
 
     def _may_fit(self, text: str) -> bool:
@@ -190,6 +192,11 @@ class _Index:
 
     def _find_pattern(self, text: str) -> str | None:
         return next((word for pattern, word in self._patterns if pattern.fullmatch(text)), None)
+
+
+def _joined(text: str) -> str:
+    """Removes separators, unless the text has nothing else. Faster than a regular expression."""
+    return text.replace("-", "").replace("_", "").replace(".", "").replace("'", "") or text
 
 
 def _by_character(texts: Iterable[str], place: int) -> dict[str, tuple[str, ...]]:

@@ -71,7 +71,7 @@ class Policy(_message.Message):
         EXACT: Policy._Profile.ValueType  # 0
         """NFC, case kept."""
         SLUG: Policy._Profile.ValueType  # 1
-        """`a-z`, `0-9` and single hyphens, in lower case."""
+        """`a-z`, `0-9` and single hyphens, or the policy's `characters`; in lower case."""
         USERNAME: Policy._Profile.ValueType  # 2
         """PRECIS UsernameCaseMapped (RFC 8265), in one script."""
         EMAIL: Policy._Profile.ValueType  # 3
@@ -83,13 +83,15 @@ class Policy(_message.Message):
     EXACT: Policy.Profile.ValueType  # 0
     """NFC, case kept."""
     SLUG: Policy.Profile.ValueType  # 1
-    """`a-z`, `0-9` and single hyphens, in lower case."""
+    """`a-z`, `0-9` and single hyphens, or the policy's `characters`; in lower case."""
     USERNAME: Policy.Profile.ValueType  # 2
     """PRECIS UsernameCaseMapped (RFC 8265), in one script."""
     EMAIL: Policy.Profile.ValueType  # 3
     """An email address in lower case, with the domain in Unicode."""
 
     PROFILE_FIELD_NUMBER: _builtins.int
+    CHARACTERS_FIELD_NUMBER: _builtins.int
+    SCOPED_FIELD_NUMBER: _builtins.int
     LENGTH_MIN_FIELD_NUMBER: _builtins.int
     LENGTH_MAX_FIELD_NUMBER: _builtins.int
     SQUEEZE_FIELD_NUMBER: _builtins.int
@@ -108,8 +110,19 @@ class Policy(_message.Message):
     EXCLUSION_GROUP_FIELD_NUMBER: _builtins.int
     NAMES_MAX_FIELD_NUMBER: _builtins.int
     profile: Global___Policy.Profile.ValueType
+    characters: _builtins.str
+    """The characters that the canonical form can contain, such as `a-z0-9_`; at most 256. `[:alpha:]`
+    and `[:digit:]` stand for the letters and digits of any script. Empty: those of the profile.
+    Not with EMAIL.
+    """
+    scoped: _builtins.bool
+    """Labels have the form `scope/rest`. The rules for labels apply to the part after the first
+    slash, and only labels with exactly the same scope conflict.
+    """
     length_min: _builtins.int
-    """Minimum length of the canonical form in code points. 0: the default, 1."""
+    """Minimum length of the canonical form in code points. Wide characters count twice. 0: the
+    default, 1.
+    """
     length_max: _builtins.int
     """Maximum length of the canonical form in code points, up to 512. 0: the default, 512."""
     squeeze: _builtins.bool
@@ -168,6 +181,8 @@ class Policy(_message.Message):
         self,
         *,
         profile: Global___Policy.Profile.ValueType = ...,
+        characters: _builtins.str = ...,
+        scoped: _builtins.bool = ...,
         length_min: _builtins.int = ...,
         length_max: _builtins.int = ...,
         squeeze: _builtins.bool = ...,
@@ -188,7 +203,7 @@ class Policy(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hold_back", b"hold_back"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["email_any_dots_domains", b"email_any_dots_domains", "email_domain_aliases", b"email_domain_aliases", "email_dotless_domains", b"email_dotless_domains", "email_tag_domains", b"email_tag_domains", "exclusion_group", b"exclusion_group", "hold_back", b"hold_back", "length_max", b"length_max", "length_min", b"length_min", "look_alikes", b"look_alikes", "names_max", b"names_max", "names_per_owner_max", b"names_per_owner_max", "profile", b"profile", "redirect_after_rename", b"redirect_after_rename", "reservation_default_s", b"reservation_default_s", "reservation_longest_s", b"reservation_longest_s", "reserved", b"reserved", "reserved_shipped", b"reserved_shipped", "squeeze", b"squeeze"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["characters", b"characters", "email_any_dots_domains", b"email_any_dots_domains", "email_domain_aliases", b"email_domain_aliases", "email_dotless_domains", b"email_dotless_domains", "email_tag_domains", b"email_tag_domains", "exclusion_group", b"exclusion_group", "hold_back", b"hold_back", "length_max", b"length_max", "length_min", b"length_min", "look_alikes", b"look_alikes", "names_max", b"names_max", "names_per_owner_max", b"names_per_owner_max", "profile", b"profile", "redirect_after_rename", b"redirect_after_rename", "reservation_default_s", b"reservation_default_s", "reservation_longest_s", b"reservation_longest_s", "reserved", b"reserved", "reserved_shipped", b"reserved_shipped", "scoped", b"scoped", "squeeze", b"squeeze"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

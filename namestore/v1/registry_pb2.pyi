@@ -1249,7 +1249,9 @@ class ListRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
-    """Start of the canonical name, such as "user:" or "user:al". Empty: all names."""
+    """Start of the name, such as "user:" or "user:al". Empty: all names. The namespace's policy folds
+    it like a name, so "user:Al" also finds "user:alice".
+    """
     page_size: _builtins.int
     """1 to 1000; 0: 1000."""
     page_token: _builtins.str
@@ -1307,7 +1309,7 @@ class ExportRequest(_message.Message):
 
     PREFIX_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
-    """See ListRequest."""
+    """Start of the canonical name, such as "user:" or "user:al". Empty: all names."""
     def __init__(
         self,
         *,

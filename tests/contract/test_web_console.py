@@ -177,7 +177,7 @@ def test_the_console_shows_names_and_confirms_changes(page: Any) -> None:
     page.get_by_text("looks like the reserved word").wait_for()
     assert page.locator("mark").all_inner_texts() == ["1", "l"]
     search(page, "user:login")
-    page.get_by_text("is covered by the reserved word").wait_for()
+    page.get_by_text("matches the reserved word").wait_for()
     assert page.locator("mark").count() == 0
 
     search(page, "user:alice")
@@ -201,6 +201,11 @@ def test_the_console_shows_names_and_confirms_changes(page: Any) -> None:
     page.get_by_role("button", name="Apply policy…").click()
     page.get_by_role("button", name="Apply policy", exact=True).click()
     page.locator(".lead", has_text="3 to 512 characters").wait_for()
+    page.get_by_role("button", name="username").click()
+    assert page.get_by_label("Maximum length").input_value() == "30"
+    page.get_by_label("Names, one per line").fill("hello\n@bob")
+    page.get_by_role("button", name="Try").click()
+    page.get_by_text("use only letters, digits").wait_for()
 
     page.get_by_role("button", name="Sign out").click()
     sign_in(page, "support")

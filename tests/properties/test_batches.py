@@ -23,7 +23,7 @@ from namestore.core.commands import (
     rows,
 )
 from namestore.core.keys import namespace_of
-from namestore.core.policy import HoldBack, Policy, Profile
+from namestore.core.policy import HoldBack, Policy, Profile, policy_from
 from namestore.core.queries import namespace_state
 from namestore.core.values import decode_policy, encode_policy
 from namestore.policy.judge import Judge
@@ -101,15 +101,14 @@ def test_granting_many_names_stores_the_same_bytes_as_granting_each(data: st.Dat
 _JUDGES = [
     Judge(policy)
     for policy in (
-        Policy(
-            Profile.USERNAME, 3, 30, look_alikes=True, reserved=("a*", "*l"), reserved_shipped=True
-        ),
+        policy_from({"preset": "username", "reserved": ["a*", "*l"]}),
+        policy_from({"preset": "slug", "scoped": True, "look_alikes": True}),
         Policy(Profile.SLUG, squeeze=True, exclusion_group="login"),
         Policy(Profile.EMAIL, look_alikes=True),
     )
 ]
 _labels = st.one_of(
-    st.text("aAIl1O0m-_.@ \u00e9\u0430\u738b", min_size=1, max_size=8),
+    st.text("aAIl1O0m-_.@/ \u00e9\u0430\u738b", min_size=1, max_size=8),
     st.sampled_from(("Admin", "paypa1", "Ann@example.org", "index.html")),
 )
 

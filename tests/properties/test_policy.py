@@ -7,6 +7,8 @@ escaped; each is judged on every run.
 from __future__ import annotations
 
 import unicodedata
+from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from random import Random
 
@@ -15,7 +17,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from namestore.core.names import LABEL_BYTES_MAX
-from namestore.core.policy import Policy, Profile
+from namestore.core.policy import PRESETS, Policy, Profile
 from namestore.errors import InvalidRequest
 from namestore.policy.confusables import SKELETON_BYTES_MAX, prototypes, skeleton
 from namestore.policy.judge import Judge, Judged, Refusal
@@ -23,6 +25,9 @@ from namestore.policy.profiles import Reason
 from namestore.policy.reserved import fold, squeeze
 
 POLICIES = [
+    PRESETS["username"],
+    PRESETS["slug"],
+    Policy(profile=Profile.USERNAME),
     Policy(look_alikes=True, squeeze=True, reserved=("a*b", "?m")),
     Policy(profile=Profile.SLUG, look_alikes=True),
     Policy(profile=Profile.USERNAME, look_alikes=True, squeeze=True, reserved_shipped=True),
@@ -30,7 +35,8 @@ POLICIES = [
     Policy(profile=Profile.EMAIL, look_alikes=True, email_tag_domains=("*",)),
     Policy(profile=Profile.EMAIL, email_dotless_domains=("*",), reserved=("abuse@*",)),
 ]
-JUDGES = [Judge(policy) for policy in POLICIES]
+_judge = cache(Judge)
+JUDGES = [_judge(policy) for policy in POLICIES]
 
 KEPT = [
     line.encode().decode("unicode_escape")
@@ -66,13 +72,14 @@ def _check_fixed_point(judge: Judge, name: str) -> None:
     canonical = judged.canonical
     assert judge.canonical(canonical) == canonical
     assert 1 <= len(canonical.encode()) <= LABEL_BYTES_MAX
-    assert judge.policy.length_min <= len(canonical) <= judge.policy.length_max
+    assert judge.policy.length_min <= len(canonical) * (1 if canonical.isascii() else 2)
+    assert len(canonical) <= judge.policy.length_max
     again = judge.judge(canonical)
     assert isinstance(again, Judged)
     # Squeezing folds the case, which the canonical form may keep.
-    is_folded = not judge.policy.squeeze or (fold(canonical) == canonical and canonical.isascii())
+    is_folded = fold(canonical) == canonical and (canonical.isascii() or not judge.policy.squeeze)
     capitals = () if is_folded else again.shown_skeletons
-    assert again == Judged(canonical, canonical, judged.skeleton, capitals, judged.squeezed)
+    assert again == judged._replace(original=canonical, shown_skeletons=capitals)
     assert all(key and len(key.encode()) <= SKELETON_BYTES_MAX for _, key in judged.keys)
 
 
@@ -89,6 +96,18 @@ def test_names_from_earlier_failures_are_fixed_points() -> None:
 def test_canonical_forms_are_fixed_points(name: str) -> None:
     for judge in JUDGES:
         _check_fixed_point(judge, name)
+
+
+@given(names, st.sampled_from(POLICIES))
+def test_a_scope_changes_nothing_but_the_start_of_each_key(name: str, policy: Policy) -> None:
+    plain, scoped = _judge(policy).judge(name), _judge(replace(policy, scoped=True))
+    judged = scoped.judge(f"Ann/{name}")
+    if isinstance(plain, Refusal):
+        assert judged == plain
+        return
+    assert isinstance(judged, Judged)
+    assert judged.canonical == scoped.canonical(f"Ann/{name}") == f"Ann/{plain.canonical}"
+    assert judged.keys == tuple((kind, f"Ann/{key}") for kind, key in plain.keys)
 
 
 def _as_seen(name: str) -> str:

@@ -22,4 +22,6 @@ EVERYTHING = Policy(
     email_domain_aliases=("googlemail.com=gmail.com",),
     exclusion_group="login",
 )
-NAME = Policy(profile=Profile.SLUG, squeeze=True, reserved_shipped=True)
+NAME = Policy(
+    profile=Profile.SLUG, characters="a-z", scoped=True, squeeze=True, reserved_shipped=True
+)

@@ -189,6 +189,7 @@ class Rule:
         verbs: The caller needs one of them, for every name. Empty: every known caller may call.
         names: Returns the names in a request as written, or the prefixes that it concerns.
         are_names: True for names, which a policy may spell differently, and False for prefixes.
+        is_folded: True if `names` returns one prefix, which a policy folds like a name.
         owners: Returns the owners on whose behalf the request acts.
         is_logged: True if operators want to know who made the call, and its result.
         also: Further rules that must allow the call.
@@ -197,6 +198,7 @@ class Rule:
     verbs: tuple[str, ...] = ()
     names: Callable[[Any], Sequence[str]] = _everything
     are_names: bool = False
+    is_folded: bool = False
     owners: Callable[[Any], Sequence[str]] = _no_owners
     is_logged: bool = False
     also: tuple[Rule, ...] = ()
@@ -233,7 +235,7 @@ RULES = {
     ),
     "settle": _CLAIM,
     "list_claims": _CLAIM,
-    "list": Rule(("list",), _prefix),
+    "list": Rule(("list",), _prefix, is_folded=True),
     "export": Rule(("list",), _prefix),
     "watch": Rule(("watch",), _prefix),
     "history": Rule(("read",), _name, are_names=True),
@@ -445,6 +447,8 @@ class GuardedNode:
                 )
                 spelled = dict(zip(places, stored, strict=True))
                 names = [spelled.get(place, name) for place, name in enumerate(names)]
+        elif rule.is_folded and names[0].startswith(rights.divided(rule.verbs)):
+            names = [await self._node.stored_prefix(names[0], timeout)]
         return rights.beyond(rule.verbs, names)
 
     def _lacks(self, rule: Rule, name: str) -> PermissionDenied:

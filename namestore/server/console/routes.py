@@ -15,14 +15,16 @@ from hashlib import sha256
 from importlib import resources
 from typing import Any
 
-from google.protobuf.json_format import ParseDict
+from google.protobuf.json_format import MessageToDict, ParseDict
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
 from namestore.config import VERBS, ClusterConfig
+from namestore.policy import PRESETS
 from namestore.policy.confusables import script_name
+from namestore.rpc.policies import fill_policy
 from namestore.server.access.callers import Callers
 from namestore.server.access.rights import GuardedNode
 from namestore.server.console.cluster_view import ClusterView
@@ -99,6 +101,7 @@ def routes(
         _route("GET", "session", known(partial(_session, config.name))),
         _route("GET", "cluster", known(partial(_cluster, ClusterView(config, callers)))),
         _route("GET", "characters", known(_characters)),
+        _route("GET", "presets", known(_presets)),
         _route("POST", "policy", known(_policy)),
         _route("GET", "providers", sign_in.providers),
         _route("POST", "token", sign_in.token),
@@ -167,6 +170,18 @@ async def _characters(node: Any, request: Request, timeout: float) -> Any:
         }
         for char in name.partition(":")[2] or name
     ]
+
+
+async def _presets(node: Any, request: Request, timeout: float) -> Any:
+    """Returns the recommended policies by name, in the form of the API."""
+    del node, request, timeout
+    messages = {name: namespaces_pb2.Policy() for name in PRESETS}
+    for name, message in messages.items():
+        fill_policy(message, PRESETS[name])
+    return {
+        name: MessageToDict(message, always_print_fields_with_no_presence=True)
+        for name, message in messages.items()
+    }
 
 
 async def _policy(node: Any, request: Request, timeout: float) -> Any:

@@ -35,7 +35,7 @@ from namestore.server.service.call_metrics import CallMetrics
 from namestore.server.service.callbacks import CallbackQueue
 from namestore.server.service.export import Exports
 from namestore.server.service.membership import MembershipChanges
-from namestore.server.service.policy_check import canonical_name, rulebook
+from namestore.server.service.policy_check import canonical_name, canonical_prefix, rulebook
 from namestore.server.service.policy_rollout import Namespaces
 from namestore.server.service.preview import Previews
 from namestore.server.service.read_path import ReadPath
@@ -308,6 +308,14 @@ class Node:
             return [canonical_name(book, name) for name in names]
 
         return await self.reads.look(read, self._clock() + timeout, names=len(names), only=names)
+
+    async def stored_prefix(self, prefix: str, timeout: float) -> str:
+        """Returns a prefix in NFC as `list` folds it under this node's policies."""
+
+        def read(view: StateView) -> str:
+            return canonical_prefix(rulebook(view, (prefix,)), prefix)
+
+        return await self.reads.look(read, self._clock() + timeout, names=1)
 
     # -- lifecycle --------------------------------------------------------------------------------
 

@@ -133,8 +133,8 @@ def check_label(judge: Judge, label: str, *, exists: bool = False) -> Judged | R
     ):
         return Refusal(
             Reason.TOO_LONG,
-            f"what the label looks like has more than {UNIQUE_KEY_CHARS_MAX} characters; "
-            "write a shorter one",
+            f"the label's key for comparisons has more than {UNIQUE_KEY_CHARS_MAX} characters; "
+            "write a shorter label",
         )
     return judged
 
@@ -188,8 +188,8 @@ class Rules:
             if judged.canonical != canonical:
                 return Refusal(
                     Reason.BAD_FORM,
-                    "a new policy is being put in force, under which this name is spelled "
-                    f"{judged.canonical!a}; write it so",
+                    "a new policy is being applied, which spells this name "
+                    f"{judged.canonical!a}; use that spelling",
                 )
             judgements.append(Judgement(self.pending_version, judged.keys))
         return canonical, tuple(judgements)
@@ -235,6 +235,15 @@ def canonical_name(book: Rulebook, name: str) -> str:
     namespace, _, label = name.partition(":")
     rules = book.get(namespace)
     return name if rules is None else f"{namespace}:{rules.canonical(label)}"
+
+
+def canonical_prefix(book: Rulebook, prefix: str) -> str:
+    """Returns how the stored names begin that begin with `prefix`, which is given in NFC."""
+    namespace, colon, text = prefix.partition(":")
+    rules = book.get(namespace)
+    if not text or rules is None or rules.in_force is None:
+        return prefix
+    return namespace + colon + rules.in_force.prefix(text)
 
 
 # -- commands -----------------------------------------------------------------------------------

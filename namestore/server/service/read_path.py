@@ -30,7 +30,13 @@ from namestore.rpc import responses
 from namestore.rpc.requests import Page, claims_token, write_token
 from namestore.server.service.admission import Admission
 from namestore.server.service.callbacks import CallbackQueue, PendingFuture
-from namestore.server.service.policy_check import NotCompiled, Rulebook, canonical_name, rulebook
+from namestore.server.service.policy_check import (
+    NotCompiled,
+    Rulebook,
+    canonical_name,
+    canonical_prefix,
+    rulebook,
+)
 from namestore.storage.interfaces import StateView
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
@@ -338,7 +344,8 @@ def list_page(view: StateView, *, page: Page) -> pb.ListResponse:
     """Returns a page of names, in the byte order of their canonical form."""
     response = pb.ListResponse(revision=view.meta.revision)
     size_bytes = 0
-    for record in queries.records(view, page.prefix, page.after):
+    prefix = canonical_prefix(rulebook(view, (page.prefix,)), page.prefix)
+    for record in queries.records(view, prefix, page.after):
         if len(response.records) == page.size or size_bytes > _PAGE_BYTES_MAX:
             response.next_page_token = write_token(response.records[-1].name, page.prefix)
             break

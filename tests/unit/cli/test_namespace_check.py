@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from namestore.policy import Policy, Profile, policy_from
+from namestore.policy import PRESETS, Policy, policy_from
 from tests.unit.cli.conftest import Run
 
 USERS = 'profile = "username"\nlook_alikes = true\nreserved_shipped = true\n'
@@ -53,8 +53,18 @@ def test_invalid_arguments_are_usage_errors(run: Run, policy: Path, text: str) -
     assert run(*arguments, stdin="a\n").exit_code == 2
 
 
+def test_a_preset_replaces_the_policy_file(run: Run, policy: Path) -> None:
+    command = ("namespace", "check", "user", "-")
+    assert run(*command, "--preset", "username", stdin="alice\n@bob\n").exit_code == 1
+    assert run("namespace", "set", "post", "--preset", "slug").exit_code == 0
+    assert policy_from(tomllib.loads(run("namespace", "get", "post").stdout)) == PRESETS["slug"]
+    for options in ((), ("--preset", "slug", "--policy", str(policy))):
+        result = run(*command, *options, stdin="a\n")
+        assert (result.exit_code, "either --preset" in result.stderr) == (2, True)
+
+
 def test_the_example_policy_is_valid_and_names_every_field(run: Run) -> None:
     printed = run("namespace", "policy").stdout
-    assert policy_from(tomllib.loads(printed)).profile is Profile.USERNAME
+    assert policy_from(tomllib.loads(printed)) == PRESETS["username"]
     for field in fields(Policy):
         assert field.name in printed

@@ -37,7 +37,7 @@ def test_a_judgement_keeps_the_label_as_it_was_given() -> None:
 @pytest.mark.parametrize(
     ("values", "keys"),
     (
-        ({}, ()),
+        ({}, ((KeyKind.FOLDED, "adam-1"),)),
         ({"squeeze": True}, ((KeyKind.SQUEEZED, "adam1"),)),
         ({"look_alikes": True}, ((KeyKind.LOOKS, "adarn-l"), (KeyKind.LOOKS, "Adarn-l"))),
         (

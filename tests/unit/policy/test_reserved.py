@@ -32,7 +32,7 @@ MET = {
     "ADMIN": ("admin", "\u0410DMIN", ""),
     "zoe\u0301": ("zo\u00e9", "", "zoe"),
     "stra\u00dfe": ("strasse", "", "strase"),
-    "login": ("Login", "1ogin Iogin", "log-in"),
+    "login": ("Login log-in l.o_gin'", "1ogin Iogin 1og-in log\u2010in", "log+in logins"),
     "admin*": ("admin administrator", "\u0430dmin-1", "xadmin"),
     "*admin": ("sysadmin", "x-\u0430dmin", "admins"),
     "*admin*": ("the-admin-1", "x\u0430dmin1", "admi"),
@@ -86,7 +86,7 @@ def test_a_wildcard_matches_whole_characters(word: str, label: str) -> None:
 )
 def test_words_are_squeezed_where_labels_are(word: str, label: str, hit: bool) -> None:
     assert bool(_find(word, label, squeezes=True)) == hit
-    assert _find("admin", "ad-min", squeezes=False) is None
+    assert _find("admin*", "ad-min", squeezes=False) is None
 
 
 @pytest.mark.parametrize("word", ("*", "**", "?*", "\u200b", "*\u200b*", "a\0"))

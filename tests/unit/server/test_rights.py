@@ -400,6 +400,18 @@ async def test_rights_apply_to_canonical_names(node: Node, replica: FakeReplica)
         await team.release(pb.ReleaseRequest(name="post:Team", owner="ann"), 5)
 
 
+async def test_the_right_to_list_applies_to_the_folded_prefix(
+    node: Node, replica: FakeReplica
+) -> None:
+    policy = encode_policy(Policy(profile=Profile.SLUG))
+    replica.registry.decide(PutNamespace(b"policy", "post", policy, 0))
+    await node.register(pb.RegisterRequest(name="post:team", owner="ann"), 5)
+    request = pb.ListRequest(prefix="post:Te")
+    assert len((await guarded(node, "list:post:t").list(request, 5)).records) == 1
+    with pytest.raises(PermissionDenied):
+        await guarded(node, "list:post:T").list(request, 5)
+
+
 async def test_an_oversized_batch_is_refused_before_rights_are_checked(node: Node) -> None:
     request = pb.LookupManyRequest(names=["user:a"] * 1001)
     with pytest.raises(InvalidRequest, match="at most 1000"):

@@ -9,7 +9,7 @@ const CONFLICTS_SHOWN_MAX = 10;
 
 const PROFILES = {
   EXACT: "Any text, exactly as written",
-  SLUG: "Slugs: a-z, 0-9 and single hyphens",
+  SLUG: "Slugs, in lower case",
   USERNAME: "Usernames, in one script, case-insensitive",
   EMAIL: "E-mail addresses",
 };
@@ -17,6 +17,8 @@ const PROFILES = {
 // In the order of the form. `seconds` are written as 90d, 12h, 30m or 45s.
 const FIELDS = [
   { name: "profile", label: "Kind of name", kind: "profile" },
+  { name: "characters", label: "Allowed characters", kind: "text", hint: "Such as a-z0-9_. [:alpha:] and [:digit:] stand for the letters and digits of any script. Empty: the default for this kind of name." },
+  { name: "scoped", label: "Names have a scope before a slash, such as ann/hello", kind: "flag" },
   { name: "lengthMin", label: "Minimum length", kind: "number", unit: "characters" },
   { name: "lengthMax", label: "Maximum length", kind: "number", unit: "characters" },
   { name: "lookAlikes", label: "Refuse names that look like another", kind: "flag" },
@@ -67,6 +69,8 @@ function summary(policy) {
   const rules = [
     PROFILES[policy.profile],
     (policy.lengthMin > 1 || policy.lengthMax < 512) && `${number(policy.lengthMin)} to ${number(policy.lengthMax)} characters`,
+    policy.characters && `only the characters ${policy.characters}`,
+    policy.scoped && "unique within a scope",
     policy.lookAlikes && "no look-alikes",
     (policy.reserved.length > 0 || policy.reservedShipped) && "reserved words",
     hold > 0 && `released names are held back for up to ${duration(hold)}`,
@@ -82,8 +86,18 @@ export async function showPolicy(place, name, signal) {
   const space = await ask(`v1/namespaces/${encodeURIComponent(name)}`, {}, signal);
   const mayChange = may("policy", `${name}:`);
   const isNew = space.policyVersion === "0", isPending = space.pendingVersion !== "0";
+  const presets = mayChange ? await ask("console/presets", {}, signal) : {};
+  const rules = h("fieldset", { disabled: !mayChange });
+  const fill = (policy) => rules.replaceChildren(h("legend", { class: "unseen" }, "Rules"), ...FIELDS.map((field) => input(field, policy)));
+  fill(space.policy ?? NO_POLICY);
+  const usePreset = (preset) => {
+    fill(presets[preset]);
+    showEmail();
+  };
   const form = h("form", { class: "policy", onsubmit: (event) => event.preventDefault() },
-    h("fieldset", { disabled: !mayChange }, h("legend", { class: "unseen" }, "Rules"), FIELDS.map((field) => input(field, space.policy ?? NO_POLICY))));
+    mayChange ? h("div", { class: "row", role: "group", "aria-labelledby": "presets" }, h("span", { id: "presets" }, "Start from a preset"),
+      Object.keys(presets).map((preset) => h("button", { type: "button", onclick: () => usePreset(preset) }, preset))) : "",
+    rules);
   const showEmail = () => {
     const isUsed = form.elements.profile.value === "EMAIL" || form.elements.exclusionGroup.value !== "";
     for (const field of form.querySelectorAll(".for-email")) field.hidden = !isUsed;
@@ -96,7 +110,7 @@ export async function showPolicy(place, name, signal) {
     isPending ? h("p", { class: "note" }, "A new policy is being applied to existing names, up to ", text(space.pendingThrough || "the first"), `. New names must already satisfy it${isNew ? "" : " as well"}: `, summary(space.pendingPolicy)) : "",
     h("div", { class: "columns" },
       h("section", null, h("h2", null, mayChange ? "Rules" : "Current rules"), form,
-        mayChange ? putInForce(space, form) : ""),
+        mayChange ? applyPolicy(space, form) : ""),
       mayChange ? dryRun(space, form) : ""));
 }
 
@@ -181,7 +195,7 @@ function dryRun(space, form) {
 
 // -- a new policy ---------------------------------------------------------------------------------
 
-function putInForce(space, form) {
+function applyPolicy(space, form) {
   const { name } = space;
   const result = h("div", { role: "status" });
   const put = (policy, query, key) => tell("PUT", `v1/namespaces/${encodeURIComponent(name)}`, {

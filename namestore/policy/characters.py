@@ -1,0 +1,77 @@
+"""The setting `characters` of a policy: which characters a canonical form can contain.
+
+The syntax is that of a POSIX bracket expression without its brackets: single characters, ranges
+such as `a-z`, and the classes `[:alpha:]` and `[:digit:]`. A hyphen that is first or last stands
+for itself. There are no escapes.
+"""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from typing import NoReturn
+
+from namestore.errors import InvalidRequest
+from namestore.policy.confusables import skeleton
+
+# For each class: its name in messages, its ASCII characters, and its Unicode categories. Many
+# scripts write vowels as combining marks, so these count as letters.
+_CLASSES = {
+    "[:alpha:]": ("letters", "A-Za-z", ("L", "M")),
+    "[:digit:]": ("digits", "0-9", ("Nd",)),
+}
+_ITEM = re.compile(r"\[:\w*:\]|[^-]-(?!\[:)[^-]|.", re.DOTALL)
+
+
+class Characters:
+    """A set of allowed characters. Immutable and thread-safe.
+
+    Attributes:
+        rule: A clause for users that lists the allowed characters, in ASCII.
+    """
+
+    def __init__(self, setting: str) -> None:
+        """Parses a setting that is not empty.
+
+        Raises:
+            InvalidRequest: The setting has an unknown class, a reversed range or a stray hyphen.
+        """
+        allowed, named = "", []
+        self._categories: tuple[str, ...] = ()
+        for found in _ITEM.finditer(setting):
+            item = found[0]
+            if item in _CLASSES:
+                name, in_ascii, categories = _CLASSES[item]
+                allowed += in_ascii
+                named.append(name)
+                self._categories += categories
+            elif len(item) > 3:
+                _refuse(f"{item!a} is not a class; use {' or '.join(_CLASSES)}")
+            elif len(item) == 3:
+                if item[0] > item[2]:
+                    _refuse(f"the range {item!a} is reversed; to allow a hyphen, write it last")
+                allowed += f"{re.escape(item[0])}-{re.escape(item[2])}"
+                named.append(ascii(item)[1:-1])
+            elif item == "-" and 0 < found.start() < len(setting) - 1:
+                _refuse("to allow a hyphen, write it last")
+            else:
+                allowed += re.escape(item)
+                named.append(ascii(item))
+        self._unlisted = re.compile(f"[^{allowed}]")
+        *most, last = named
+        self.rule = f"use only {', '.join(most)} and {last}" if most else f"use only {last}"
+
+    def find_other(self, text: str) -> int | None:
+        """Returns the position of the first character that is not allowed, or None."""
+        found = self._unlisted.search(text)
+        while found and self._is_in_class(found[0]):
+            found = self._unlisted.search(text, found.end())
+        return found.start() if found else None
+
+    def _is_in_class(self, char: str) -> bool:
+        """Some letters and marks are invisible, such as the Hangul filler. They are in no class."""
+        return unicodedata.category(char).startswith(self._categories) and bool(skeleton(char))
+
+
+def _refuse(finding: str) -> NoReturn:
+    raise InvalidRequest(f"policy.characters: {finding}", field="policy.characters")

@@ -1,0 +1,150 @@
+"""Through the public client: the presets, allowed characters and scopes, with real names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from namestore import NameStore, Refusal, embedded
+from namestore.errors import InvalidRequest
+from namestore.policy import PRESETS, policy_from
+
+
+@pytest.fixture(scope="module")
+def names(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NameStore]:
+    """Has a namespace for each preset, with the preset's name."""
+    with embedded.open(tmp_path_factory.mktemp("registry")) as store:
+        for name, policy in PRESETS.items():
+            assert store.put_namespace(name, policy)
+        yield store
+
+
+def put(names: NameStore, namespace: str, **values: Any) -> None:
+    assert names.put_namespace(namespace, policy_from(values))
+
+
+@pytest.mark.parametrize(
+    ("name", "stored"),
+    (
+        ("username:王伟", "王伟"),
+        ("username:민준", "민준"),
+        ("username:O\u2019Neil", "o'neil"),
+        ("username:Anne-Marie.Roy_7", "anne-marie.roy_7"),
+        ("username:प्रिया", "प्रिया"),
+        ("username:محمد", "محمد"),
+        ("slug:Python-3.11_notes", "python-3.11_notes"),
+        ("slug:Django-и-Python", "django-и-python"),
+        ("slug:10-نصائح", "10-نصائح"),
+        ("slug:about", "about"),
+        ("email:Ann+x@Example.org", "ann+x@example.org"),
+    ),
+)
+def test_presets_grant_real_names(names: NameStore, name: str, stored: str) -> None:
+    result = names.register(name, "ann")
+    assert result
+    assert result.record.name.partition(":")[2] == stored
+    assert names.lookup(name) == result.record
+
+
+@pytest.mark.parametrize(
+    ("name", "words"),
+    (
+        ("username:@alice", "'@' at position 1; use only letters, digits, '_', '.',"),
+        ("username:[admin]", "'[' at position 1"),
+        ("username:<script>", "'<' at position 1"),
+        ("username:王", "3 to 30 are allowed"),
+        ("username:é1", "3 to 30 are allowed"),
+        ("username:" + "王" * 31, "3 to 30 are allowed"),
+        ("username:sign_in", "reserved word"),
+        ("username:log-in", "matches the reserved word 'login'"),
+        ("username:1og.in", "looks like the reserved word 'login'"),
+        ("username:'admin'", "matches the reserved word 'admin'"),
+        ("slug:a b", "a space at position 2"),
+        ("slug:a/b", "'/' at position 2"),
+        ("slug:..", "a letter or a digit"),
+        ("slug:a\u3164", "HANGUL FILLER"),
+    ),
+)
+def test_presets_explain_their_refusals(names: NameStore, name: str, words: str) -> None:
+    result = names.register(name, "ann")
+    assert not result
+    assert words in result.message
+
+
+def test_characters_restrict_the_canonical_form(names: NameStore) -> None:
+    put(names, "handle", preset="username", characters="a-z0-9_")
+    assert names.register("handle:Alice_1", "ann")
+    for label in ("al-ice", "zoé"):
+        result = names.register(f"handle:{label}", "bob")
+        assert not result
+        assert "use only a-z, 0-9 and '_'" in result.message
+
+
+def test_characters_cannot_exclude_an_existing_name(names: NameStore) -> None:
+    put(names, "old", profile="username")
+    assert names.register("old:a+b", "ann")
+    version = names.get_namespace("old").policy_version
+    stricter = policy_from({"profile": "username", "characters": "a-z"})
+    result = names.put_namespace("old", stricter, expected_version=version)
+    assert (result.accepted, result.conflict_count) == (False, 1)
+
+
+@pytest.mark.parametrize(
+    ("values", "words"),
+    (
+        ({"characters": "a-z_-."}, "'_-.' is reversed"),
+        ({"characters": "a-z-0-9"}, "write it last"),
+        ({"characters": "[:word:]"}, "not a class"),
+        ({"characters": ["a"]}, "not a string"),
+        ({"preset": "email", "characters": "a-z"}, "does not apply"),
+        ({"preset": "user"}, "use one of username, slug, email"),
+    ),
+)
+def test_invalid_settings_are_explained(
+    names: NameStore, values: dict[str, Any], words: str
+) -> None:
+    with pytest.raises(InvalidRequest, match=words):
+        put(names, "invalid", **values)
+
+
+@pytest.mark.parametrize("option", ("look_alikes", "squeeze", "redirect_after_rename"))
+def test_usernames_that_differ_only_in_case_exclude_each_other(
+    names: NameStore, option: str
+) -> None:
+    """Each of these policies has another kind of unique key."""
+    space = option.replace("_", "-")
+    put(names, space, profile="username", **{option: True})
+    for first, second in (("Weiß", "WEISS"), ("STRAUSS", "strauß")):
+        assert names.register(f"{space}:{first}", "ann")
+        assert names.register(f"{space}:{second}", "bob").refusal is Refusal.CONFUSABLE
+
+
+def test_list_folds_its_prefix(names: NameStore) -> None:
+    put(names, "people", preset="username")
+    assert all(names.register_many(["people:Zoé", "people:O'Hara", "people:Omar"], "ann"))
+    for prefix, found in (("ZOE\u0301", "zoé"), ("O\u2019H", "o'hara"), ("\uff2fm", "omar")):
+        assert [record.name for record in names.list(f"people:{prefix}")] == [f"people:{found}"]
+    assert names.register("no-policy:alice", "ann")
+    assert not list(names.list("no-policy:Al"))
+
+
+def test_scoped_names_conflict_only_within_their_scope(names: NameStore) -> None:
+    put(names, "post", preset="slug", scoped=True, look_alikes=True, reserved=["new"], length_max=5)
+    refusals = {
+        "ann/Hello": None,
+        "bob/hello": None,
+        "Ann/he11o": None,
+        "new/post": None,
+        "ann/hello": Refusal.TAKEN,
+        "ann/he11o": Refusal.CONFUSABLE,
+        "ann/new": Refusal.RESERVED_WORD,
+        **dict.fromkeys(("hello", "/hello", "ann/", "ann/a/b"), Refusal.INVALID_BY_POLICY),
+    }
+    for label, refusal in refusals.items():
+        assert names.register(f"post:{label}", "ann").refusal is refusal, label
+    assert [record.name for record in names.list("post:Ann/HE")] == ["post:Ann/he11o"]
+    assert names.register_slug("post:cy/", owner="cy", slug="Hi")
+    names.release("post:ann/HELLO", "ann")
+    assert names.lookup("post:ann/hello") is None
