@@ -103,14 +103,13 @@ def small_looks(text: str) -> str:
 
 
 @lru_cache(maxsize=4096)
-def units(text: str) -> str:
-    """Returns the skeletons of the individual characters, each followed by a NUL.
+def units(text: str) -> tuple[str, ...]:
+    """Returns the skeletons of the individual visible characters.
 
-    With the NULs, a pattern can match whole characters only: `m` looks like `rn`, but no part of it
+    With these, a pattern can match whole characters only: `m` looks like `rn`, but no part of it
     looks like `n`.
     """
-    parts = [skeleton(char) for char in text]
-    return "".join(f"{part}\0" for part in parts if part)
+    return tuple(filter(None, map(skeleton, text)))
 
 
 @lru_cache(maxsize=4096)

@@ -7,8 +7,7 @@ words with wildcards, unless they contain punctuation, which is then significant
 `*` matches any number of characters, `?` exactly one. In skeletons, too, a match ends only at the
 end of a character: `*n` does not match `adam`, although `m` looks like `rn`.
 
-All words without wildcards together cost one lookup. Words that begin with a wildcard are tested
-against every label: use few of them.
+All words without wildcards together cost one lookup, and all others one pass over the label.
 """
 
 from __future__ import annotations
@@ -99,11 +98,11 @@ class Reserved:
             _check(word)
         self._empty = not words
         self._squeezes = squeezes
-        self._plain = _Index(words, fold, _plain_pattern)
-        self._looks = _Index(words, _folded_skeleton, _unit_pattern)
+        self._plain = _Index(words, fold, str)
+        self._looks = _Index(words, fold, skeleton)
         squeezed = [word for word in words if _may_be_squeezed(word)] if squeezes else ()
-        self._squeezed = _Index(squeezed, squeeze, _squeezed_pattern)
-        self._squeezed_looks = _Index(squeezed, _squeezed_skeleton, _squeezed_unit_pattern)
+        self._squeezed = _Index(squeezed, squeeze, str)
+        self._squeezed_looks = _Index(squeezed, squeeze, skeleton)
 
     def find(self, canonical: str, original: str) -> Hit | None:
         """Returns the reserved word that a label matches or looks like, or None.
@@ -141,57 +140,103 @@ class _Index:
 
     For words with wildcards, a cheap test comes first: does the label start with, end with or
     contain the required literal text? It has false positives, but no false negatives.
+
+    Args:
+        words: The words as written.
+        spell: Folds or squeezes a word.
+        look: Converts the literal text of a spelled word to this index's form.
     """
 
     def __init__(
-        self,
-        words: Iterable[str],
-        form: Callable[[str], str],
-        pattern: Callable[[str], str],
+        self, words: Iterable[str], spell: Callable[[str], str], look: Callable[[str], str]
     ) -> None:
         self._words: dict[str, str] = {}
         self._joined: dict[str, str] = {}
-        self._patterns: list[tuple[re.Pattern[str], str]] = []
+        self._patterns = _Patterns()
         beginnings, ends, parts = [], [], []
         for word in words:
             if not _WILDCARD.search(word):
-                self._words.setdefault(form(word), word)
-                self._joined.setdefault(_joined(form(word)), word)
+                self._words.setdefault(look(spell(word)), word)
+                self._joined.setdefault(_joined(look(spell(word))), word)
                 continue
-            self._patterns.append((re.compile(pattern(word), re.DOTALL), word))
+            self._patterns.add(word, _WILDCARD.split(spell(word)), look)
             first, *rest = _WILDCARD.split(word)
-            if first and form(first):
-                beginnings.append(form(first))
-            elif rest[-1] and form(rest[-1]):
-                ends.append(form(rest[-1]))
+            if first and look(spell(first)):
+                beginnings.append(look(spell(first)))
+            elif rest[-1] and look(spell(rest[-1])):
+                ends.append(look(spell(rest[-1])))
             else:
                 longest = max(rest[1::2], key=len)
-                parts.append(form(longest) if longest else "")
+                parts.append(look(spell(longest)) if longest else "")
         self._beginnings, self._ends = _by_character(beginnings, 0), _by_character(ends, -1)
-        self._parts = re.compile("|".join(map(re.escape, parts))) if parts else None
+        self._parts = tuple(parts)
 
     def find(self, text: str) -> str | None:
         """Returns the word that matches `text`, which is already in this index's form."""
         if word := self._joined.get(_joined(text)):
             return self._words.get(text, word)
-        return self._find_pattern(text) if self._may_fit(text) else None
+        return self._patterns.find(text) if self._may_fit(text) else None
 
     def find_looks(self, text: str) -> str | None:
         """Returns the word that `text` looks like. `text` is not a skeleton yet."""
         looks = skeleton(text)
         if word := self._joined.get(_joined(looks)):
             return self._words.get(looks, word)
-        return self._find_pattern(units(text)) if self._may_fit(looks) else None
+        return self._patterns.find(units(text)) if self._may_fit(looks) else None
 
     def _may_fit(self, text: str) -> bool:
         return (
             text.startswith(self._beginnings.get(text[:1], ()))
             or text.endswith(self._ends.get(text[-1:], ()))
-            or (self._parts is not None and self._parts.search(text) is not None)
+            or (bool(self._parts) and any(map(text.__contains__, self._parts)))
         )
 
-    def _find_pattern(self, text: str) -> str | None:
-        return next((word for pattern, word in self._patterns if pattern.fullmatch(text)), None)
+
+class _Patterns:
+    """Matches all words with wildcards at once, without backtracking.
+
+    This is the Shift-And algorithm (Navarro and Raffinot, "Flexible Pattern Matching in Strings",
+    4.3). Each word has one bit for its start, and one for each of its characters and wildcards. In
+    the state, a bit is set if the word matches the text so far up to that place.
+    """
+
+    def __init__(self) -> None:
+        self._bit = 1  # the next free one
+        self._starts = self._stars = self._question_marks = self._ends = 0
+        self._literals: dict[str, int] = {}
+        self._words_by_end: dict[int, str] = {}
+
+    def add(self, word: str, pieces: Iterable[str], look: Callable[[str], str]) -> None:
+        """Adds a word, which consists of these wildcards and literal texts."""
+        bit = self._bit
+        self._starts |= bit
+        for piece in pieces:
+            if piece == "?":
+                bit <<= 1
+                self._question_marks |= bit
+            elif piece != "*":
+                for char in look(piece):
+                    bit <<= 1
+                    self._literals[char] = self._literals.get(char, 0) | bit
+            elif not self._stars & bit:  # two stars in a row equal one
+                bit <<= 1
+                self._stars |= bit
+        self._ends |= bit
+        self._words_by_end[bit] = word
+        self._bit = bit << 1
+
+    def find(self, characters: Iterable[str]) -> str | None:
+        """Returns the first word that matches. Each character is given in the form of the words."""
+        stars, literals = self._stars, self._literals
+        state = self._starts | (self._starts << 1) & stars
+        for character in characters:
+            literal = state
+            for char in character:
+                literal = (literal << 1) & literals.get(char, 0)
+            state = literal | (state << 1) & self._question_marks | state & stars
+            state |= (state << 1) & stars  # a star may match nothing
+        ended = state & self._ends
+        return self._words_by_end.get(ended & -ended)
 
 
 def _joined(text: str) -> str:
@@ -224,56 +269,3 @@ def _check(word: str) -> None:
 def _may_be_squeezed(word: str) -> bool:
     """Whether a word keeps its meaning without punctuation. `admin-*` would become `admin*`."""
     return not (_WILDCARD.search(word) and _PUNCTUATION.search(word))
-
-
-def _folded_skeleton(word: str) -> str:
-    return skeleton(fold(word))
-
-
-def _squeezed_skeleton(word: str) -> str:
-    return skeleton(squeeze(word))
-
-
-def _plain_pattern(word: str) -> str:
-    return _pattern(fold(word), one=".", literal=re.escape)
-
-
-def _squeezed_pattern(word: str) -> str:
-    return _pattern(squeeze(word), one=".", literal=re.escape)
-
-
-def _unit_pattern(word: str) -> str:
-    return _pattern(fold(word), one=_UNIT, literal=_literal_units)
-
-
-def _squeezed_unit_pattern(word: str) -> str:
-    return _pattern(squeeze(word), one=_UNIT, literal=_literal_units)
-
-
-_UNIT = r"[^\0]+\0"
-
-
-def _literal_units(text: str) -> str:
-    """Matches text that looks like `text`, whatever its characters, up to the end of one."""
-    escaped = [re.escape(char) for char in skeleton(text)]
-    return r"\0?".join(escaped) + r"\0" if escaped else ""
-
-
-def _pattern(word: str, one: str, literal: Callable[[str], str]) -> str:
-    """Converts a word with wildcards to a regular expression.
-
-    Each `*` but the last matches as little as possible, in an atomic group that does not backtrack.
-    The next `*` can match the rest. This avoids exponential time.
-    """
-    first, *rest = re.sub(r"\*+", "*", word).split("*")
-    pieces = ["".join(one if char == "?" else literal(char) for char in _split(first))]
-    for number, part in enumerate(rest, 1):
-        fixed = "".join(one if piece == "?" else literal(piece) for piece in _split(part))
-        some = f"(?:{one})*"
-        pieces.append(f"{some}{fixed}" if number == len(rest) else f"(?>{some}?{fixed})")
-    return "".join(pieces)
-
-
-def _split(part: str) -> list[str]:
-    """Splits a word into literals and `?`."""
-    return [piece for piece in _WILDCARD.split(part) if piece]

@@ -651,7 +651,7 @@ def check_known(message: Message) -> None:
     """
     unknown = UnknownFieldSet(message)
     if len(unknown):
-        number = min(unknown[place].field_number for place in range(len(unknown)))
+        number = unknown[0].field_number
         raise NotImplementedYet(
             f"field {number} of {message.DESCRIPTOR.name} is not known to this version of namestore"
         )

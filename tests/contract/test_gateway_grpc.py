@@ -151,6 +151,24 @@ async def test_health_follows_the_quorum(running: RunningNode) -> None:
     assert await running.health("") == SERVING
 
 
+@pytest.mark.parametrize(
+    "path",
+    (
+        "/grpc.health.v1.Health/Check",
+        "/grpc.health.v1.Health/Watch",
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+    ),
+)
+async def test_malformed_requests_of_strangers_are_not_logged(
+    running: RunningNode, path: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """These calls need no token, so anyone could fill the disk with stack traces."""
+    caplog.clear()
+    call = running.channel.stream_stream(path)(iter([b"\xff"]))
+    assert await call.code() == grpc.StatusCode.INVALID_ARGUMENT
+    assert [record for record in caplog.records if record.exc_info] == []
+
+
 async def test_reflection_lists_every_service(running: RunningNode) -> None:
     """A client that knows nothing of namestore finds its calls."""
     stub = reflection_pb2_grpc.ServerReflectionStub(running.channel)

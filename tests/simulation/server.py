@@ -132,7 +132,12 @@ class NodeServer:
         self._limit = config.limits.request_timeout_ms / 1000
         callers: Any = _Callers(host.node_id)
         self._generic = Servicers(
-            self._alarmed(), self._limit, _CALLS_MAX, config.limits.caller_watchers_max, callers
+            self._alarmed(),
+            self._limit,
+            _CALLS_MAX,
+            config.limits.caller_watchers_max,
+            callers,
+            clock=self.loop.time,
         ).handlers()
         self._handlers: dict[str, Any] = {}
         self._under_way: set[Call] = set()

@@ -33,6 +33,7 @@ from namestore.rpc.errors import call_error
 from namestore.rpc.methods import METHODS
 from namestore.rpc.requests import checked_name, checked_prefix
 from namestore.server.service.node import Node
+from namestore.server.service.pacing import normalizing
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 
@@ -442,9 +443,9 @@ class GuardedNode:
         if rule.are_names and (divided := rights.divided(rule.verbs)):
             places = [place for place, name in enumerate(names) if name.startswith(divided)]
             if places:
-                stored = await self._node.stored_names(
-                    [_plain(names[at]) for at in places], timeout
-                )
+                written = [names[place] for place in places]
+                plain = await normalizing(written, list, map(_plain, written))
+                stored = await self._node.stored_names(plain, timeout)
                 spelled = dict(zip(places, stored, strict=True))
                 names = [spelled.get(place, name) for place, name in enumerate(names)]
         elif rule.is_folded and names[0].startswith(rights.divided(rule.verbs)):

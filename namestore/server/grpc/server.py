@@ -12,6 +12,7 @@ from typing import Any
 
 import grpc
 import grpc.aio
+from google.protobuf.message import DecodeError
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
@@ -174,23 +175,33 @@ class _Limited(grpc.GenericRpcHandler):
         found: Any = self._handler.service(handler_call_details)
         if found is None:
             return None
-        codecs = found.request_deserializer, found.response_serializer
+
+        async def decoded(data: bytes, context: Any) -> Any:
+            """GRPC itself would log a stack trace for each request that it cannot decode."""
+            try:
+                return found.request_deserializer(data)
+            except DecodeError:
+                await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "the request is malformed")
+
+        async def request(context: Any) -> Any:
+            return await decoded(await self._request(context), context)
 
         async def unary(_: object, context: Any) -> Any:
-            return await found.unary_unary(await self._request(context), context)
+            return await found.unary_unary(await request(context), context)
 
         async def stream(requests: Any, context: Any) -> AsyncIterator[Any]:
             if found.unary_stream is not None:
-                messages = found.unary_stream(await self._request(context), context)
+                messages = found.unary_stream(await request(context), context)
             else:
-                messages = found.stream_stream(requests, context)
+                each = (await decoded(data, context) async for data in requests)
+                messages = found.stream_stream(each, context)
             with self._limits.memory.watches(Wait(), context.peer()):
                 async for message in messages:
                     yield message
 
         if found.unary_unary is not None:
-            return grpc.stream_unary_rpc_method_handler(unary, *codecs)
-        return grpc.stream_stream_rpc_method_handler(stream, *codecs)
+            return grpc.stream_unary_rpc_method_handler(unary, None, found.response_serializer)
+        return grpc.stream_stream_rpc_method_handler(stream, None, found.response_serializer)
 
     async def _request(self, context: Any) -> Any:
         try:

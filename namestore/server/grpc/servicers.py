@@ -14,17 +14,19 @@ their calls are ended.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractContextManager, aclosing
 from functools import partial
 from typing import Any, Protocol, cast
 
 import grpc
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from namestore import tracing
 from namestore.errors import InvalidRequest, OutcomeUnknown, Overloaded, Unauthenticated
 from namestore.rpc import errors
+from namestore.rpc.decoding import decode_request
 from namestore.rpc.methods import METHODS, SERVICES, SESSION, Method
 from namestore.server.access.callers import CallContext, Callers
 from namestore.server.access.limits import CallerLimits, time_for, time_left
@@ -88,6 +90,7 @@ class Servicers:
         watchers_max: Maximum number of watchers of each caller.
         callers: Authenticates callers. None: anyone may call.
         limits: Limits the resources of each caller.
+        clock: Returns monotonic seconds.
     """
 
     def __init__(
@@ -98,7 +101,9 @@ class Servicers:
         watchers_max: int,
         callers: Callers | None = None,
         limits: CallerLimits | None = None,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
+        self._clock = clock
         self._node = node
         self._callers = callers
         self._request_timeout = request_timeout
@@ -175,10 +180,7 @@ class Servicers:
         data = await self._limits.arrival(context.read, context.peer())
         if data is grpc.aio.EOF:
             raise InvalidRequest("the call ended without a request")
-        try:
-            return request_type.FromString(data)
-        except (DecodeError, ValueError) as error:
-            raise InvalidRequest(f"the request cannot be decoded: {error}") from None
+        return await decode_request(request_type, data)
 
     async def _node_for(self, context: Context) -> Node | GuardedNode:
         """Returns the node with the rights of this caller. Raises `Unauthenticated`."""
@@ -257,7 +259,7 @@ class Servicers:
             with self._place("session", node, context):
                 await self._begin(context)
                 stream = _Stream(context, check)
-                session = Session(node, stream, self._item_timeout)
+                session = Session(node, stream, self._item_timeout, self._clock)
                 with self._limits.memory.watches(session.wait, context.peer()):
                     await session.run()
             if stream.expired is not None:

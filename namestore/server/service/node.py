@@ -35,6 +35,7 @@ from namestore.server.service.call_metrics import CallMetrics
 from namestore.server.service.callbacks import CallbackQueue
 from namestore.server.service.export import Exports
 from namestore.server.service.membership import MembershipChanges
+from namestore.server.service.pacing import normalizing
 from namestore.server.service.policy_check import canonical_name, canonical_prefix, rulebook
 from namestore.server.service.policy_rollout import Namespaces
 from namestore.server.service.preview import Previews
@@ -148,7 +149,10 @@ class Node:
             names = len(request.names) or len(request.requests)
             if names <= BATCH_REQUESTS_MAX:
                 self.writes.check_room(names)
-            command = sent_by(requests.register_many_command(request), by)
+            written = request.names or (each.name for each in request.requests)
+            command = sent_by(
+                await normalizing(written, requests.register_many_command, request), by
+            )
             (results,) = await self.writes.write([command], timeout)
             response = responses.register_many_response(request, results)
             others = response.places if request.short_answer else range(len(results))
@@ -248,7 +252,7 @@ class Node:
     ) -> pb.LookupManyResponse:
         """Returns the records of up to 1000 names, all at one revision."""
         with self.calls("LookupMany"):
-            names = requests.lookup_names(request)
+            names = await normalizing(request.names, requests.lookup_names, request)
             read = partial(read_path.lookup, names=names)
             return await self.reads.read(read, request.consistency, timeout, names=names)
 
@@ -307,7 +311,7 @@ class Node:
             book = rulebook(view, names)
             return [canonical_name(book, name) for name in names]
 
-        return await self.reads.look(read, self._clock() + timeout, names=len(names), only=names)
+        return await self.reads.look(read, self._clock() + timeout, names=names, only_records=True)
 
     async def stored_prefix(self, prefix: str, timeout: float) -> str:
         """Returns a prefix in NFC as `list` folds it under this node's policies."""
@@ -315,7 +319,7 @@ class Node:
         def read(view: StateView) -> str:
             return canonical_prefix(rulebook(view, (prefix,)), prefix)
 
-        return await self.reads.look(read, self._clock() + timeout, names=1)
+        return await self.reads.look(read, self._clock() + timeout, names=(prefix,))
 
     # -- lifecycle --------------------------------------------------------------------------------
 

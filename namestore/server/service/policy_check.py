@@ -148,17 +148,20 @@ class Rules:
         in_force: The compiled policy in force.
         pending_version: The version of the policy that is being rolled out. 0: there is none.
         pending: The compiled policy that is being rolled out.
+        view: The state that they were read from.
     """
 
     version: int
     in_force: Judge | None
     pending_version: int
     pending: Judge | None
+    view: StateView | None = None
 
     def canonical(self, label: str) -> str:
         """Returns the stored form of a label, or the label if the policy does not allow it."""
         if self.in_force is None:
             return label
+        self._check_wanted()
         try:
             return self.in_force.canonical(label)
         except InvalidName:
@@ -174,6 +177,7 @@ class Rules:
             original: The label as the caller wrote it.
             exists: True if the label is another spelling of an existing name.
         """
+        self._check_wanted()
         canonical, judgements = plain, []
         if self.in_force is not None:
             judged = check_label(self.in_force, original, exists=exists)
@@ -194,6 +198,11 @@ class Rules:
             judgements.append(Judgement(self.pending_version, judged.keys))
         return canonical, tuple(judgements)
 
+    def _check_wanted(self) -> None:
+        """Reads the view, which raises in a thread whose caller has left; see `read_path`."""
+        if self.view is not None:
+            self.view.meta  # noqa: B018
+
 
 # Rules by namespace. Namespaces without a policy are missing.
 Rulebook = dict[str, Rules]
@@ -213,7 +222,7 @@ def rulebook(view: StateView, names: Sequence[str]) -> Rulebook:
         space = namespace_state(view, namespace)
         try:
             if space.versions:
-                found[namespace] = _rules(space)
+                found[namespace] = _rules(space, view)
         except NotCompiled as error:
             missing += error.policies
     if missing:
@@ -221,12 +230,13 @@ def rulebook(view: StateView, names: Sequence[str]) -> Rulebook:
     return found
 
 
-def _rules(space: NamespaceState) -> Rules:
+def _rules(space: NamespaceState, view: StateView) -> Rules:
     return Rules(
         space.version,
         cached(space.policy) if space.version else None,
         space.pending_version,
         cached(space.pending) if space.pending_version else None,
+        view,
     )
 
 
@@ -261,6 +271,19 @@ def names_in(commands: Iterable[Command]) -> list[str]:
                 names.append(command.to_name)
         elif isinstance(command, Claim):
             names.append(command.any_name)
+    return names
+
+
+def written_names(commands: Iterable[Command]) -> list[str]:
+    """Like `names_in`, but as callers wrote them. That can be three times as long."""
+    names: list[str] = []
+    for command in commands:
+        if isinstance(command, Register) and command.written:
+            names.extend(wanted.display_name for wanted in rows(command))
+        elif isinstance(command, Rename):
+            names += command.name, command.to_written or command.to_name
+        else:
+            names += names_in((command,))
     return names
 
 

@@ -4,8 +4,8 @@ A linearizable read first waits for a read barrier (ReadIndex, Raft thesis 6.4).
 the state reflects every write that was answered before the barrier was *issued*. So a read can only
 join a barrier that is not issued yet: reads that arrive while one is in progress share the next.
 
-Reads of many names, or of a page, run in a thread. Invariant: once its caller has left or its
-deadline has passed, a thread stops reading after a few more names.
+Reads of many or long names, or of a page, run in a thread. Invariant: once its caller has left or
+its deadline has passed, a thread stops reading after a few more names.
 """
 
 from __future__ import annotations
@@ -46,7 +46,9 @@ Read = Callable[[StateView], T]
 
 # Up to this many names are read on the event loop, because a thread would cost more. Most batches
 # have fewer.
-NAMES_ON_LOOP_MAX = 128
+_NAMES_ON_LOOP_MAX = 128
+# Their size counts too: a policy can take 3 µs for a byte of ASCII, and 30 µs for other bytes.
+_ASCII_BYTES_ON_LOOP_MAX, _OTHER_BYTES_ON_LOOP_MAX = 8192, 1024
 # Maximum number of waiting page reads. Each takes as much work as many look-ups.
 _PAGES_MAX = 64
 # A page ends at about this size, to stay below the 4 MiB that stock gRPC clients accept.
@@ -81,6 +83,8 @@ class ReadPath:
         # Separate from the loop's own threads, which may all be reading pages, because writes wait
         # for these checks.
         self._check_threads = ThreadPoolExecutor(_CHECK_THREADS, "policy-check")
+        # A batch in other scripts can take seconds, and must not delay batches in ASCII.
+        self._unicode_thread = ThreadPoolExecutor(1, "policy-check-unicode")
 
     async def read(
         self,
@@ -112,8 +116,7 @@ class ReadPath:
         with self._admitted(len(names)):
             if consistency == pb.LINEARIZABLE:
                 await self.catch_up(timeout)
-            only = names if only_records else ()
-            return await self.look(read, deadline, names=len(names), only=only)
+            return await self.look(read, deadline, names=names, only_records=only_records)
 
     async def catch_up(self, timeout: float) -> None:
         """Waits until the state reflects every write answered before this call.
@@ -124,27 +127,41 @@ class ReadPath:
         await self._barriers.wait(timeout)
 
     async def look(
-        self, read: Read[T], deadline: float, *, names: int = 0, only: Sequence[str] = ()
+        self, read: Read[T], deadline: float, *, names: Sequence[str], only_records: bool = False
     ) -> T:
         """Reads the present state, once the policies that `read` needs are compiled.
 
         Args:
             read: Receives a view. It may raise `NotCompiled` before it does anything else.
             deadline: When to give up, by `clock`.
-            names: The number of names that it reads. 0: a page.
-            only: If there are no policies, it reads the records of these names and nothing else.
+            names: The names that it reads, as callers wrote them. Empty: a page.
+            only_records: True if, without policies, it reads only the records of `names`.
         """
+        only = names if only_records else ()
         while True:
             try:
                 if not names:
                     return await self.read_in_thread(read, deadline)
-                if names > NAMES_ON_LOOP_MAX:
+                if threads := self._threads_for(names):
                     work = partial(self._read_while_wanted, read, only)
-                    return await self._run(work, deadline, self._check_threads)
+                    return await self._run(work, deadline, threads)
                 with self._view(only) as view:
                     return read(view)
             except NotCompiled as missing:
                 await self._run(missing.compile, deadline, self._check_threads)
+
+    def needs_thread(self, names: Sequence[str]) -> bool:
+        """Whether `look` would use a thread for these names."""
+        return self._threads_for(names) is not None
+
+    def _threads_for(self, names: Sequence[str]) -> ThreadPoolExecutor | None:
+        """Returns the threads that read these names. None: it is cheap enough for the loop."""
+        text = "".join(names)
+        size, size_max, threads = len(text), _ASCII_BYTES_ON_LOOP_MAX, self._check_threads
+        if not text.isascii() or "xn--" in text.lower():  # Punycode is Unicode, too
+            size = len(text.encode(errors="surrogatepass"))
+            size_max, threads = _OTHER_BYTES_ON_LOOP_MAX, self._unicode_thread
+        return threads if len(names) > _NAMES_ON_LOOP_MAX or size > size_max else None
 
     async def read_in_thread(self, read: Read[T], deadline: float) -> T:
         """Runs a long read in a thread, so that other calls continue."""

@@ -5,27 +5,31 @@ invalid values and traced calls are single calls of the node.
 
 Invariants: each call is answered exactly once, within its timeout, and its error affects no other
 call. The number of unanswered calls is bounded: the session refuses calls beyond the window at
-once, and stops reading while the caller does not read.
+once, and stops reading while the caller does not read. The calls of a session take only a part of
+each turn of the event loop.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextvars import Context
 from typing import Any, Protocol
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from namestore import tracing
 from namestore.core.commands import Register
 from namestore.errors import InvalidRequest, NamestoreError, Overloaded
 from namestore.rpc import requests
 from namestore.rpc.columns import without
+from namestore.rpc.decoding import decode_request
 from namestore.rpc.errors import Code, call_error
 from namestore.rpc.requests import SingleCall
 from namestore.server.service.node import stated_error
+from namestore.server.service.pacing import Pacer, normalizing
 from namestore.server.service.wait import Wait
 from namestore.v1 import registry_pb2 as pb
 
@@ -34,6 +38,8 @@ from namestore.v1 import registry_pb2 as pb
 WINDOW_CALLS = 4096
 # Answers that are ready at the same time are merged into messages of up to this size.
 _JOINED_BYTES_MAX = 512 * 1024
+# Single calls that start in one turn of the event loop.
+_STARTED_PER_TURN = 256
 
 _SERVICE = pb.DESCRIPTOR.services_by_name["NameRegistry"].full_name
 
@@ -76,17 +82,25 @@ class Session:
         node: Answers the calls.
         stream: The caller's stream.
         timeout: Converts a call's timeout in ms to the seconds that it may take.
+        clock: Returns monotonic seconds.
 
     Attributes:
         wait: Records since when the node waits for the caller: for it to read or, if everything is
             answered, for its next message.
     """
 
-    def __init__(self, node: Calls, stream: Stream, timeout: Callable[[int], float]) -> None:
+    def __init__(
+        self,
+        node: Calls,
+        stream: Stream,
+        timeout: Callable[[int], float],
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
         self._node = node
         self._stream = stream
         self._timeout = timeout
         self.wait = Wait()
+        self._pacer = Pacer(clock)
         self._tasks: set[asyncio.Task[None]] = set()
         # Calls that were read and whose answers were not sent yet.
         self._unanswered = 0
@@ -119,11 +133,7 @@ class Session:
 
     async def _read(self) -> None:
         while (data := await self._stream.read()) is not None:
-            try:
-                request = pb.SessionRequest.FromString(data)
-            except (DecodeError, ValueError) as error:
-                raise InvalidRequest(f"the message cannot be decoded: {error}") from None
-            self._begin(request)
+            await self._begin(await decode_request(pb.SessionRequest, data))
             await asyncio.sleep(0)  # the new tasks start first: waiting for a message takes time
             # Twice the window, because the refusals of calls beyond it need room as well.
             await self._at_most(2 * WINDOW_CALLS)
@@ -134,7 +144,7 @@ class Session:
             self._has_room.clear()
             await self._has_room.wait()
 
-    def _begin(self, request: pb.SessionRequest) -> None:
+    async def _begin(self, request: pb.SessionRequest) -> None:
         count = requests.calls_in(request)
         if count > WINDOW_CALLS:
             raise InvalidRequest(
@@ -154,26 +164,28 @@ class Session:
             calls = requests.single_calls(request)
         else:
             calls = requests.item_calls(request)
-            calls += self._begin_registers(request.registers)
-            calls += self._begin_lookups(request.lookups)
-        for call in calls[:room]:
+            calls += await self._begin_registers(request.registers)
+            calls += await self._begin_lookups(request.lookups)
+        for number, call in enumerate(calls[:room], 1):
             self._start((call.its_id,), self._call(call, request.traceparent), call.kind)
+            if number % _STARTED_PER_TURN == 0:
+                await asyncio.sleep(0)
 
-    def _begin_registers(self, registers: pb.SessionRequest.Registers) -> list[SingleCall]:
+    async def _begin_registers(self, registers: pb.SessionRequest.Registers) -> list[SingleCall]:
         """Starts the valid registers as one call of the node. Returns the others."""
         if not registers.ids:
             return []
-        command, others = requests.register_columns(registers)
+        command, others = await normalizing(registers.names, requests.register_columns, registers)
         if command is not None:
             ids, timeout = without(list(registers.ids), others), self._timeout(registers.timeout_ms)
             self._start(ids, self._node.register_columns(ids, command, timeout), "register")
         return requests.register_calls(registers, others)
 
-    def _begin_lookups(self, lookups: pb.SessionRequest.Lookups) -> list[SingleCall]:
+    async def _begin_lookups(self, lookups: pb.SessionRequest.Lookups) -> list[SingleCall]:
         """Starts the valid look-ups as one call of the node. Returns the others."""
         if not lookups.ids:
             return []
-        names, others = requests.lookup_columns(lookups)
+        names, others = await normalizing(lookups.names, requests.lookup_columns, lookups)
         calls = requests.lookup_calls(lookups, others)
         for place in reversed(others):
             del lookups.ids[place], lookups.names[place]
@@ -197,7 +209,7 @@ class Session:
     def _start(
         self, ids: Sequence[int], work: Coroutine[Any, Any, pb.SessionResponse], kind: str
     ) -> None:
-        task = asyncio.create_task(self._run(ids, work, kind))
+        task = asyncio.create_task(self._pacer.run(self._run(ids, work, kind)))
         self._tasks.add(task)  # the event loop only keeps weak references
         task.add_done_callback(self._tasks.discard)
 

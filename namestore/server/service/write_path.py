@@ -46,7 +46,6 @@ from namestore.rpc.responses import Result, Results
 from namestore.server.service import policy_check
 from namestore.server.service.admission import Admission, Ticket
 from namestore.server.service.callbacks import CallbackQueue, Pending, set_result
-from namestore.server.service.read_path import NAMES_ON_LOOP_MAX
 from namestore.storage.interfaces import StateView
 
 T = TypeVar("T")
@@ -79,8 +78,14 @@ class Reads(Protocol):
         """Waits until the node's state reflects every write answered before this call."""
         ...
 
-    async def look(self, read: Callable[[StateView], T], deadline: float, *, names: int) -> T:
+    async def look(
+        self, read: Callable[[StateView], T], deadline: float, *, names: Sequence[str]
+    ) -> T:
         """Runs `read` on the node's state, once the policies that it needs are compiled."""
+        ...
+
+    def needs_thread(self, names: Sequence[str]) -> bool:
+        """Whether `look` would use a thread for these names."""
         ...
 
 
@@ -259,7 +264,7 @@ class WritePath:
         """Checks parts against this node's state. `is_current`: a read barrier has passed."""
         if not is_current and not self._engine.meta.namespace_count:
             return _Checked([each for part in parts for each in _encoded(part, part.command)])
-        names = sum(len(part.places) for part in parts)
+        names = policy_check.written_names(part.command for part in parts)
         check = partial(_check, parts=parts, is_current=is_current)
         with self._checking(names):
             return await self._reads.look(check, deadline, names=names)
@@ -281,12 +286,12 @@ class WritePath:
         return None
 
     @contextmanager
-    def _checking(self, names: int) -> Iterator[None]:
+    def _checking(self, names: Sequence[str]) -> Iterator[None]:
         """Counts a check that waits for a thread. Those of a few names run at once."""
-        if names <= NAMES_ON_LOOP_MAX:
+        if not self._reads.needs_thread(names):
             yield
             return
-        ticket = self._checks.admit(names, 0)
+        ticket = self._checks.admit(len(names), 0)
         try:
             yield
         finally:
