@@ -20,6 +20,9 @@ _CLASSES = {
     "[:alpha:]": ("letters", "A-Za-z", ("L", "M")),
     "[:digit:]": ("digits", "0-9", ("Nd",)),
 }
+_NON_JOINER = "\u200c"
+_JOINERS = (_NON_JOINER, "\u200d")
+_VIRAMA = 9  # the combining class
 _ITEM = re.compile(r"\[:\w*:\]|[^-]-(?!\[:)[^-]|.", re.DOTALL)
 
 
@@ -64,13 +67,23 @@ class Characters:
     def find_other(self, text: str) -> int | None:
         """Returns the position of the first character that is not allowed, or None."""
         found = self._unlisted.search(text)
-        while found and self._is_in_class(found[0]):
+        while found and self._is_in_class(text, found.start()):
             found = self._unlisted.search(text, found.end())
         return found.start() if found else None
 
-    def _is_in_class(self, char: str) -> bool:
-        """Some letters and marks are invisible, such as the Hangul filler. They are in no class."""
+    def _is_in_class(self, text: str, position: int) -> bool:
+        char = text[position]
+        if char in _JOINERS and position and _can_join(text[position - 1], char):
+            return "L" in self._categories
+        # Some letters and marks are invisible, such as the Hangul filler.
         return unicodedata.category(char).startswith(self._categories) and bool(skeleton(char))
+
+
+def _can_join(before: str, joiner: str) -> bool:
+    """Whether a joiner is part of the spelling, as in Sinhala or Persian (RFC 5892, A.1, A.2)."""
+    if unicodedata.combining(before) == _VIRAMA:
+        return True
+    return joiner == _NON_JOINER and unicodedata.bidirectional(before) == "AL"
 
 
 def _refuse(finding: str) -> NoReturn:
