@@ -100,7 +100,9 @@ def register_many_command(request: pb.RegisterManyRequest) -> Register:
     try:
         mode = Mode(request.mode)  # the numbers are equal; a test compares the names
     except ValueError:
-        raise InvalidRequest(f"mode {request.mode} is not known here", field="mode") from None
+        raise InvalidRequest(
+            f"mode {request.mode} is not known to this version of namestore", field="mode"
+        ) from None
     if request.names:
         return _register_names(request, mode)
     for field in ("owner", "payload", "request_id"):
@@ -385,7 +387,7 @@ def claims_token(database: str, time_ms: int, claim_id: str) -> str:
 def _checked_label(text: str, field: str) -> str:
     if not CLAIM_LABEL.fullmatch(text):
         raise InvalidRequest(
-            f"{field} must be 1 to 64 of A-Z, a-z, 0-9, '.', '_' and '-'", field=field
+            f"{field} must be 1 to 64 characters from A-Z, a-z, 0-9, '.', '_' and '-'", field=field
         )
     return text
 
@@ -435,7 +437,8 @@ def check_consistency(consistency: pb.Consistency.ValueType) -> None:
     """Raises `InvalidRequest` for an unknown consistency."""
     if consistency not in (pb.LINEARIZABLE, pb.STALE):
         raise InvalidRequest(
-            f"consistency {consistency} is not known here; use LINEARIZABLE or STALE",
+            f"consistency {consistency} is not known to this version of namestore; use "
+            "LINEARIZABLE or STALE",
             field="consistency",
         )
 
@@ -460,7 +463,7 @@ def list_page(request: pb.ListRequest) -> Page:
     check_consistency(request.consistency)
     if request.page_size > PAGE_SIZE_MAX:
         raise InvalidRequest(
-            f"page_size is {request.page_size}; at most {PAGE_SIZE_MAX} names fit on a page",
+            f"page_size is {request.page_size}; the maximum is {PAGE_SIZE_MAX}",
             field="page_size",
         )
     prefix = checked_prefix(request.prefix)
@@ -590,10 +593,10 @@ def lookup_calls(lookups: pb.SessionRequest.Lookups, places: Iterable[int]) -> l
 
 def _check_lengths(field: str, ids: Sequence[int], *columns: Sequence[object]) -> None:
     if not {len(ids)}.issuperset(map(len, columns)):
-        raise InvalidRequest(f"the columns of {field} are of different lengths", field=field)
+        raise InvalidRequest(f"the columns of {field} have different lengths", field=field)
     if len(ids) > BATCH_REQUESTS_MAX:
         raise InvalidRequest(
-            f"{field} holds {len(ids)} calls; at most {BATCH_REQUESTS_MAX} go into one message",
+            f"{field} has {len(ids)} calls; a message can have at most {BATCH_REQUESTS_MAX}",
             field=field,
         )
 
@@ -627,11 +630,12 @@ def read_token(token: str, prefix: str) -> str:
         data = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)
         name = data[1 + _TOKEN_CHECK_BYTES :]
         if data[: 1 + _TOKEN_CHECK_BYTES] != _TOKEN_VERSION + _token_check(name, prefix):
-            raise ValueError("not written here")
+            raise ValueError("invalid checksum")
         return name.decode()
     except (ValueError, binascii.Error):
         raise InvalidRequest(
-            "page_token is not the next_page_token of a List with this prefix", field="page_token"
+            "page_token must be the next_page_token of a List with the same prefix",
+            field="page_token",
         ) from None
 
 
@@ -686,7 +690,8 @@ def checked_namespace(text: str, field: str) -> str:
     """Returns a valid namespace. Raises `InvalidRequest`."""
     if not NAMESPACE.fullmatch(text):
         raise InvalidRequest(
-            f"{field} must be 1 to 32 of a-z, 0-9 and -, beginning with a letter", field=field
+            f"{field} must be 1 to 32 characters from a-z, 0-9 and -, beginning with a letter",
+            field=field,
         )
     return text
 
@@ -714,7 +719,8 @@ def checked_payload(payload: bytes, field: str) -> bytes:
     """Returns a valid payload. Raises `InvalidRequest`."""
     if len(payload) > PAYLOAD_BYTES_MAX:
         raise InvalidRequest(
-            f"{field} has {len(payload)} bytes; at most {PAYLOAD_BYTES_MAX} are kept", field=field
+            f"{field} has {len(payload)} bytes; at most {PAYLOAD_BYTES_MAX} are allowed",
+            field=field,
         )
     return payload
 
@@ -725,8 +731,8 @@ def checked_request_id(
     """Returns a valid request_id, which may be empty. Raises `InvalidRequest`."""
     if len(request_id) > bytes_max:
         raise InvalidRequest(
-            f"{field} has {len(request_id)} bytes; "
-            f"at most {bytes_max} are allowed, and 16 random ones serve",
+            f"{field} has {len(request_id)} bytes, but can have at most {bytes_max}; 16 random "
+            "bytes are enough",
             field=field,
         )
     return request_id
@@ -740,7 +746,7 @@ def _request_id_of(request: Any, bytes_max: int = REQUEST_ID_BYTES_MAX) -> bytes
 def checked_revision(revision: int) -> int:
     """Returns a valid create_revision, or 0. Raises `InvalidRequest`."""
     if revision >= 2**63:
-        raise InvalidRequest("create_revision is greater than any", field="create_revision")
+        raise InvalidRequest("create_revision must be less than 2^63", field="create_revision")
     return revision
 
 
@@ -752,8 +758,8 @@ def ttl_ms(ttl: Duration, field: str) -> int:
     """
     if not 0 <= ttl.seconds <= _DURATION_SECONDS_MAX or not 0 <= ttl.nanos <= _DURATION_NANOS_MAX:
         raise InvalidRequest(
-            f"{field} must be 0 to {_DURATION_SECONDS_MAX:,} seconds; 0 means the default of the "
-            "namespace's policy, and without it the registration is permanent",
+            f"{field} must be 0 to {_DURATION_SECONDS_MAX:,} seconds; use 0 for the policy's "
+            "default, or omit it for a permanent registration",
             field=field,
         )
     # The limit exceeds every policy's maximum.
@@ -763,7 +769,7 @@ def ttl_ms(ttl: Duration, field: str) -> int:
 def _check_count(count: int, field: str) -> None:
     if not 1 <= count <= BATCH_REQUESTS_MAX:
         raise InvalidRequest(
-            f"{field} holds {count}; 1 to {BATCH_REQUESTS_MAX} go into one call", field=field
+            f"{field} has {count} entries; a call must have 1 to {BATCH_REQUESTS_MAX}", field=field
         )
 
 
@@ -781,7 +787,7 @@ def check_distinct(values: Sequence[object], field: str) -> None:
         first = first_at.setdefault(value, place)
         if first != place:
             raise InvalidRequest(
-                f"{field.format(place)} is that of {field.format(first).partition('.')[0]} as "
-                "well; each needs its own",
+                f"{field.format(place)} is the same as in "
+                f"{field.format(first).partition('.')[0]}; they must differ",
                 field=field.format(place),
             )

@@ -439,17 +439,17 @@ def _reused(path: str) -> InvalidRequest:
     )
     if path:
         message += (
-            " (of an independent batch, the other requests were decided: send them again to hear "
-            "how)"
+            " (the other requests of this independent batch were decided; send them again to get "
+            "their results)"
         )
     return RequestIdReused(message, field=path + "request_id")
 
 
 def _reused_in_names(place: int) -> InvalidRequest:
     return RequestIdReused(
-        f"names[{place}]: its request_id, that of the batch and this place, was used for a "
-        "different request before. A retry sends the same list again, and another list needs "
-        "another request_id; what became of the other names is found by looking them up",
+        f"names[{place}]: the batch's request_id was used for a different request at this "
+        "position. A retry must send the same list, and a new list needs a new request_id. Look "
+        "up the other names to see whether they were registered",
         field=f"names[{place}]",
     )
 

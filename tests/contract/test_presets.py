@@ -35,7 +35,7 @@ def put(names: NameStore, namespace: str, **values: Any) -> None:
         ("username:प्रिया", "प्रिया"),
         ("username:محمد", "محمد"),
         ("username:ශ්\u200dරීමලී", "ශ්\u200dරීමලී"),
-        ("username:علی\u200cرضا", "علی\u200cرضا"),
+        ("username:علی\u200cرضا", "علی\u200cرضا"),  # noqa: RUF001
         ("slug:Python-3.11_notes", "python-3.11_notes"),
         ("slug:Django-и-Python", "django-и-python"),
         ("slug:10-نصائح", "10-نصائح"),

@@ -28,7 +28,6 @@ def fill(store: ObservedStore) -> None:
 
 
 def test_export_writes_canonical_names_in_byte_order(run: Run, store: ObservedStore) -> None:
-    """One a line, as sort(1) would put them in the C locale."""
     fill(store)
     result = run("export")
     assert result.stdout.splitlines() == sorted(AWKWARD, key=str.encode)
@@ -36,7 +35,6 @@ def test_export_writes_canonical_names_in_byte_order(run: Run, store: ObservedSt
 
 
 def test_csv_round_trips_into_import(run: Run, store: ObservedStore) -> None:
-    """Names and owners come back as they were, whatever they hold."""
     fill(store)
     written = run("export", "--format", "csv").stdout
     with observed_store() as other:
@@ -44,7 +42,9 @@ def test_csv_round_trips_into_import(run: Run, store: ObservedStore) -> None:
         assert other.owners == AWKWARD
 
 
-def test_output_file_is_replaced_whole(run: Run, store: ObservedStore, tmp_path: Path) -> None:
+def test_the_output_file_is_replaced_atomically(
+    run: Run, store: ObservedStore, tmp_path: Path
+) -> None:
     """Nothing else is left beside it."""
     fill(store)
     path = tmp_path / "names.csv"
@@ -61,7 +61,7 @@ def test_output_file_is_replaced_whole(run: Run, store: ObservedStore, tmp_path:
 def test_output_file_is_never_half_written(
     run: Run, store: ObservedStore, tmp_path: Path, error: BaseException, code: int
 ) -> None:
-    """What was there before stays, and what was begun is removed."""
+    """A failed export keeps the old file and removes the partial one."""
     fill(store)
     path = tmp_path / "names"
     path.write_text("old")
@@ -88,10 +88,10 @@ def test_an_output_file_that_cannot_be_written_is_reported(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_who_may_read_the_file_that_is_replaced_may_read_the_new_one(
+def test_a_replaced_output_file_keeps_its_permissions(
     run: Run, store: ObservedStore, tmp_path: Path
 ) -> None:
-    """And nobody else: it may hold addresses."""
+    """It may contain e-mail addresses."""
     store.holds("user:a")
     output = tmp_path / "names"
     output.touch()

@@ -45,8 +45,7 @@ _PLAIN = register_each("r", "user:a", "user:b")
 _PUT = PutNamespace(b"r", "user", encode_policy(Policy()), 0)
 
 
-def test_a_register_is_made_of_rows() -> None:
-    """Each column has a value for each name, one for all, or none: the rows are the same."""
+def test_the_columns_of_a_register_expand_to_rows() -> None:
     many = [
         Wanted("user:a", b"1", "ann", b"p", "user:A", 0, (Judgement(1, ((1, "a"),)),)),
         Wanted("user:b", b"2", "bob"),
@@ -62,8 +61,7 @@ def test_a_register_is_made_of_rows() -> None:
 
 
 @pytest.mark.parametrize("column", COLUMNS)
-def test_columns_of_other_lengths_are_refused(column: str) -> None:
-    """Also when they come in bytes, and whichever column it is."""
+def test_columns_of_different_lengths_are_refused_by_commands(column: str) -> None:
     values = encode(_PLAIN)
     fields = msgpack.unpackb(values)
     fields[1 + Register.__struct_fields__.index(column)] = ["x"] * 3
@@ -75,7 +73,6 @@ def test_columns_of_other_lengths_are_refused(column: str) -> None:
 
 @pytest.mark.parametrize("count", (0, 1, 15, 16, 31, 32, 255, 256, 1000))
 def test_names_are_counted_from_the_first_bytes(count: int) -> None:
-    """A node bounds what waits without reading all of it."""
     names = tuple(f"user:{number}" for number in range(count))
     commands: list[Command] = [IndexNames(tuple((name, ()) for name in names), "user", 1)]
     if names:
@@ -120,14 +117,13 @@ def _any(value: Any) -> Any:
         _any("text"),
     ),
 )
-def test_encode_refuses_what_decode_would_not_take(command: Command) -> None:
+def test_encode_refuses_commands_that_cannot_be_decoded(command: Command) -> None:
     """Nothing gets into the log that would stop the nodes that apply it."""
     with pytest.raises(MalformedCommand):
         encode_command(command)
 
 
-def test_decode_refuses_bytes_that_are_torn_or_trailed() -> None:
-    """A part of a command, or one with something behind it, is not a command."""
+def test_decode_refuses_truncated_or_trailing_bytes() -> None:
     data = encode_command(_PLAIN)
     for wrong in (b"", b"\xc1", data[:-1], data + b"\x00", b"\x91\x63"):
         with pytest.raises(MalformedCommand):
@@ -138,8 +134,8 @@ def test_decode_refuses_bytes_that_are_torn_or_trailed() -> None:
     "entry",
     (Entry(_any(1.5), []), Entry(_any(True), []), Entry(2**63, []), Entry(1, _any(["text"]))),
 )
-def test_encode_entry_refuses_what_decode_would_not_take(entry: Entry) -> None:
-    """A leader with a bug stops itself before it stops everybody."""
+def test_encode_entry_refuses_entries_that_cannot_be_decoded(entry: Entry) -> None:
+    """A leader with a bug then stops only itself."""
     with pytest.raises(InvariantViolation):
         encode_entry(entry)
 
@@ -154,7 +150,6 @@ def test_encode_entry_refuses_what_decode_would_not_take(entry: Entry) -> None:
         (b"\x01" + msgpack.packb((1, (), ())), "cannot be read"),
     ),
 )
-def test_decode_entry_stops_the_node(data: bytes, words: str) -> None:
-    """An entry that cannot be applied is never skipped; the message says what was found."""
+def test_an_undecodable_entry_stops_the_node(data: bytes, words: str) -> None:
     with pytest.raises(InvariantViolation, match=words):
         decode_entry(data)

@@ -15,8 +15,10 @@ def registry() -> RegistryDriver:
 
 
 @pytest.mark.parametrize("days", (0, 1, 2, 400))
-def test_a_duplicate_after_the_end_changes_nothing(registry: RegistryDriver, days: int) -> None:
-    """However long the holding lasted: for a day after its end at least the request is known."""
+def test_a_duplicate_request_after_a_release_changes_nothing(
+    registry: RegistryDriver, days: int
+) -> None:
+    """The request is remembered for at least a day after the holding ends."""
     first = registry.decide(register("r1", "user:a", "ann", b"pay"))
     registry.pass_hours(24 * days)
     registry.decide(release("r2", "user:a", "ann"))
@@ -34,10 +36,9 @@ def verdict(registry: RegistryDriver, command: Command) -> str:
 
 @pytest.mark.parametrize("count", (1, 2, SCAN_MIN, 300))
 @pytest.mark.parametrize("mode", (Mode.INDEPENDENT, Mode.ALL_OR_NOTHING))
-def test_a_batch_that_comes_again_takes_no_name_that_was_given_back(
+def test_a_repeated_batch_does_not_register_released_names(
     registry: RegistryDriver, count: int, mode: Mode
 ) -> None:
-    """Of few names and of many, when some are free and when all are: each gets its first answer."""
     names = [f"user:{number}" for number in range(count)]
     batch = register_each("r", *names, mode=mode)
     first = registry.decide(batch)

@@ -36,10 +36,7 @@ def _verdicts(decision: tuple[Outcome, ...]) -> list[str]:
         release("r1", "user:a", "ann"),
     ),
 )
-def test_request_id_reused_for_something_else_is_refused(
-    registry: RegistryDriver, other: object
-) -> None:
-    """A request_id means one request: other content under it changes nothing, and hears so."""
+def test_a_reused_request_id_is_refused(registry: RegistryDriver, other: object) -> None:
     first = registry.decide(register("r1", "user:a", "ann"))
 
     (outcome,) = registry.decide(other)  # type: ignore[arg-type]
@@ -49,8 +46,7 @@ def test_request_id_reused_for_something_else_is_refused(
     assert registry.decide(register("r1", "user:a", "ann")) == first
 
 
-def test_register_all_takes_nothing_when_one_name_is_taken(registry: RegistryDriver) -> None:
-    """All or nothing: it names the one in the way, and that the others were not tried."""
+def test_all_or_nothing_registers_nothing_if_one_name_is_taken(registry: RegistryDriver) -> None:
     registry.decide(register("r1", "user:b"))
 
     decision = registry.decide(register_all("r2", "user:a", "user:b", "user:c"))
@@ -62,7 +58,7 @@ def test_register_all_takes_nothing_when_one_name_is_taken(registry: RegistryDri
 
 
 @pytest.mark.parametrize(("index", "term"), ((5, 3), (4, 3), (7, 3), (6, 2)))
-def test_an_entry_out_of_place_is_not_applied(index: int, term: int) -> None:
+def test_an_entry_out_of_order_is_not_applied(index: int, term: int) -> None:
     """An entry is applied once and none is left out; otherwise the node stops."""
     meta = StateMeta(applied_index=5, applied_term=3)
 
@@ -80,8 +76,7 @@ def test_an_entry_with_a_malformed_command_decides_nothing(registry: RegistryDri
 
 
 @pytest.mark.parametrize("damage", (b"", b"\xc0", b"\x90", b"\x91\x01", b"\x91\xa1x"))
-def test_damage_beneath_stops_the_node_by_name(registry: RegistryDriver, damage: bytes) -> None:
-    """A value that cannot be read is never decided upon."""
+def test_an_unreadable_stored_value_stops_the_node(registry: RegistryDriver, damage: bytes) -> None:
     registry.decide(register("r1", "user:a"))
     registry.state.content[name_key("user:a")] = damage
     with pytest.raises(InvariantViolation, match="record"):

@@ -27,7 +27,6 @@ def _refusal(policy: Policy, label: str) -> Refusal:
 
 
 def test_a_judgement_keeps_the_label_as_it_was_given() -> None:
-    """Beside its canonical form: the one is shown, the other compared."""
     assert Judge(Policy()).judge("zoe\u0301") == Judged("zoe\u0301", "zo\u00e9", None, (), None)
     wide = "\uff41lice"  # looks as its canonical form does
     assert _judged(USERS, wide) == Judged(wide, "alice", "alice", (), None)
@@ -46,10 +45,9 @@ def test_a_judgement_keeps_the_label_as_it_was_given() -> None:
         ),
     ),
 )
-def test_keys_are_what_no_two_names_may_share(
+def test_unique_keys_follow_the_policy(
     values: dict[str, Any], keys: tuple[tuple[KeyKind, str], ...]
 ) -> None:
-    """None, the squeezed label, or skeletons: of what is compared and of what is shown."""
     judged = _judged(Judge(Policy(profile=Profile.USERNAME, **values)), "Adam-1")
     assert judged.keys == tuple(sorted(keys))
 
@@ -71,8 +69,7 @@ def test_keys_are_what_no_two_names_may_share(
         "bob B0B",
     ),
 )
-def test_twins_share_a_key_and_are_different_names(labels: str) -> None:
-    """Whichever comes first keeps the others out."""
+def test_look_alikes_share_a_key_and_are_different_names(labels: str) -> None:
     first, *others = (_judged(USERS, label) for label in labels.split())
     for other in others:
         assert first.canonical != other.canonical
@@ -112,7 +109,6 @@ def test_twins_share_a_key_and_are_different_names(labels: str) -> None:
     ),
 )
 def test_reserved_words_are_refused_with_the_word(label: str, word: str) -> None:
-    """Those of the shipped list too, whatever the disguise."""
     refusal = USERS.judge(label)
     assert isinstance(refusal, Refusal)
     assert (refusal.reason, refusal.word) == (Reason.RESERVED_WORD, word)
@@ -126,19 +122,16 @@ def test_case_does_not_hide_a_look_alike_where_it_is_squeezed() -> None:
         assert set(_judged(judge, name).keys) & set(_judged(judge, other).keys)
 
 
-def test_a_number_at_the_end_is_a_number() -> None:
-    """Also after capital letters."""
+def test_trailing_digits_are_not_read_as_letters() -> None:
     assert not set(_judged(USERS, "ALEX1").keys) & set(_judged(USERS, "alexi").keys)
 
 
 @pytest.mark.parametrize("label", ("alice.smith", "node.js", "st.peter", "d'arcy", "team7"))
-def test_the_shipped_words_leave_names_of_people_and_projects(label: str) -> None:
-    """Though a name may become part of an address."""
+def test_the_built_in_words_allow_names_of_people_and_projects(label: str) -> None:
     assert _judged(USERS, label).canonical == label
 
 
 def test_lengths_are_those_of_the_canonical_form_in_code_points() -> None:
-    """And its bytes are limited as those of every label."""
     five = Judge(Policy(length_min=5, length_max=5))
     assert isinstance(five.judge("\u00e9\u00e9\u00e9\u00e9\u00e9"), Judged)
     assert isinstance(five.judge("e\u0301" * 5), Judged)
@@ -149,8 +142,7 @@ def test_lengths_are_those_of_the_canonical_form_in_code_points() -> None:
     assert isinstance(Judge(largest).judge("a" * 512), Judged)
 
 
-def test_a_label_is_not_looked_at_beyond_what_a_canonical_form_can_come_from() -> None:
-    """Wide and decomposed letters take up to three times the bytes."""
+def test_an_oversized_label_is_refused_before_it_is_normalized() -> None:
     users = Judge(Policy(profile=Profile.USERNAME))
     wide = _judged(users, "\uff41" * 512)
     assert len(wide.original.encode()) == ORIGINAL_BYTES_MAX
@@ -159,14 +151,12 @@ def test_a_label_is_not_looked_at_beyond_what_a_canonical_form_can_come_from() -
         assert _refusal(users.policy, label).reason is Reason.TOO_LONG
 
 
-def test_a_label_without_a_visible_character_is_refused_where_looks_matter() -> None:
-    """It would look like every other of its kind, and like nothing."""
+def test_an_invisible_label_is_refused_if_look_alikes_are_checked() -> None:
     assert _refusal(Policy(look_alikes=True), "\u200b\u2060").reason is Reason.NOTHING_VISIBLE
     assert isinstance(Judge(Policy()).judge("\u200b"), Judged)
 
 
 def test_the_largest_skeleton_is_within_its_bound() -> None:
-    """A label of the characters that grow most."""
     judged = _judged(Judge(Policy(look_alikes=True)), "\ufdfa" * 170)
     assert judged.skeleton is not None
     assert 5000 < len(judged.skeleton.encode()) <= SKELETON_BYTES_MAX

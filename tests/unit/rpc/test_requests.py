@@ -38,15 +38,13 @@ def short(*names: str, **fields: Any) -> pb.RegisterManyRequest:
 
 
 def test_register_without_request_id_gets_one_of_its_own() -> None:
-    """Two calls without an id are two requests."""
     request = pb.RegisterRequest(name="user:a")
     one, other = (requests.register_command(request).request_ids for _ in range(2))
     assert len(one[0]) == 16
     assert one != other
 
 
-def test_the_largest_request_is_taken() -> None:
-    """Every limit is inclusive, and the log takes what was taken here."""
+def test_the_largest_request_is_accepted() -> None:
     request = pb.RegisterRequest(
         name="a" * 32 + ":" + "x" * LABEL_BYTES_MAX,
         owner="é" * (OWNER_BYTES_MAX // 2),
@@ -79,7 +77,6 @@ def test_the_largest_request_is_taken() -> None:
 def test_register_refuses_and_names_the_field(
     request_: pb.RegisterRequest, kind: type[Exception], field: str
 ) -> None:
-    """Alone, and as the second of a batch, where the field says which one it is."""
     with pytest.raises(kind) as alone:
         requests.register_command(request_)
     assert vars(alone.value)["metadata"] == {"field": field}
@@ -92,7 +89,6 @@ def test_register_refuses_and_names_the_field(
 
 @pytest.mark.parametrize("mode", (pb.RegisterManyRequest.INDEPENDENT, ALL))
 def test_a_batch_is_one_command(mode: pb.RegisterManyRequest.Mode.ValueType) -> None:
-    """Each request gets an id of its own; together they depend on that of the first."""
     command = requests.register_many_command(many("user:a", "mail:a", mode=mode))
     first, second = command.request_ids
     assert command == Register(("user:a", "mail:a"), Mode(mode), (first, second), ("", ""))
@@ -101,8 +97,7 @@ def test_a_batch_is_one_command(mode: pb.RegisterManyRequest.Mode.ValueType) -> 
 
 @pytest.mark.parametrize("mode", (pb.RegisterManyRequest.INDEPENDENT, ALL))
 @pytest.mark.parametrize("names", (("user:a", "user:b"), ("user:a", "user:e\u0301")))
-def test_names_mean_what_their_requests_would_mean(names: tuple[str, ...], mode: Any) -> None:
-    """In both modes, whatever the names: the same rows, under the same request_ids."""
+def test_the_short_form_of_a_batch_equals_the_long_form(names: tuple[str, ...], mode: Any) -> None:
     request = short(*names, mode=mode)
     spelled = pb.RegisterManyRequest(requests=member_requests(request), mode=mode)
     command = requests.register_many_command(request)
@@ -112,8 +107,7 @@ def test_names_mean_what_their_requests_would_mean(names: tuple[str, ...], mode:
     assert command.request_ids[1] == b"r" * 16 + b"\0\1"
 
 
-def test_the_largest_batch_is_taken() -> None:
-    """Every limit is inclusive, and the log takes what was taken here."""
+def test_the_largest_batch_is_accepted() -> None:
     names = [f"user:{number}" for number in range(BATCH_REQUESTS_MAX)]
     largest = short(
         *names, payload=b"p" * PAYLOAD_BYTES_MAX, request_id=b"r" * (REQUEST_ID_BYTES_MAX - 2)
@@ -147,8 +141,7 @@ def test_the_largest_batch_is_taken() -> None:
         ),
     ),
 )
-def test_batch_refuses_what_excludes_itself(request_: pb.RegisterManyRequest, field: str) -> None:
-    """None, too many, one name twice in all-or-nothing, one request_id twice in independent."""
+def test_inconsistent_batches_are_refused(request_: pb.RegisterManyRequest, field: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
         requests.register_many_command(request_)
     assert caught.value.metadata == {"field": field}
@@ -166,7 +159,6 @@ def test_an_unknown_mode_or_consistency_is_refused() -> None:
 
 
 def test_release_and_lookups_are_canonical_too() -> None:
-    """Every way to name a name goes through the same form."""
     request = pb.ReleaseRequest(name="user:e\u0301", owner="o", request_id=b"r", create_revision=7)
     assert requests.release_command(request) == Release(b"r", "user:\u00e9", "o", 7)
     assert requests.lookup_name(pb.LookupRequest(name="user:e\u0301")) == "user:\u00e9"
@@ -178,7 +170,6 @@ def test_release_and_lookups_are_canonical_too() -> None:
 
 
 def test_list_pages_are_bounded_and_tokens_belong_to_their_prefix() -> None:
-    """A token comes back whole and with the prefix it was made for, or is refused."""
     token = requests.write_token("user:m\u00e9", "user:")
     page = requests.list_page(pb.ListRequest(prefix="user:", page_token=token))
     assert (page.prefix, page.after, page.size) == ("user:", "user:m\u00e9", 1000)
@@ -214,14 +205,12 @@ def registers(**fields: Any) -> pb.SessionRequest.Registers:
 
 @pytest.mark.parametrize("column", ("names", "owners", "request_ids", "payloads", "ttls_ms", "ids"))
 def test_columns_of_different_lengths_are_refused(column: str) -> None:
-    """Nobody knows whose the fields are: nothing of the message is begun."""
     one = {"names": "user:a", "owners": "a", "request_ids": b"r", "payloads": b"p"}.get(column, 7)
     with pytest.raises(InvalidRequest, match="different lengths"):
         requests.check_columns(pb.SessionRequest(registers=registers(**{column: [one]})))
 
 
 def test_columns_are_bounded() -> None:
-    """As a batch is."""
     many_ids = range(BATCH_REQUESTS_MAX + 1)
     lookups = pb.SessionRequest.Lookups(ids=many_ids, names=["user:a"] * len(many_ids))
     with pytest.raises(InvalidRequest, match="at most 1000"):
@@ -241,7 +230,6 @@ def test_columns_are_bounded() -> None:
     ),
 )
 def test_columns_with_an_unusual_value_become_items(fields: dict[str, Any]) -> None:
-    """A line end in a name, too, which is not taken for the end of one."""
     command, others = requests.register_columns(registers(**fields))
     assert command is not None
     assert (command.names, others) == (("user:a",), [1])
@@ -255,7 +243,6 @@ def test_names_that_are_not_ascii_stay_in_their_column() -> None:
 
 
 def test_columns_mean_the_same_as_items() -> None:
-    """Each item has all that its columns said."""
     first = pb.SessionRequest.Item(id=9, release=pb.ReleaseRequest(name="user:z"))
     request = pb.SessionRequest(
         items=[first],

@@ -45,7 +45,7 @@ async def test_register_refuses_a_reused_request_id(node: Node) -> None:
     with pytest.raises(errors.InvalidRequest) as caught:
         await node.register_many(batch, WAIT)
     assert caught.value.metadata == {"field": "requests[1].request_id"}
-    assert "of an independent batch, the other requests were decided" in caught.value.message
+    assert "the other requests of this independent batch were decided" in caught.value.message
 
 
 async def test_an_invalid_request_reaches_no_replica(node: Node, replica: FakeReplica) -> None:
@@ -191,7 +191,7 @@ async def test_a_full_node_does_not_read_batches(replica: FakeReplica) -> None:
 async def test_an_oversized_batch_is_not_reported_as_overload(node: Node) -> None:
     """A retry could never succeed."""
     too_many = [f"user:{n}" for n in range(LimitsConfig().pending_commands_max + 1)]
-    with pytest.raises(errors.InvalidRequest, match="1 to 1000 go into one call"):
+    with pytest.raises(errors.InvalidRequest, match="a call must have 1 to 1000"):
         await node.register_many(pb.RegisterManyRequest(names=too_many, owner="me"), WAIT)
 
 

@@ -67,10 +67,9 @@ def node() -> Node:
 
 
 @pytest.mark.parametrize("call", ("register", "lookup", "lookup_many", "history"))
-async def test_no_judge_is_made_on_the_event_loop(
+async def test_no_judge_is_built_on_the_event_loop(
     node: Node, made_in: list[int], call: str
 ) -> None:
-    """Whichever call is the first under a policy: the others go on meanwhile."""
     request: Any = {
         "register": pb.RegisterRequest(name="user:Zo\u00e9"),
         "lookup": pb.LookupRequest(name="user:Zo\u00e9"),
@@ -84,15 +83,14 @@ async def test_no_judge_is_made_on_the_event_loop(
 
 
 @pytest.mark.parametrize("profile", (Profile.USERNAME, Profile.EMAIL))
-def test_a_judge_that_was_made_loads_nothing_more(profile: Profile) -> None:
-    """The tables are read when it is made, and not with the first name that needs them."""
+def test_a_judge_loads_its_tables_when_it_is_built(profile: Profile) -> None:
     # In a process of its own: here they were read long ago.
     done = run_python(FRESH, profile.name)
     assert re.fullmatch(r"made: [1-9]\d*\njudged: 0, is kept: True\n", done.stdout), done
 
 
 @pytest.mark.parametrize("bound", ("_CACHED_MAX", "_CACHED_BYTES_MAX"))
-def test_judges_are_kept_within_bounds(monkeypatch: pytest.MonkeyPatch, bound: str) -> None:
+def test_the_cache_of_judges_is_bounded(monkeypatch: pytest.MonkeyPatch, bound: str) -> None:
     """The oldest goes first."""
     size = len(encode_policy(Policy(length_max=10)))
     monkeypatch.setattr(

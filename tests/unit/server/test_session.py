@@ -123,7 +123,6 @@ async def test_each_register_has_its_own_request_id_and_ttl(caller: Caller) -> N
 
 
 async def test_lookups_in_columns_share_a_barrier(caller: Caller, replica: FakeReplica) -> None:
-    """All at one revision; a name that nobody holds has revision 0."""
     caller.say(registers=registers({1: "user:a"}))
     await caller.heard(1)
     names = [f"user:{letter}" for letter in "abc"]
@@ -134,7 +133,6 @@ async def test_lookups_in_columns_share_a_barrier(caller: Caller, replica: FakeR
 
 
 async def test_an_error_concerns_one_call_only(caller: Caller) -> None:
-    """In columns and among items; it is the error of a unary call, with its details."""
     caller.say(
         Item(id=4),
         Item(id=5, release=pb.ReleaseRequest(name="user:none")),
@@ -170,7 +168,6 @@ async def test_an_unexpected_error_is_an_unknown_outcome(
 
 
 async def test_calls_under_a_policy_are_checked(caller: Caller, replica: FakeReplica) -> None:
-    """Each by itself, in whichever form it came."""
     policy = encode_policy(Policy(profile=Profile.USERNAME, reserved=("admin",)))
     replica.registry.decide(PutNamespace(b"policy", "user", policy, 0))
     caller.say(registers=registers({1: "user:Ann", 2: "user:admin", 3: "post:Any"}))
@@ -180,7 +177,7 @@ async def test_calls_under_a_policy_are_checked(caller: Caller, replica: FakeRep
 
 
 async def test_each_call_keeps_its_own_timeout(caller: Caller, replica: FakeReplica) -> None:
-    """A hasty call does not wait for others, nor they for it."""
+    """A call with a short timeout does not affect the others."""
     replica.switches.drop_answers = True
     release = pb.ReleaseRequest(name="user:a")
     caller.say(*(Item(id=n, timeout_ms=ms, release=release) for n, ms in ((1, 20), (2, 4000))))
@@ -208,7 +205,6 @@ async def test_everything_is_answered_after_a_half_close(
 async def test_calls_beyond_the_window_are_refused_at_once(
     caller: Caller, replica: FakeReplica
 ) -> None:
-    """With OVERLOADED; those within it are decided, and then there is room again."""
     replica.switches.hold = True
     for start in range(0, WINDOW_CALLS - 96, 1000):
         caller.say(registers=registers({n: f"user:{n}" for n in range(start, start + 1000)}))
@@ -224,7 +220,6 @@ async def test_calls_beyond_the_window_are_refused_at_once(
 
 
 async def test_nothing_is_read_from_a_caller_that_does_not_read(caller: Caller) -> None:
-    """What waits to be sent is bounded by the window and the refusals."""
     caller.reads.clear()
     for part in range(16):
         ids = range(part * 1000, (part + 1) * 1000)
@@ -244,10 +239,9 @@ async def test_nothing_is_read_from_a_caller_that_does_not_read(caller: Caller) 
         (pb.SessionRequest(items=[Item(id=1)] * (WINDOW_CALLS + 1)), "4097 calls"),
     ),
 )
-async def test_a_message_that_makes_no_sense_ends_the_stream(
+async def test_an_invalid_message_ends_the_stream(
     caller: Caller, replica: FakeReplica, request_: pb.SessionRequest, words: str
 ) -> None:
-    """Nothing of it is begun."""
     caller.unread.append(request_.SerializeToString())
     caller.say()
     with pytest.raises(errors.InvalidRequest, match=words):

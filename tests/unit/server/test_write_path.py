@@ -69,7 +69,6 @@ class LateView:
 
 
 async def test_without_a_policy_nothing_is_judged(node: Node, replica: FakeReplica) -> None:
-    """One proposal, no barrier, and the command is what it always was."""
     await node.register(wish("user:Admin", request_id=b"r"), WAIT)
     assert (len(replica.calls.proposals), replica.calls.barriers) == (1, 0)
     command = decode_command(replica.calls.proposals[0][0])
@@ -77,7 +76,6 @@ async def test_without_a_policy_nothing_is_judged(node: Node, replica: FakeRepli
 
 
 async def test_a_name_is_stored_as_the_policy_spells_it(node: Node, replica: FakeReplica) -> None:
-    """And shown as it was written; every other call finds it by any spelling."""
     govern(replica, USERNAME)
     granted = await node.register(wish("user:Zoé"), WAIT)
     assert granted.registered
@@ -98,7 +96,6 @@ async def test_a_name_is_stored_as_the_policy_spells_it(node: Node, replica: Fak
 
 
 async def test_a_policy_refuses_with_its_reason(node: Node, replica: FakeReplica) -> None:
-    """Reserved, invalid, alike: each says what is in the way; nothing of it is proposed."""
     govern(replica, USERNAME)
     reserved = await node.register(wish("user:Rooter"), WAIT)
     assert (reserved.registered, reserved.refusal) == (False, pb.RESERVED_WORD)
@@ -119,8 +116,9 @@ async def test_a_policy_refuses_with_its_reason(node: Node, replica: FakeReplica
     assert renamed.in_way == "admin"
 
 
-async def test_what_no_policy_can_spell_is_held_by_nobody(node: Node, replica: FakeReplica) -> None:
-    """Looking it up is no error, nor is it found."""
+async def test_a_name_that_the_policy_cannot_spell_is_not_found(
+    node: Node, replica: FakeReplica
+) -> None:
     govern(replica, USERNAME)
     assert not (await node.lookup(pb.LookupRequest(name="user:two words"), WAIT)).found
     with pytest.raises(errors.NameNotFound):
@@ -128,7 +126,6 @@ async def test_what_no_policy_can_spell_is_held_by_nobody(node: Node, replica: F
 
 
 async def test_a_batch_is_judged_name_by_name(node: Node, replica: FakeReplica) -> None:
-    """Independent: what fits is granted. All or nothing: one that does not fit refuses all."""
     govern(replica, USERNAME)
     batch = [wish("user:Ann"), wish("user:admin"), wish("post:Any")]
     results = (await node.register_many(pb.RegisterManyRequest(requests=batch), WAIT)).results
@@ -177,7 +174,6 @@ async def test_a_node_that_lags_finds_a_name_by_any_spelling(
 
 
 async def test_a_node_that_lags_releases_no_other_name(node: Node, replica: FakeReplica) -> None:
-    """Two spellings were one name under the old policy, and are two under the current one."""
     version = govern(replica, USERNAME)
     late = LateView(replica)
     govern(replica, Policy(), version)
@@ -189,10 +185,9 @@ async def test_a_node_that_lags_releases_no_other_name(node: Node, replica: Fake
     assert replica.registry.names() == {"user:ann"}
 
 
-async def test_a_policy_that_comes_between_the_look_and_the_log_takes_no_other_name(
+async def test_a_concurrent_policy_change_releases_no_other_name(
     node: Node, replica: FakeReplica
 ) -> None:
-    """Judged as one name, and two by now: the one that its owner wrote is let go."""
     version = govern(replica, USERNAME)
     await node.register(wish("user:ann"), WAIT)
 
@@ -212,7 +207,6 @@ async def test_a_policy_that_comes_between_the_look_and_the_log_takes_no_other_n
 async def test_where_there_is_no_policy_a_change_is_one_proposal(
     node: Node, replica: FakeReplica, name: str
 ) -> None:
-    """Nothing is read for it, whatever its name is made of."""
     await node.register(wish(name), WAIT)
     replica.calls.proposals.clear()
     assert (await node.release(pb.ReleaseRequest(name=name, owner="ann"), WAIT)).released
@@ -222,7 +216,6 @@ async def test_where_there_is_no_policy_a_change_is_one_proposal(
 async def test_another_spelling_under_the_same_request_id_is_another_request(
     node: Node, replica: FakeReplica
 ) -> None:
-    """Without a policy these are two names: nobody hears of one what was done to the other."""
     for name in ("user:ann", "user:ANN"):
         await node.register(wish(name), WAIT)
     await node.release(pb.ReleaseRequest(name="user:ann", owner="ann", request_id=b"r"), WAIT)
@@ -280,7 +273,6 @@ async def test_registers_of_consecutive_turns_join_one_command(
 async def test_a_batch_stays_one_command_whatever_its_names(
     node: Node, replica: FakeReplica
 ) -> None:
-    """Only taken, invalid and reserved names need an answer of their own."""
     govern(replica, USERNAME)
     await node.register(wish("user:taken"), WAIT)
     labels = ["Ann", "taken", "admin", "Zo\u00eb", "two words", "bob", "ANN", "b0b"]
@@ -340,10 +332,9 @@ async def test_a_retry_under_another_policy_is_not_granted_a_second_name(
     assert replica.registry.names() == {f"user:{after[0]}"}
 
 
-async def test_what_was_decided_is_never_called_not_applied(
+async def test_a_decided_call_is_never_reported_as_not_applied(
     node: Node, replica: FakeReplica
 ) -> None:
-    """One of a frame is granted, then the quorum goes: the others' error is theirs alone."""
     govern(replica, USERNAME)
     replica.after = lambda: setattr(replica.switches, "quorum", False)
     granted, error = await together(node, "user:Ann", "user:admin")
@@ -351,10 +342,9 @@ async def test_what_was_decided_is_never_called_not_applied(
     assert isinstance(error, errors.NoQuorum)
 
 
-async def test_a_batch_of_which_a_part_was_decided_is_unknown(
+async def test_a_partly_decided_batch_has_an_unknown_outcome(
     node: Node, replica: FakeReplica
 ) -> None:
-    """One answer stands for all of them, so it never says "certainly not" of what was granted."""
     govern(replica, USERNAME)
     wishes = [wish("user:Ann", request_id=b"a"), wish("user:admin", request_id=b"b")]
     batch = pb.RegisterManyRequest(requests=wishes)
@@ -370,8 +360,7 @@ async def test_a_batch_of_which_a_part_was_decided_is_unknown(
     assert [result.registered for result in results] == [True, False]
 
 
-async def test_a_pending_policy_is_demanded_too(node: Node, replica: FakeReplica) -> None:
-    """What is registered meanwhile fits both policies, in one spelling."""
+async def test_a_pending_policy_is_enforced_too(node: Node, replica: FakeReplica) -> None:
     await node.register(wish("user:old"), WAIT)
     put = PutNamespace(b"p", "user", encode_policy(USERNAME), 0)
     assert replica.registry.decide(put)[0].verdict.name == "POLICY_PENDING"
@@ -425,10 +414,9 @@ async def refuses_another(node: Node) -> bool:
 
 
 @pytest.mark.parametrize("profile", (Profile.EXACT, Profile.USERNAME))
-async def test_a_retry_across_the_first_policy_is_known_by_what_was_asked(
+async def test_a_retry_is_recognized_across_the_first_policy(
     node: Node, replica: FakeReplica, profile: Profile
 ) -> None:
-    """However the policy would have spelled the names: the same answers, and nothing is done."""
     before = await write_all(node)
     govern(replica, Policy(profile=profile, look_alikes=True))
     revision = replica.registry.meta.revision
@@ -452,10 +440,9 @@ async def test_a_node_that_lags_recognizes_a_retry(node: Node, replica: FakeRepl
     assert replica.registry.meta.revision == revision
 
 
-async def test_a_retry_that_a_later_policy_refuses_is_known_by_what_was_asked(
+async def test_a_retry_is_recognized_although_a_later_policy_refuses_it(
     node: Node, replica: FakeReplica
 ) -> None:
-    """Granted under one policy and given back; the next takes no such name from anybody."""
     version = govern(replica, Policy())
     alone = wish(f"{ZOE} and I", request_id=b"r")
     batch = pb.RegisterManyRequest(requests=[wish(f"{BEA} too", request_id=b"b")], mode=ALL)
@@ -470,10 +457,9 @@ async def test_a_retry_that_a_later_policy_refuses_is_known_by_what_was_asked(
     assert await node.register_many(batch, WAIT) == many
 
 
-async def test_a_retry_is_known_whatever_a_policy_drops_of_its_name(
+async def test_a_retry_is_recognized_although_its_canonical_name_changed(
     node: Node, replica: FakeReplica
 ) -> None:
-    """Tags of an address are no part of it by one policy, and by the next one they are."""
     version = govern(replica, Policy(Profile.EMAIL, email_tag_domains=("*",)))
     await node.register(wish("user:ann@example.org"), WAIT)
     change = pb.UpdateRequest(
@@ -485,7 +471,6 @@ async def test_a_retry_is_known_whatever_a_policy_drops_of_its_name(
 
 
 async def test_an_old_policy_refuses_no_batch(node: Node, replica: FakeReplica) -> None:
-    """Two of its names were equal under the old policy. A node that lags checks again."""
     version = govern(replica, USERNAME)
     late = LateView(replica)
     govern(replica, Policy(), version)
@@ -495,10 +480,9 @@ async def test_an_old_policy_refuses_no_batch(node: Node, replica: FakeReplica) 
         assert all(result.registered for result in told.results)
 
 
-async def test_a_batch_is_known_although_its_names_are_one_by_now(
+async def test_a_batch_is_recognized_although_its_names_are_now_equal(
     node: Node, replica: FakeReplica
 ) -> None:
-    """It hears what it heard, and not that it cannot be."""
     first = await node.register_many(PAIR, WAIT)
     for name in ("user:Bea", "user:bea"):
         await node.release(pb.ReleaseRequest(name=name, owner="ann"), WAIT)
@@ -522,7 +506,6 @@ async def test_a_reused_id_is_refused_without_a_barrier(node: Node, replica: Fak
 async def test_a_rename_under_the_id_of_a_register_is_another_request(
     node: Node, replica: FakeReplica
 ) -> None:
-    """That one holds the new name; nothing was renamed, and nobody is told so."""
     await node.register(wish("user:a"), WAIT)
     await node.register(wish("user:b", request_id=b"r"), WAIT)
     rename = pb.RenameRequest(from_name="user:a", to_name="user:b", owner="ann", request_id=b"r")
@@ -530,10 +513,9 @@ async def test_a_rename_under_the_id_of_a_register_is_another_request(
         await node.rename(rename, WAIT)
 
 
-async def test_who_holds_a_word_that_was_reserved_since_is_known_however_late(
+async def test_a_late_retry_finds_its_name_although_the_word_is_now_reserved(
     node: Node, replica: FakeReplica
 ) -> None:
-    """Its outcome is forgotten by then; the name it holds, however he wrote it, is not."""
     version = govern(replica, Policy(profile=Profile.USERNAME))
     asked = wish("user:Admin", request_id=b"r")
     first = await node.register(asked, WAIT)
@@ -549,7 +531,8 @@ async def test_who_holds_a_word_that_was_reserved_since_is_known_however_late(
 async def test_names_that_grow_under_their_policy_are_proposed_in_parts(
     node: Node, replica: FakeReplica
 ) -> None:
-    """Some hundred long ones become megabytes, and a message between nodes holds so many."""
+    """A few hundred long names can grow to megabytes, which exceeds the size of a message between
+    nodes."""
     govern(replica, Policy(squeeze=True, look_alikes=True))
     grows = "\ufdfa" * 78 + "\ucb94" * 86
     names = [f"user:{number:04}{grows}" for number in range(500)]
