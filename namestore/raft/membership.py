@@ -12,6 +12,8 @@ from dataclasses import dataclass, field, replace
 from namestore.core.values import Value, decoder, encode
 
 MEMBERSHIP_FORMAT = 1
+# So many ids of removed nodes are kept. A membership must fit into one message.
+_REMOVED_MAX = 1000
 
 
 class Member(Value, frozen=True):
@@ -40,6 +42,7 @@ class Membership:
             members can read it. The leader raises it to the version that its release prefers once
             all members can read that, so a cluster can be upgraded node by node. 0 before there was
             a leader.
+        removed: The ids of former members, oldest first.
         voters: The ids of the voters. Computed once, because every turn of a node needs them.
         quorum: The number of voters in a majority.
     """
@@ -47,6 +50,7 @@ class Membership:
     members: tuple[Member, ...]
     cluster_id: str = ""
     format: int = 0
+    removed: tuple[str, ...] = ()
     voters: frozenset[str] = field(init=False, repr=False, compare=False)
     quorum: int = field(init=False, repr=False, compare=False)
 
@@ -77,11 +81,13 @@ class Membership:
         """Returns the membership with this member added, or replaced if its id exists."""
         others = [other for other in self.members if other.node_id != member.node_id]
         ordered = sorted([*others, member], key=lambda item: item.node_id)
-        return replace(self, members=tuple(ordered))
+        removed = tuple(node_id for node_id in self.removed if node_id != member.node_id)
+        return replace(self, members=tuple(ordered), removed=removed)
 
     def without(self, node_id: str) -> Membership:
         """Returns the membership without this member."""
-        return replace(self, members=tuple(m for m in self.members if m.node_id != node_id))
+        members = tuple(member for member in self.members if member.node_id != node_id)
+        return replace(self, members=members, removed=(*self.removed, node_id)[-_REMOVED_MAX:])
 
 
 class MembershipLog:
@@ -137,6 +143,7 @@ class _Stored(Value, frozen=True, tag=MEMBERSHIP_FORMAT):
     cluster_id: str
     members: tuple[Member, ...]
     format: int
+    removed: tuple[str, ...] = ()
 
 
 _decode: Callable[[bytes], _Stored] = decoder(_Stored, "the list of members")
@@ -144,10 +151,12 @@ _decode: Callable[[bytes], _Stored] = decoder(_Stored, "the list of members")
 
 def encode_membership(membership: Membership) -> bytes:
     """Encodes a membership for the log and the state."""
-    return encode(_Stored(membership.cluster_id, membership.members, membership.format))
+    return encode(
+        _Stored(membership.cluster_id, membership.members, membership.format, membership.removed)
+    )
 
 
 def decode_membership(data: bytes) -> Membership:
     """Decodes a membership. Raises the same errors as `decoder`; the node must then stop."""
     stored = _decode(data)
-    return Membership(stored.members, stored.cluster_id, stored.format)
+    return Membership(stored.members, stored.cluster_id, stored.format, stored.removed)

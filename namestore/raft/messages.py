@@ -172,11 +172,26 @@ class TimeoutNow(_Message, frozen=True, tag=20):
     term: _Uint
 
 
-class NonMember(_Message, frozen=True, tag=32):
-    """Reports to the leader that a node that is not a member asks for votes."""
+# -- who is a member; see `trust` -----------------------------------------------------------------
 
-    node_id: _Name
-    raft_address: _Address
+
+class Removed(_Message, frozen=True, tag=32):
+    """Answers the `RequestVote` of a node that was removed as of this committed entry."""
+
+    commit_term: _Uint
+    commit_index: _Uint
+
+
+class MembersRequest(_Message, frozen=True, tag=33):
+    """Asks who the members are, because an unknown node has sent a message."""
+
+
+class MembersResult(_Message, frozen=True, tag=34):
+    """The answer to `MembersRequest`: the members in the log that ends with this entry."""
+
+    last_log_term: _Uint
+    last_log_index: _Uint
+    node_ids: Annotated[list[_Name], Meta(max_length=64)]
 
 
 # -- requests to the leader. `request` is a number from `RequestNumbers` --------------------------
@@ -298,9 +313,11 @@ class SnapshotDamaged(_Message, frozen=True, tag=29):
 
 
 # The messages of the Raft algorithm itself, and all messages that the transport delivers.
-RaftMessage = RequestVote | VoteResult | AppendEntries | AppendResult | TimeoutNow | NonMember
+RaftMessage = RequestVote | VoteResult | AppendEntries | AppendResult | TimeoutNow | Removed
 Message = (
     RaftMessage
+    | MembersRequest
+    | MembersResult
     | Forward
     | ForwardResult
     | ReadRequest

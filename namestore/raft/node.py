@@ -57,15 +57,15 @@ from namestore.raft.membership import Membership
 from namestore.raft.messages import (
     AdminForward,
     AdminResult,
-    AppendEntries,
     Forward,
     ForwardResult,
     Hello,
+    MembersRequest,
+    MembersResult,
     Message,
     ReadRequest,
     ReadResult,
     RequestNumbers,
-    RequestVote,
     SnapshotChunk,
     SnapshotDamaged,
     SnapshotFetch,
@@ -78,6 +78,7 @@ from namestore.raft.read_index import Read, ReadIndex
 from namestore.raft.settings import Identity, Seams, Settings, bounds, initial_membership, timing
 from namestore.raft.snapshots import LogCompaction, SnapshotReceiver, SnapshotSender
 from namestore.raft.transport.tcp import SingleNodeTransport, TcpTransport
+from namestore.raft.trust import Trust
 from namestore.storage.data_dir import DataDirectory, reconcile
 from namestore.storage.errors import release_frames
 from namestore.storage.interfaces import StateStore, StateView
@@ -91,10 +92,6 @@ _CHORES_S, _CHORES_S_MAX = 0.01, 0.05
 _EXPIRE_EVERY_S = 0.02
 # If no turn has begun for this long, the Raft thread hangs, most likely on the disk.
 _HANGS_S_MIN = 0.6
-
-# The messages with which a node that is not a member may start a conversation.
-_OPENERS = (AppendEntries, RequestVote, SnapshotOffer)
-_CONNECTIONS_MAX = 64
 
 _log = get_logger(__name__)
 
@@ -111,21 +108,19 @@ class Connections:
         self._nodes: dict[str, Node] = {}
         self._connected: set[str] = set()
 
-    def __contains__(self, node_id: str) -> bool:
-        return node_id in self._nodes
-
-    def __len__(self) -> int:
-        return len(self._nodes)
-
     def keep(self, addresses: Mapping[str, str]) -> None:
         """See `raft.Connections.keep`."""
         for node_id in sorted(set(self._nodes) - set(addresses)):
             self.drop(node_id)
         for node_id, address in addresses.items():
-            self.add(node_id, address)
+            self._add(node_id, address)
 
-    def add(self, node_id: str, address: str) -> None:
-        """See `raft.Connections.add`."""
+    def answer(self, node_id: str) -> None:
+        """See `raft.Connections.answer`."""
+        if node_id not in self._nodes:
+            self._add(node_id, next((each.raft_address for each in self.greetings_of(node_id)), ""))
+
+    def _add(self, node_id: str, address: str) -> None:
         if address:
             self._transport.set_address(node_id, address)
         if node_id not in self._nodes:
@@ -236,6 +231,7 @@ class RaftNode(pysyncobj.SyncObj):
 
         self.connections = Connections(transport)
         self.raft = raft = Raft(settings, self.connections, seams.state.meta.applied_index)
+        self.trust = Trust(raft)
         self.reads = ReadIndex(raft, numbers, seams.clock, settings.bounds.pending_commands)
         self.proposals = Proposals(raft, numbers, seams.clock, settings.bounds)
         self.admin = Admin(raft, self.reads, numbers, settings)
@@ -302,19 +298,13 @@ class RaftNode(pysyncobj.SyncObj):
     # -- events -----------------------------------------------------------------------------
 
     def _message(self, node: Node, message: Message) -> None:
-        """Handles a message from any node of this cluster, member or not (Raft thesis, 4.1).
-
-        Our membership may be outdated or never be committed. We must answer a leader or candidate
-        that has another one, or ours would never be corrected.
-        """
         peer = node.id
-        if peer not in self.connections:
-            if not isinstance(message, _OPENERS) or len(self.connections) >= _CONNECTIONS_MAX:
-                return
-            greetings = self.connections.greetings_of(peer)
-            self.connections.add(peer, greetings[0].raft_address if greetings else "")
         self.raft.now = now = self._clock()
-        self._dispatch(peer, message, now)
+        if self.trust.accepts(peer, message):
+            self.connections.answer(peer)
+            self._dispatch(peer, message, now)
+        else:
+            self.trust.ignore(peer, message, now)
 
     def _dispatch(self, peer: str, message: Message, now: float) -> None:
         match message:
@@ -340,6 +330,10 @@ class RaftNode(pysyncobj.SyncObj):
                 self.snapshots.on_result(peer, message)
             case SnapshotDamaged():
                 self.snapshots.on_damaged(peer, message)
+            case MembersRequest():
+                self.trust.on_request(peer)
+            case MembersResult():
+                self.trust.on_result(message)
             case _:
                 self.raft.step(peer, message, now)
 
@@ -354,6 +348,7 @@ class RaftNode(pysyncobj.SyncObj):
         self.snapshots.leadership_changed()
         if self.raft.leader_id is not None:
             self._leaderless_since = None
+            self.trust.leader_found()
         elif self._leaderless_since is None:
             self._leaderless_since = self._clock()
         self.proposals.try_again()
@@ -492,7 +487,7 @@ class RaftNode(pysyncobj.SyncObj):
             meta=self._state.meta,
             peers=tuple(self._peer_info(peer) for peer in raft.peers),
             members=member_infos(membership),
-            warnings=warnings,
+            warnings=(*warnings, *self.trust.warnings()),
             log_time_ms=cluster_time and cluster_time[0] + int((now - cluster_time[1]) * 1000),
             disk_is_slow=self._disk.sync_s(now) >= self.settings.timing.heartbeat,
             syncs=self._disk.durations,

@@ -24,7 +24,6 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple, Protocol
 
-from namestore.config import is_address
 from namestore.engine import Role
 from namestore.errors import InvariantViolation, StorageError
 from namestore.logs import get_logger
@@ -42,8 +41,8 @@ from namestore.raft.messages import (
     AppendResult,
     Hello,
     Message,
-    NonMember,
     RaftMessage,
+    Removed,
     RequestVote,
     TimeoutNow,
     VoteResult,
@@ -81,8 +80,8 @@ class Connections(Protocol):
         """
         ...
 
-    def add(self, node_id: str, address: str) -> None:
-        """Connects to a node. An empty address keeps the one that is already known."""
+    def answer(self, node_id: str) -> None:
+        """Connects to a node that has sent a message, at the address in its greeting."""
         ...
 
     def drop(self, node_id: str) -> None:
@@ -203,12 +202,14 @@ class Raft:
         # Whether this data directory is or was a member, and whether the applied membership has
         # removed it.
         self.belongs = self._was_removed = False
+        # The term and index of a committed entry as of which, by a member's word, it is removed.
+        self._removed_at = (-1, 0)
         self._reset_election_deadline()
         if not self.peers:  # there is no leader to wait for
             self._election_deadline = self.now
 
     def step(self, peer: str, message: RaftMessage, now: float) -> None:
-        """Handles a message from another node, which need not be a member."""
+        """Handles a message from a node that `trust.Trust` accepts, which need not be a member."""
         self.now = now
         match message:
             case AppendEntries():
@@ -221,8 +222,10 @@ class Raft:
                 self._on_vote_result(peer, message)
             case TimeoutNow():
                 self._on_timeout_now(peer, message)
-            case NonMember():
-                self._on_non_member(peer, message)
+            case Removed():
+                self._removed_at = max(
+                    self._removed_at, (message.commit_term, message.commit_index)
+                )
 
     def tick(self, now: float) -> None:
         """Starts an election if no leader is heard; steps down if this leader lost its quorum."""
@@ -235,7 +238,7 @@ class Raft:
         elif (early := self._early_election_due(now)) or now >= self._election_deadline:
             self._reset_election_deadline()
             self._insists = self._asks_again = early
-            # A removed node also asks for votes: the leader's reaction tells it of its removal.
+            # A removed node also asks for votes: the answer tells it of its removal.
             if (self.is_voter or self.belongs) and self._may_begin_cluster():
                 self._start_pre_vote()
         self._end_farewells(now)
@@ -416,11 +419,9 @@ class Raft:
 
     def _on_request_vote(self, peer: str, message: RequestVote) -> None:
         hears = not message.transfer and self._hears_leader()
+        # While there is a leader, ignore a request for a real vote, and its term (thesis, 4.2.3).
         if not hears or message.pre_vote:
             self._answer_vote(peer, message, hears=hears)
-        # Otherwise there is a leader: ignore the request and its term (thesis, 4.2.3).
-        if self.membership.get(peer) is None:
-            self._report_non_member(peer)
 
     def _answer_vote(self, peer: str, message: RequestVote, *, hears: bool) -> None:
         term, pre_vote = message.term, message.pre_vote
@@ -859,6 +860,13 @@ class Raft:
         agreed = self.memberships.agreed(self.commit_index)
         return agreed[0] if agreed else 0
 
+    def is_member(self, node_id: str) -> bool:
+        """Whether a node is in the membership in force, or its removal is not committed yet."""
+        if node_id in self.membership.voters or self.membership.get(node_id) is not None:
+            return True
+        agreed = self.memberships.agreed(self.commit_index)
+        return agreed is not None and agreed[1].get(node_id) is not None
+
     def reason_to_refuse(self, peer: Hello) -> str | None:
         """Why this node refuses a peer, or None if it accepts it. See `bootstrap`."""
         return bootstrap.reason_to_refuse(
@@ -897,7 +905,11 @@ class Raft:
         It may have been added again since. The node only knows this after it has applied all
         entries that a leader announced as committed, so it returns False until then. A node that is
         being added receives no announcement before its addition is committed.
+
+        A report of its removal counts only if its own log has no later entry, such as an addition.
         """
+        if self._removed_at >= (self.log.last_term, self.log.last_index):
+            return self.belongs or self._means_us(self.membership)
         knows = 0 < self.announced_index <= applied_index
         return self._was_removed and knows and self._excludes_us(self.membership)
 
@@ -965,27 +977,18 @@ class Raft:
         """Keeps sending the log to a removed member, so that it learns of its removal."""
         self.departing[node_id] = now + _FAREWELL_S
 
-    def _report_non_member(self, peer: str) -> None:
-        """Has the leader tell a node that asks for votes that it was removed.
+    def report_removal(self, peer: str) -> None:
+        """Tells a node that asks for votes that it was removed, if so. It missed its farewell.
 
-        The node has missed its farewell. A follower passes this on, because the node may not know
-        the leader or its present address.
+        Followers do this too, because the node may not know the leader or its present address.
         """
-        address = next((each.raft_address for each in self.connections.greetings_of(peer)), "")
-        report = NonMember(node_id=peer, raft_address=address)
-        if self.is_leader:
-            self._on_non_member(self.node_id, report)
-        elif self.leader_id is not None:
-            self.send(self.leader_id, report)
-
-    def _on_non_member(self, peer: str, message: NonMember) -> None:
-        node_id, address = message.node_id, message.raft_address
-        if not self.is_leader or self.membership.get(peer) is None:
-            return
-        if self.membership.get(node_id) is None and node_id not in self.departing:
-            self.connections.add(node_id, address if is_address(address) else "")
-            self.begin_farewell(node_id, self.now)
-            self._connect_peers()
+        agreed, term = (
+            self.memberships.agreed(self.commit_index),
+            self.log.term_at(self.commit_index),
+        )
+        if agreed and term and peer in agreed[1].removed and self._hears_leader():
+            self.connections.answer(peer)
+            self.send(peer, Removed(commit_term=term, commit_index=self.commit_index))
 
     def _end_farewells(self, now: float) -> None:
         for node_id, until in list(self.departing.items()):

@@ -166,6 +166,7 @@ class SnapshotSender:
             if progress.phase is Phase.SNAPSHOT
             and raft.connections.is_connected(peer)
             and peer not in paused
+            and peer not in raft.departing
         )
         if offer is None:
             if wanting and raft.is_leader and not self._preparing:

@@ -137,7 +137,7 @@ def _goes_on(cluster: Cluster, leader: str, among: str) -> None:
     cluster.compact(leader)
 
 
-def test_a_new_voter_stops_when_a_snapshot_skips_its_removal() -> None:
+def test_a_new_voter_that_missed_its_removal_stops() -> None:
     """It died before it learned that its membership was committed. Its own log is enough to know
     that it was a member."""
     cluster = _one_voter()
@@ -153,9 +153,10 @@ def test_a_new_voter_stops_when_a_snapshot_skips_its_removal() -> None:
     engine = cluster.engines["b"]
     end = engine.raft.log.last_index
     assert engine.raft.commit_index < end
+    cluster.settle(seconds=12)
     cluster.turn("b", campaign=True)
-    cluster.settle(seconds=20)
-    assert cluster.disks["b"].log.first_index > end
+    cluster.settle()
+    assert engine.raft.log.last_index == end
     assert engine.removed
 
 
@@ -254,31 +255,13 @@ def test_a_node_that_is_added_again_on_its_old_disk_keeps_running() -> None:
     assert cluster.engines["c"].raft.is_voter
 
 
-@pytest.mark.parametrize("chunk_bytes", (200, 300, 512 * 1024))
-def test_a_node_that_learns_of_its_removal_from_a_snapshot_stops(chunk_bytes: int) -> None:
-    """Even if the leader keeps writing, and disconnects it as soon as it is past its removal."""
-    bounds = Bounds(log_entries=20, entry_names=1, chunk_bytes=chunk_bytes)
-    cluster = _behind_its_removal(bounds, entries=200, seconds=20)
-    cluster.rejoin("c")
-    for number in range(300):
-        cluster.write("a", f"n:later{number}", "u")
-        cluster.turn(
-            "c", campaign=not cluster.engines["a"].connections.is_connected("c") or number % 15 == 0
-        )
-        cluster.settle(seconds=0.1)
-        if cluster.engines["c"].removed:
-            break
-    assert cluster.engines["c"].removed
-
-
 def test_a_removed_node_that_reaches_only_a_follower_learns_of_its_removal() -> None:
-    """The leader may have moved since, so the follower must give it the node's address."""
+    """The leader may have moved since. The follower answers at the address in the greeting."""
     cluster = _behind_its_removal(Bounds(), entries=1, seconds=12)
     cluster.rejoin("c")
     cluster.turn("c", campaign=True)
     cluster.take("c", "a")
-    cluster.deliver("c", "b")
-    with patch.object(cluster.wires["a"], "set_address") as set_address:
+    with patch.object(cluster.wires["b"], "set_address") as set_address:
         cluster.settle()
     set_address.assert_any_call("c", "c:1")
     assert cluster.engines["c"].removed

@@ -318,6 +318,20 @@ class Operators:
         for host in self.hosts:
             if host.ended == "damaged" and host.node_id not in self.busy:
                 self.replace(host)
+            elif host.running and self._needs_new_file(host):
+                host.switch_off()
+                host.start()
+
+    def _needs_new_file(self, host: Any) -> bool:
+        """Whether a member knows no other present member, and a restart would tell it of one."""
+        others, raft = self.watch.book.newest.members - {host.node_id}, host.engine
+        unknown = {other for other in others if raft.settings.identity.initial.get(other) is None}
+        return (
+            bool(unknown & host.file.keys())
+            and host.node_id in self.watch.book.newest.members
+            and bool(host.raft_node.trust.warnings())
+            and others.isdisjoint(raft.peers)
+        )
 
     def grow(self) -> None:
         """Adds an empty machine."""

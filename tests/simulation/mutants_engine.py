@@ -290,7 +290,10 @@ class MemberOnceCommitted(Raft):
 
 
 class NeverToldRemoved(Raft):
-    """The leader does not tell a removed node about its removal."""
+    """No member tells a removed node about its removal."""
+
+    def report_removal(self, peer: str) -> None:
+        """Nothing is said."""
 
     def begin_farewell(self, node_id: str, now: float) -> None:
         """Nothing is said."""

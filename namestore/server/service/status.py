@@ -23,6 +23,10 @@ _ROLES = {
 
 _CLOCK_OFFSET_MS_MAX = 2000
 
+_OPEN_RAFT_PORT = (
+    "callers need rights, but any process that can connect to the raft port can act as a node and "
+    "change every name; add [tls] to the configuration"
+)
 _SLOW_DISK = (
     "the disk of this node is slow: each sync of its log takes longer than a heartbeat; check what "
     "else uses the disk"
@@ -67,6 +71,9 @@ class StatusReport:
         self._region = config.node(node_id).region
         self._grpc_addresses = {node.id: node.grpc for node in config.nodes}
         self._raft_addresses = {node.id: node.raft for node in config.nodes}
+        # A single node with port 0, as with --dev, does not open the port.
+        is_open = config.tls is None and not config.node(node_id).raft.endswith(":0")
+        self._unprotected = [_OPEN_RAFT_PORT] if is_open and config.callers is not None else []
         self._clock = clock
         self._wall_clock = wall_clock
         self._started = clock()
@@ -148,7 +155,16 @@ class StatusReport:
         ]
         slow = [_SLOW_DISK] if status.disk_is_slow else []
         lost = [] if status.has_quorum else [alone]
-        return (*lost, *status.warnings, *slow, *clocks, *unnamed, *outside, *unreached)
+        return (
+            *lost,
+            *status.warnings,
+            *slow,
+            *clocks,
+            *unnamed,
+            *outside,
+            *unreached,
+            *self._unprotected,
+        )
 
     def _grpc_address(self, node_id: str, status: EngineStatus) -> str:
         """Returns the address from the configuration, or else the one with which it was added."""

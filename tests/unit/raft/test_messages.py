@@ -26,7 +26,9 @@ GOLDEN: list[tuple[m.Message, str]] = [
     ),
     (m.AppendResult(7, False, 0, 5, 4, 3, 1), "981307c20005040301"),
     (m.TimeoutNow(7), "921407"),
-    (m.NonMember("n5", "h:1"), "9320a26e35a3683a31"),
+    (m.Removed(7, 9), "93200709"),
+    (m.MembersRequest(), "9121"),
+    (m.MembersResult(7, 9, ["n5"]), "9422070991a26e35"),
     (m.Forward(1, 5000, [b"x", b"y"], True), "951501cd138892c40178c40179c3"),
     (
         m.ForwardResult(1, m.Status.DECIDED, [b"z"], 9, [("sync", 3, 7)]),

@@ -10,7 +10,7 @@ import pytest
 
 from namestore import certificates
 from namestore.certificates import issue_certificate, make_authority
-from namestore.config import CallersConfig, ClusterConfig, NodeConfig
+from namestore.config import CallersConfig, ClusterConfig, NodeConfig, TlsConfig
 from namestore.engine import MemberInfo, PeerInfo
 from namestore.errors import NoLeader
 from namestore.server.access.tls import CertificateWarnings
@@ -141,3 +141,12 @@ def test_figures_drop_calls_older_than_the_window(clock: Clock) -> None:
     assert metrics.figures() == CallFigures(2, 2000.0, 0.0)
     clock.now += 10 * WINDOW_SECONDS
     assert metrics.figures().calls == 0
+
+
+def test_callers_without_tls_between_nodes_cause_a_warning(replica: FakeReplica) -> None:
+    """The raft port would be a way around their rights."""
+    nodes, file = (node("n1"), node("n2"), node("n3")), Path("unused")
+    for tls, count in ((None, 1), (TlsConfig(file, file, file), 0)):
+        config = ClusterConfig("c", nodes, tls=tls, callers=CallersConfig(file, file))
+        warnings = StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(replica.status())
+        assert ["add [tls]" in warning for warning in warnings] == [True] * count
