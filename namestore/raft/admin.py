@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 
 from msgspec import structs
 
-from namestore.config import NODES_MAX
+from namestore.config import NODES_MAX, is_address, unusable_node_id
 from namestore.core.values import Value, decoder, encode
 from namestore.errors import (
     ChangeUnderWay,
@@ -70,6 +70,11 @@ class Add(Value, frozen=True, tag=2):
     node_id: str
     raft_address: str
     grpc_address: str
+
+    def __post_init__(self) -> None:
+        """Raises `ValueError` for a member that would stop every node that has it in its log."""
+        if unusable_node_id(self.node_id) or not is_address(self.raft_address):
+            raise ValueError("a member needs a valid id and a raft address")
 
 
 class Remove(Value, frozen=True, tag=3):

@@ -19,6 +19,7 @@ from math import inf
 from namestore.core.commands import (
     Entry,
     MalformedCommand,
+    Restore,
     decode_command,
     encode_entry,
     names_asked,
@@ -251,7 +252,7 @@ class Proposals:
             done(NoLeader("not leading"))
             return
         try:
-            names = sum(names_count(decode_command(command)) for command in commands)
+            names = sum(_names_forwarded(command) for command in commands)
         except MalformedCommand:
             send(Status.MALFORMED, [])
             return
@@ -400,6 +401,15 @@ class Proposals:
             yield from batch
         for _, batch in self._forwarded.values():
             yield from batch
+
+
+def _names_forwarded(data: bytes) -> int:
+    """The number of names in another node's command. Raises if it must not enter the log."""
+    command = decode_command(data)
+    if isinstance(command, Restore):
+        # It writes unchecked rows. Only a single node proposes it, from a verified backup.
+        raise MalformedCommand("a backup cannot be restored through another node")
+    return names_count(command)
 
 
 def why_unavailable(raft: Raft) -> NamestoreError:

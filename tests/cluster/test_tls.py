@@ -43,7 +43,7 @@ def test_only_nodes_of_the_cluster_are_answered(tmp_path: Path, history: History
                 assert _answer(cluster, node_id, claimed, name, None)[:2] in (b"", ALERT)
             # With a valid certificate the same hello is answered: the cluster's name is wrong.
             answer = _answer(cluster, other, claimed, "another", _context(ours))
-            assert b"cluster 'another' there" in answer
+            assert b"belongs to cluster 'another'" in answer
             load.wait_for_answers(40)
             cluster.kill(leader)
             cluster.wait_for_leader(other_than=leader)

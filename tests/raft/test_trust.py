@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from namestore.core.commands import encode_command
+from namestore.core.commands import Restore, encode_command
 from namestore.core.values import encode as encode_value
 from namestore.raft import messages as m
 from namestore.raft.admin import Add, Remove
@@ -117,6 +117,23 @@ def test_a_removed_node_cannot_continue_to_fetch_a_snapshot() -> None:
     assert is_answered()
     changed(cluster, Remove("x"), "abc")
     assert not is_answered()
+
+
+@pytest.mark.parametrize(
+    "message",
+    (
+        m.Forward(1, 5000, [FORGED, encode_command(Restore((), b"x", True))], False),
+        m.Forward(1, 5000, [FORGED, b"x"], False),
+        m.AdminForward(1, 5000, 99, encode_value((2, "x", "no port", "x:2"))),
+    ),
+    ids=("restore", "no command", "no address"),
+)
+def test_a_member_cannot_get_into_the_log_what_would_stop_the_nodes(message: m.Message) -> None:
+    cluster = led_by_a()
+    before = cluster.engines["a"].raft.log.last_index
+    cluster.hear("a", "b", m.encode(message))
+    cluster.settle()
+    assert cluster.engines["a"].raft.log.last_index == before
 
 
 def test_a_member_vouches_for_a_candidate_that_a_lagging_node_does_not_know() -> None:
