@@ -73,7 +73,7 @@ class Batch:
             return []
         txn, command = self._txn, picked(self._command, run)
         namespaces = keys.count_by_namespace(command.names)
-        if not are_new(txn, command.request_ids) or self._exceeds_limits(command, namespaces):
+        if not are_new(txn, command) or self._exceeds_limits(command, namespaces):
             return []
         first = txn.revision + 1
         records = self._records(command, run, namespaces)

@@ -9,13 +9,16 @@ a policy or of the holding therefore do not matter. Neither does the caller's na
 may retry with a new token or certificate that names it differently, and a refusal would hide that
 its request was applied. The change stays attributed to the first caller.
 
+Request ids are unique within a namespace. So callers with rights for other namespaces cannot use
+them up, even if they can guess them.
+
 Invariants: a late duplicate of a request never takes effect a second time. Every outcome in the
 table is also listed under the time of its log entry, where `retention` finds it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from hashlib import blake2b
 
 from msgspec.structs import astuple, replace
@@ -28,9 +31,11 @@ from namestore.core.commands import (
     Claim,
     Command,
     PutNamespace,
+    Register,
     Rename,
     Wanted,
 )
+from namestore.core.keys import ScopedId, scoped_id
 from namestore.core.transaction import Transaction
 from namestore.core.values import Outcome, Record, Value, Verdict, decoder, encode
 
@@ -59,6 +64,20 @@ decode_remembered: Callable[[bytes], Remembered] = decoder(Remembered, "a rememb
 
 # The fields that a register and its record share.
 _SHARED = tuple(field for field in Record.__struct_fields__ if field in Wanted.__struct_fields__)
+
+
+def id_of(command: Command) -> ScopedId:
+    """The id of a command that has one request id.
+
+    A rename belongs to the namespace of its new name, whose record remembers it. Claims and the
+    node's own commands belong to none.
+    """
+    name = ""
+    if isinstance(command, Change):
+        name = command.to_name if isinstance(command, Rename) else command.name
+    elif isinstance(command, PutNamespace):
+        name = command.namespace
+    return scoped_id(command.request_id, name)  # type: ignore[attr-defined]
 
 
 def asked_by(wanted: Wanted) -> bytes:
@@ -109,26 +128,32 @@ def _fingerprint(asked: Command | Wanted) -> bytes:
 # -- storing outcomes ---------------------------------------------------------------------------
 
 
-def remember(txn: Transaction, request_id: bytes, asked: bytes, outcome: Outcome) -> None:
+def remember(txn: Transaction, request: ScopedId, asked: bytes, outcome: Outcome) -> None:
     """Stores the answer to a request in the outcome table, unless it concerns only the attempt."""
     if outcome.verdict not in _NOT_REMEMBERED:
-        txn.put(keys.outcome_key(request_id), encode(Remembered(asked, outcome)))
-        txn.remembered.append(request_id)
+        txn.put(keys.outcome_key(request), encode(Remembered(asked, outcome)))
+        txn.remembered.append(request)
+
+
+def remember_refusal(txn: Transaction, wanted: Wanted, outcome: Outcome) -> None:
+    """Stores the answer to a register that was not granted."""
+    remember(txn, scoped_id(wanted.request_id, wanted.name), asked_by(wanted), outcome)
 
 
 def remember_holding(txn: Transaction, record: Record) -> None:
     """Stores the request that created a holding. Called at its end, as the record goes away."""
-    if txn.get(keys.outcome_key(record.request_id)) is None:
+    request = scoped_id(record.request_id, record.name)
+    if txn.get(keys.outcome_key(request)) is None:
         granted = Outcome(Verdict.GRANTED, record.create_revision, record)
-        remember(txn, record.request_id, asked_for(record), granted)
+        remember(txn, request, asked_for(record), granted)
 
 
 # -- recognizing repeated requests --------------------------------------------------------------
 
 
-def answer_to_command(txn: Transaction, request_id: bytes, asked: bytes) -> Outcome | None:
+def answer_to_command(txn: Transaction, request: ScopedId, asked: bytes) -> Outcome | None:
     """The earlier answer to a command other than a register, or None if the command is new."""
-    data = txn.get(keys.outcome_key(request_id))
+    data = txn.get(keys.outcome_key(request))
     if data is None:
         return None
     known = decode_remembered(data)
@@ -147,7 +172,7 @@ def answer_to_register(txn: Transaction, wanted: Wanted, holder: Record | None) 
         wanted: The request.
         holder: The current record of the name, if it is held.
     """
-    data = txn.get(keys.outcome_key(wanted.request_id))
+    data = txn.get(keys.outcome_key(scoped_id(wanted.request_id, wanted.name)))
     holds = holder is not None and holder.request_id == wanted.request_id
     if data is None and not holds:
         return None
@@ -175,13 +200,15 @@ def _first_answer(outcome: Outcome, wanted: Wanted) -> Outcome:
     return replace(outcome, record=first)
 
 
-def are_new(txn: Transaction, request_ids: Sequence[bytes]) -> bool:
-    """Whether the outcome table has none of these request ids. May return False in error."""
-    places = [keys.OUTCOME_PREFIX + request_id for request_id in request_ids]
+def are_new(txn: Transaction, command: Register) -> bool:
+    """Whether the outcome table has none of these requests. May return False in error."""
+    request_ids = command.request_ids
+    places = keys.outcome_keys(request_ids, command.names)
     if len(places) >= SCAN_MIN:
         # The ids of a batch differ only in their last bytes: one scan of their prefix finds any.
-        prefix = min(places)[:-_PLACE_BYTES]
-        if max(places)[:-_PLACE_BYTES] == prefix and txn.are_unread(places):
+        shared = min(request_ids)[:-_PLACE_BYTES]
+        if max(request_ids)[:-_PLACE_BYTES] == shared and txn.are_unread(places):
+            prefix = keys.OUTCOME_PREFIX + shared
             return next(iter(txn.scan_beneath(prefix, prefix)), None) is None
     return txn.get_many(places).count(None) == len(places)
 

@@ -4,7 +4,7 @@
 |-------------------------------------------|-----------------------------------------------------|
 | `m`                                       | `StateMeta`, with the format of the state           |
 | `n` + canonical name                      | `Record`                                            |
-| `o` + request_id                          | `idempotency.Remembered`                            |
+| `o` + request_id + `:` + namespace        | `idempotency.Remembered`                            |
 | `t` + time (8 bytes) + index (8)          | the request ids remembered by that log entry        |
 | `k` + kind (1) + namespace + `:` + key    | canonical names with this key, separated by NUL     |
 | `b` + canonical name                      | `HeldBack`                                          |
@@ -28,7 +28,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Protocol
+from typing import NewType, Protocol
 
 from namestore.core.policy import KeyKind
 from namestore.core.values import encode
@@ -104,9 +104,26 @@ def name_keys(names: Iterable[str]) -> list[bytes]:
     return [NAME_PREFIX + name.encode() for name in names]
 
 
-def outcome_key(request_id: bytes) -> bytes:
+# A request id with the namespace in which it is unique.
+ScopedId = NewType("ScopedId", bytes)
+
+
+def scoped_id(request_id: bytes, name: str) -> ScopedId:
+    """The id of a request about a name, or about a namespace. Empty: about neither."""
+    return ScopedId(b"%b:%b" % (request_id, namespace_of(name).encode()))
+
+
+def outcome_key(request: ScopedId) -> bytes:
     """The key of a remembered outcome."""
-    return OUTCOME_PREFIX + request_id
+    return OUTCOME_PREFIX + request
+
+
+def outcome_keys(request_ids: Sequence[bytes], names: Sequence[str]) -> list[bytes]:
+    """The keys of the outcomes of a batch, which has one request id for each name."""
+    if len(count_by_namespace(names)) > 1:
+        return [*map(outcome_key, map(scoped_id, request_ids, names))]
+    scope = scoped_id(b"", names[0])
+    return [OUTCOME_PREFIX + request_id + scope for request_id in request_ids]
 
 
 def outcome_time_key(time_ms: int, index: int) -> bytes:

@@ -15,7 +15,12 @@ from typing import Protocol
 
 from namestore.core import keys
 from namestore.core.commands import Command, Expire, ExpireItem, IndexNames, Register, rows
-from namestore.core.idempotency import answer_to_command, answer_to_register, asked_by_command
+from namestore.core.idempotency import (
+    answer_to_command,
+    answer_to_register,
+    asked_by_command,
+    id_of,
+)
 from namestore.core.keys import StateReader
 from namestore.core.lifecycle import holder
 from namestore.core.limits import BATCH_REQUESTS_MAX
@@ -306,8 +311,7 @@ def decided_before(view: View, command: Command) -> list[Outcome | None]:
         ]
     if isinstance(command, (Expire, IndexNames)):
         return [None]
-    request_id: bytes = command.request_id  # type: ignore[attr-defined]
-    return [answer_to_command(txn, request_id, asked_by_command(command))]
+    return [answer_to_command(txn, id_of(command), asked_by_command(command))]
 
 
 def _left_of(view: View, name: str) -> HeldBack | None:

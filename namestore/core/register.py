@@ -18,10 +18,9 @@ from namestore.core.batch import Batch
 from namestore.core.commands import Judgement, Mode, Register, Rename, Wanted, picked, rows
 from namestore.core.idempotency import (
     answer_to_register,
-    asked_by,
     asked_by_command,
     granted_record,
-    remember,
+    remember_refusal,
 )
 from namestore.core.keys import namespace_of
 from namestore.core.lifecycle import (
@@ -74,7 +73,7 @@ def _register_one(txn: Transaction, wanted: Wanted) -> Outcome:
     outcome = _conflict(txn, wanted, held_by, _Claims())
     if outcome is None:
         return _grant(txn, wanted)
-    remember(txn, wanted.request_id, asked_by(wanted), outcome)
+    remember_refusal(txn, wanted, outcome)
     return outcome
 
 
@@ -93,7 +92,7 @@ def _register_together(
     outcomes = decide(txn, many)
     for wanted, outcome in zip(many, outcomes, strict=True):
         if outcome.verdict is not Verdict.GRANTED:
-            remember(txn, wanted.request_id, asked_by(wanted), outcome)
+            remember_refusal(txn, wanted, outcome)
     return tuple(outcomes)
 
 

@@ -40,7 +40,7 @@ class _ChunkTime(Struct, array_like=True):
 
 
 _decode_time: Callable[[bytes], _ChunkTime] = decoder(_ChunkTime, "a chunk of events")
-decode_request_ids: Callable[[bytes], tuple[bytes, ...]] = decoder(
+decode_request_ids: Callable[[bytes], tuple[keys.ScopedId, ...]] = decoder(
     tuple[bytes, ...], "a list of remembered requests"
 )
 

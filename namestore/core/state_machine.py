@@ -35,7 +35,13 @@ from namestore.core.commands import (
     Update,
     decode_command,
 )
-from namestore.core.idempotency import SCAN_MIN, answer_to_command, asked_by_command, remember
+from namestore.core.idempotency import (
+    SCAN_MIN,
+    answer_to_command,
+    asked_by_command,
+    id_of,
+    remember,
+)
 from namestore.core.keys import StateReader
 from namestore.core.lifecycle import confirm, expire, release, update
 from namestore.core.policy_rollout import abandon_policy, index_names, put_namespace
@@ -128,10 +134,10 @@ def _keys_read(commands: Sequence[Command]) -> Iterator[bytes]:
     for command in commands:
         if isinstance(command, Register) and len(command.names) < SCAN_MIN:
             yield from keys.name_keys(command.names)
-            yield from map(keys.outcome_key, command.request_ids)
+            yield from keys.outcome_keys(command.request_ids, command.names)
         elif isinstance(command, Change):
             yield keys.name_key(command.name)
-            yield keys.outcome_key(command.request_id)
+            yield keys.outcome_key(id_of(command))
 
 
 def _decide(txn: Transaction, command: Command) -> Decision:
@@ -149,12 +155,12 @@ def _decide(txn: Transaction, command: Command) -> Decision:
         case Settle():
             return settle(txn, command)
         case Change() | Claim() | PutNamespace() | AbandonPolicy() | KeepEvents():
-            asked = asked_by_command(command)
-            known = answer_to_command(txn, command.request_id, asked)
+            request, asked = id_of(command), asked_by_command(command)
+            known = answer_to_command(txn, request, asked)
             if known is not None:
                 return (known,)
             outcome = _decide_anew(txn, command)
-            remember(txn, command.request_id, asked, outcome)
+            remember(txn, request, asked, outcome)
             return (outcome,)
         case _:
             raise InvariantViolation(f"{type(command).__name__} cannot be decided")

@@ -112,6 +112,11 @@ class Past(NamedTuple):
     end_caller: str
 
 
+def _scoped(request_id: bytes, name: str) -> bytes:
+    """Each namespace has its own request ids."""
+    return request_id + b":" + name.partition(":")[0].encode()
+
+
 class RegistryModel:
     """Names and who holds them; what is left of others; requests and what they were told."""
 
@@ -178,8 +183,14 @@ class RegistryModel:
                 return self._register_together(list(rows(command)), command.mode)
             case Register():
                 return [self._register(wanted) for wanted in rows(command)]
+            case Rename():
+                return [self._decide(command, _scoped(command.request_id, command.to_name))]
+            case Release() | Confirm() | Update():
+                return [self._decide(command, _scoped(command.request_id, command.name))]
+            case PutNamespace():
+                return [self._decide(command, _scoped(command.request_id, command.namespace))]
             case _:
-                return [self._decide(command, command.request_id)]  # type: ignore[attr-defined]
+                return [self._decide(command, _scoped(command.request_id, ""))]  # type: ignore[attr-defined]
 
     def _decide(self, command: Command, request_id: bytes) -> Answer:
         known = self.memory.get(request_id)
@@ -224,7 +235,7 @@ class RegistryModel:
         found = self._in_way(wanted, holding, {}, [])
         if found is None:
             return self._grant(wanted)
-        return self._remember(wanted.request_id, asked(wanted), found)
+        return self._remember(_scoped(wanted.request_id, wanted.name), asked(wanted), found)
 
     def _register_together(self, many: list[Wanted], mode: Mode) -> list[Answer]:
         holdings = [self.standing(wanted.name) for wanted in many]
@@ -248,7 +259,9 @@ class RegistryModel:
         answers = [(answer or self._say("NOT_TRIED")) for answer in found]
         return [
             self._remember(
-                wanted.request_id, asked(wanted), answer._replace(revision=self.revision)
+                _scoped(wanted.request_id, wanted.name),
+                asked(wanted),
+                answer._replace(revision=self.revision),
             )
             for wanted, answer in zip(many, answers, strict=True)
         ]
@@ -261,7 +274,7 @@ class RegistryModel:
             else:
                 found = self._in_way(wanted, self.standing(wanted.name), {}, [])
             answers.append(
-                self._remember(wanted.request_id, asked(wanted), found)
+                self._remember(_scoped(wanted.request_id, wanted.name), asked(wanted), found)
                 if found
                 else self._grant(wanted)
             )
@@ -269,7 +282,7 @@ class RegistryModel:
 
     def _known(self, wanted: Wanted, holding: Holding | None) -> Answer | None:
         """What a register was told before: of a grant, as it was then."""
-        known = self.memory.get(wanted.request_id)
+        known = self.memory.get(_scoped(wanted.request_id, wanted.name))
         if known is not None and known.asked == asked(wanted):
             if known.answer.verdict != "GRANTED":
                 return known.answer
@@ -545,10 +558,11 @@ class RegistryModel:
     def _end(self, holding: Holding, kind: str, to_name: str = "") -> None:
         name, policy = holding.name, self.space(holding.name).in_force
         del self.held[name]
-        if holding.request_id not in self.memory:
+        request_id = _scoped(holding.request_id, name)
+        if request_id not in self.memory:
             granted = Answer("GRANTED", holding.revision, holding)
             what = self.granted[holding.revision][0]
-            self.memory[holding.request_id] = Memory(what, granted, self.time_ms)
+            self.memory[request_id] = Memory(what, granted, self.time_ms)
         self._note_past(holding, "" if kind == "EXPIRED" else self.by)
         self._tell(kind, name, to_name, holding.owner)
         period_ms = policy.hold_back.period_ms(self.time_ms - holding.time_ms)

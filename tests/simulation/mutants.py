@@ -234,7 +234,7 @@ class BatchesShareIds(Planted):
 class BatchesForgetEnded(Planted):
     """The registry grants a repeated batch again after its names were released."""
 
-    replaced = ((batch, "are_new", lambda txn, request_ids: True),)
+    replaced = ((batch, "are_new", lambda txn, command: True),)
 
 
 _fill_granted = responses._fill_granted

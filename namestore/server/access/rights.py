@@ -12,15 +12,19 @@ from __future__ import annotations
 import unicodedata
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing
+from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
+from hashlib import blake2b
 from itertools import chain, product
 from math import inf
 from typing import Any
 
+from msgspec.structs import replace
+
 from namestore.config import VERBS, CertificateConfig, IssuerConfig, TokenConfig, unusable_right
 from namestore.core.commands import Register, register, rows, sent_by
-from namestore.core.limits import BATCH_REQUESTS_MAX
+from namestore.core.limits import BATCH_REQUESTS_MAX, REQUEST_ID_BYTES_MAX
 from namestore.core.names import shown
 from namestore.errors import (
     InvalidName,
@@ -308,6 +312,8 @@ class GuardedNode:
             for place, row in enumerate(rows(command)):
                 if row.owner != self._caller.owner:
                     refused[place] = self._not_for(row.owner)
+            own_ids = (_own_id(self._caller.owner, each) for each in command.request_ids)
+            command = replace(command, request_ids=tuple(own_ids))
         self._count_writes(len(ids) - len(refused))
         _log.debug("caller.writes", caller=self._caller.name, call="register", names=command.names)
         if not refused:
@@ -366,6 +372,8 @@ class GuardedNode:
 
     async def _answer(self, call: str, request: Any, timeout: float) -> Any:
         await self._check(call, request, timeout)
+        if self._caller.owner is not None and call in _WRITES:
+            request = _with_own_ids(self._caller.owner, request)
         caller = (self._caller.name,) if call in _WRITES else ()
         result = "unknown"
         try:
@@ -535,6 +543,28 @@ class GuardedNode:
                 (own if place == 0 else own.more[place - 1]).ClearField("other_name")
             event = own
         return event
+
+
+def _with_own_ids(owner: str, request: Any) -> Any:
+    """Returns a copy of a request, in which `_own_id` has replaced each request id."""
+    request = deepcopy(request)
+    for each in (request, *getattr(request, "requests", ())):
+        if request_id := getattr(each, "request_id", b""):
+            # The node appends the place of each name to the id of a batch.
+            place = b"\0\0" if isinstance(each, pb.RegisterManyRequest) else b""
+            each.request_id = _own_id(owner, request_id + place).removesuffix(place)
+    return request
+
+
+def _own_id(owner: str, request_id: bytes) -> bytes:
+    """Returns a request id that callers who are bound to other owners cannot produce.
+
+    It keeps the last two bytes, which are the place of a name in its batch.
+    """
+    if len(request_id) > REQUEST_ID_BYTES_MAX:
+        return request_id  # the node refuses it
+    key = blake2b(owner.encode(errors="surrogatepass")).digest()
+    return blake2b(request_id[:-2], digest_size=16, key=key).digest() + request_id[-2:]
 
 
 def _plain(name: str) -> str:

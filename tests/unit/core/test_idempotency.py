@@ -30,6 +30,22 @@ def test_a_duplicate_request_after_a_release_changes_nothing(
     assert registry.names() == set()
 
 
+@pytest.mark.parametrize("count", (1, SCAN_MIN))
+def test_a_request_id_is_used_up_only_in_its_namespace(
+    registry: RegistryDriver, count: int
+) -> None:
+    """Otherwise a caller with rights for `post` could block the sign-ups whose ids it guesses."""
+    posts, users = ([f"{space}:{number}" for number in range(count)] for space in ("post", "user"))
+    registry.decide(register_each("other", *posts))
+    registry.decide(register_each("r", *posts))  # refused, and so remembered
+    assert {each.verdict.name for each in registry.decide(register_each("r", *users))} == {
+        "GRANTED"
+    }
+    assert verdict(registry, release("s", "post:free")) == "NAME_NOT_FOUND"
+    assert verdict(registry, release("s", "user:free")) == "NAME_NOT_FOUND"
+    assert verdict(registry, release("s", "user:other")) == "REQUEST_ID_REUSED"
+
+
 def verdict(registry: RegistryDriver, command: Command) -> str:
     return registry.decide(command)[0].verdict.name
 

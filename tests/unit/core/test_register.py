@@ -82,6 +82,6 @@ def test_an_unreadable_stored_value_stops_the_node(registry: RegistryDriver, dam
     with pytest.raises(InvariantViolation, match="record"):
         registry.decide(register("r2", "user:a"))
 
-    registry.state.content[b"or1"] = damage
+    registry.state.content[b"or1:user"] = damage
     with pytest.raises(InvariantViolation, match="remembered outcome"):
         registry.decide(register("r1", "user:b"))

@@ -507,3 +507,23 @@ async def test_a_policy_shows_existing_names_only_to_callers_that_may_list(node:
     busy: Any = SimpleNamespace(get_namespace=AsyncMock(return_value=pending))
     asked = namespaces_pb2.GetNamespaceRequest(name="user")
     assert not (await guarded(busy, "policy").get_namespace(asked, 5)).namespace.pending_through
+
+
+async def test_callers_that_are_bound_to_owners_have_their_own_request_ids(node: Node) -> None:
+    """They share a namespace. A retry is still recognized, also with a new token or in columns."""
+
+    def ann() -> Any:
+        return guarded(node, "*", owner="ann")
+
+    for request_id in (b"1", b"1\0\0"):
+        request = pb.ReleaseRequest(name="user:x", owner="eve", request_id=request_id)
+        with pytest.raises(NameNotFound):
+            await guarded(node, "*", owner="eve").release(request, 5)
+    single = pb.RegisterRequest(name="user:a", owner="ann", request_id=b"1")
+    batch = pb.RegisterManyRequest(names=["user:b"], owner="ann", request_id=b"1")
+    for _ in range(2):
+        assert (await ann().register(single, 5)).registered
+        assert (await ann().register_many(batch, 5)).results[0].registered
+    again = register([Wanted("user:a", b"1", "ann"), Wanted("user:b", b"1\0\0", "ann")])
+    response = await ann().register_columns([7, 8], again, 5)
+    assert all(each.register.registered for each in response.answers)
