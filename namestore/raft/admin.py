@@ -59,7 +59,10 @@ _log = get_logger(__name__)
 
 
 class Transfer(Value, frozen=True, tag=1):
-    """Transfers leadership to a member; an empty id selects the most caught-up one."""
+    """Transfers leadership to a member; an empty id selects the most caught-up one.
+
+    It replaces a transfer in progress, so a transfer to the leader itself cancels that one.
+    """
 
     node_id: str = ""
 
@@ -281,18 +284,31 @@ class Admin:
     def _transfer(self, node_id: str, deadline: float, done: AdminDone) -> None:
         raft = self._raft
         target = node_id or self._most_caught_up()
-        if target == raft.node_id:
-            done(raft.node_id)
-        elif target is None:
+        if target is None:
             done(NoLeader("no other voting member is connected; retry later"))
         elif target not in raft.membership.voters:
             done(InvalidRequest(f"{target} is not a voting member", field="node_id"))
-        elif raft.is_leaving and raft.transfer_to != target:
+        elif raft.transfer_to != target and not raft.cancel_transfer():
             done(ChangeUnderWay(f"a transfer of leadership to {raft.transfer_to} is in progress"))
+        elif target == raft.node_id:
+            self._confirm_leadership(deadline, done)
         else:
             self._transfers.append((deadline, raft.term, done))
             if raft.transfer_to != target:
                 raft.begin_transfer(target, deadline)
+
+    def _confirm_leadership(self, deadline: float, done: AdminDone) -> None:
+        """Answers that this node leads, after a ReadIndex round: it may have been deposed."""
+        raft = self._raft
+
+        def confirmed(error: NamestoreError | None) -> None:
+            if error is None and not raft.is_leader:
+                error = NoLeader(f"node {raft.node_id} is no longer the leader; retry")
+            done(error or raft.node_id)
+
+        refused = self._reads.put(Read(deadline, confirmed))
+        if refused is not None:
+            done(refused)
 
     def _most_caught_up(self) -> str | None:
         """Chooses randomly between equals, or two faulty nodes could transfer to each other."""
@@ -312,7 +328,7 @@ class Admin:
             if raft.term > term and raft.leader_id is not None:
                 done(raft.leader_id)
             elif now >= deadline or (raft.is_leader and raft.transfer_to is None):
-                done(OutcomeUnknown("the transfer did not finish in time; check the status"))
+                done(OutcomeUnknown("the transfer timed out or was cancelled; check the status"))
             else:
                 continue
             self._transfers.remove(waiting)
@@ -376,10 +392,11 @@ class Admin:
             self._begin_change(request, remaining, deadline, done)
 
     def _keeps_up(self, peer: str) -> bool:
-        """Whether a peer answers and has caught up with the log."""
+        """Whether a peer is connected, answers, and has caught up with the log."""
         progress = self._raft.progress.get(peer)
         return (
             progress is not None
+            and self._raft.connections.is_connected(peer)
             and self._clock() - progress.answered_at < self._timing.election_max
             and self._raft.lag(peer) <= CAUGHT_UP_ENTRIES
         )

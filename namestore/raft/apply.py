@@ -59,6 +59,7 @@ class Applier:
         changed: Called at most once per turn, after the state has changed; None for no listener.
         applied_index: The index of the last applied entry.
         applied_bytes: The size of all entries that this process has applied.
+        applied_s: The time that it has spent on executing them, in seconds.
     """
 
     def __init__(
@@ -75,6 +76,7 @@ class Applier:
         self.changed: Changed | None = None
         self.applied_index = state.meta.applied_index
         self.applied_bytes = 0
+        self.applied_s = 0.0
         self._notified_revision = state.meta.revision
         self._decided: _Decided | None = None
         # The node had applied everything known to be committed at `_caught_up_at`. The next goal is
@@ -167,8 +169,10 @@ class Applier:
         meta = self._state.meta
         if decided is not None and decided[:2] == ((entry.index, entry.term), meta):
             return decided.applied
-        commands = decode_entry(entry.command[1:])
-        return apply_entry(self._state, meta, entry.index, entry.term, commands)
+        began, commands = self._clock(), decode_entry(entry.command[1:])
+        applied = apply_entry(self._state, meta, entry.index, entry.term, commands)
+        self.applied_s += self._clock() - began
+        return applied
 
     def decide_ahead(self) -> None:
         """Executes this leader's next entry while waiting for a majority to sync it."""

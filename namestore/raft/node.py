@@ -341,6 +341,7 @@ class RaftNode(pysyncobj.SyncObj):
         self.connections.disconnected(node.id)
         self.raft.peer_disconnected(node.id)
         self.arrivals.peer_disconnected(node.id)
+        self.snapshots.peer_disconnected(node.id)
 
     def _leadership_changed(self) -> None:
         if self.raft.is_leader:
@@ -394,7 +395,8 @@ class RaftNode(pysyncobj.SyncObj):
         self._send()
         if chores:
             self.apply.note_progress(now)
-            self.compaction.advance(now, self.apply.applied_index, self.apply.applied_bytes)
+            apply = self.apply
+            self.compaction.advance(now, apply.applied_index, apply.applied_bytes, apply.applied_s)
             self.removed = raft.is_removed(self.apply.applied_index)
         if raft.is_leader and raft.commit_index < raft.log.last_index and not self._has_work():
             self.apply.decide_ahead()

@@ -523,6 +523,12 @@ class Raft:
         self._end_transfer()
         self.transfer_to, self._transfer_until = node_id, deadline
 
+    def cancel_transfer(self) -> bool:
+        """Ends a transfer in progress. Returns False if its target may already be a candidate."""
+        if not self._transfer_told:
+            self._end_transfer()
+        return self.transfer_to is None
+
     def _end_transfer(self) -> None:
         self.transfer_to = None
         self.is_leaving = self._transfer_told = False
@@ -535,12 +541,12 @@ class Raft:
             self.is_leaving = True
             patience = self.now + self.settings.timing.election_max
             self._transfer_until = min(self._transfer_until, patience)
-        if self.lag(target) == 0:
+        if self.lag(target) == 0 and self.connections.is_connected(target):
             self._transfer_told = True
             self.send_after_sync(target, TimeoutNow(term=self.term))
 
     def _on_timeout_now(self, peer: str, message: TimeoutNow) -> None:
-        if message.term == self.term and peer == self.leader_id:
+        if message.term == self.term and peer == self.leader_id and self.is_voter:
             self._start_election(transfer=True)
 
     # -- the leader (paper, 5.3 and 5.4.2) -----------------------------------------------------

@@ -52,6 +52,8 @@ class Bounds:
         apply_bytes: The size of the entries applied before the node serves the network again.
         log_entries: The number of applied entries between two compactions of the log.
         log_bytes: The size of the applied commands between two compactions of the log.
+        replay_s: The time spent on executing entries, in seconds, after which the state is flushed.
+            A restart repeats the entries since the last flush.
         chunk_bytes: The size of a piece of a snapshot in one message.
     """
 
@@ -66,6 +68,7 @@ class Bounds:
     apply_bytes: int = 4 * 1024 * 1024
     log_entries: int = 100_000
     log_bytes: int = 64 * 1024 * 1024
+    replay_s: float = 2.0
     chunk_bytes: int = 512 * 1024
 
 

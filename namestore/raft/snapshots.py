@@ -33,8 +33,11 @@ from namestore.storage.interfaces import Checkpoint, CheckpointFile
 _MARKS_SHARE, _UNMARKED_S_MAX = 0.1, 5.0
 # The leader releases a checkpoint that no follower has used for this long.
 _OFFER_IDLE_S = 30.0
-# The leader offers no snapshot for this long to a follower that repeatedly reports damaged files.
-_DAMAGED_PAUSE_S = 600.0
+# A follower may verify a snapshot for as long as reading it at this rate takes, plus the idle time.
+_VERIFY_BYTES_PER_S_MIN = 4 * 1024 * 1024
+# The leader offers no snapshot for this long to a follower that repeatedly reports damaged files,
+# or that hangs while it verifies them.
+_PAUSE_S = 600.0
 # The files that an earlier process fetched are kept for this long, in case they are offered again.
 _LEFT_OVER_S = 60.0
 # The initial time to wait for a piece before it is requested again.
@@ -59,6 +62,8 @@ class LogCompaction:
         marks = self._log.first_index - 1, applied - bounds.log_entries, min(applied, far_back)
         self._mark = max(marks)
         self._flushing = False
+        # The durable index when it last changed, and the time spent on applying entries by then.
+        self._durable_at = self._state.durable_index, 0.0
         self._mark_log_at = 0.0
         self._seen_applied, self._tidy_at = 0, math.inf
 
@@ -66,15 +71,17 @@ class LogCompaction:
         """Continues after a snapshot has replaced the state and the log."""
         self._mark = index
 
-    def advance(self, now: float, applied_index: int, applied_bytes: int) -> None:
-        """Compacts the log, marks it, and tidies the state, if due.
+    def advance(self, now: float, applied_index: int, applied_bytes: int, applied_s: float) -> None:
+        """Compacts and marks the log, and flushes and tidies the state, if due.
 
         Args:
             now: The time in monotonic seconds.
             applied_index: The index of the last applied entry.
             applied_bytes: The size of all entries that this process has applied.
+            applied_s: The time that this process has spent on executing them, in seconds.
         """
         self._shorten_log(applied_index, applied_bytes)
+        self._limit_replay(applied_s)
         self._mark_log(now)
         self._tidy_state(now, applied_index)
 
@@ -104,6 +111,19 @@ class LogCompaction:
 
         self._settings.seams.background(self._state.flush, flushed)
 
+    def _limit_replay(self, applied_s: float) -> None:
+        """Flushes the state once a restart would have to repeat too much work.
+
+        The state store only sees the size of the changes. But an entry can take long and change
+        nothing, such as a retried batch.
+        """
+        durable_index, since_s = self._durable_at
+        if durable_index != self._state.durable_index:
+            self._durable_at = self._state.durable_index, applied_s
+        elif applied_s - since_s >= self._settings.bounds.replay_s and not self._flushing:
+            self._durable_at = durable_index, applied_s
+            self._settings.seams.background(self._state.flush, _raise_error)
+
     def _mark_log(self, now: float) -> None:
         """Records on disk how far the log is synced; once per heartbeat if the disk is fast."""
         if now >= self._mark_log_at:
@@ -120,6 +140,11 @@ class LogCompaction:
         elif now >= self._tidy_at:
             self._tidy_at = math.inf
             self._settings.seams.background(self._state.tidy, _tidied)
+
+
+def _raise_error(result: object) -> None:
+    if isinstance(result, Exception):
+        raise result
 
 
 def _tidied(error: Exception | None) -> None:
@@ -139,6 +164,13 @@ class _Offer:
         self.told_at: dict[str, float] = {}
         # The followers that found it damaged. The damage may be here, so they need a new one.
         self.refused_by: set[str] = set()
+        # The followers that verify it, with the time at which they first said so.
+        self.verifying_since: dict[str, float] = {}
+
+    @property
+    def verify_s_max(self) -> float:
+        """The time after which a follower that still verifies the files counts as hanging."""
+        return _OFFER_IDLE_S + sum(file.size for file in self.files or ()) / _VERIFY_BYTES_PER_S_MIN
 
 
 class SnapshotSender:
@@ -153,11 +185,14 @@ class SnapshotSender:
         self._preparing = False
         # The followers that reported damaged files, with the time until which they get no offer.
         self._complained: dict[str, float] = {}
+        # Likewise, the followers that hang while they verify files.
+        self._hanging: dict[str, float] = {}
 
     def advance(self, now: float) -> None:
         """Creates a checkpoint when a follower needs one, and releases it when it is idle."""
         raft, offer = self._raft, self._offer
-        paused = [peer for peer, until in self._complained.items() if now < until]
+        pauses = *self._complained.items(), *self._hanging.items()
+        paused = [peer for peer, until in pauses if now < until]
         if paused and not raft.quorum_answers(without=paused):
             paused = []  # nothing commits without them
         wanting = sorted(
@@ -184,8 +219,13 @@ class SnapshotSender:
                     raft.send(peer, self._message(offer))
 
     def leadership_changed(self) -> None:
-        """Forgets the followers that reported damaged files to this node as leader."""
+        """Forgets the faults that this node has seen in its followers."""
         self._complained.clear()
+        self._hanging.clear()
+
+    def peer_disconnected(self, peer: str) -> None:
+        """Gives a hanging follower another chance, because it may have been restarted."""
+        self._hanging.pop(peer, None)
 
     def withdraw(self) -> None:
         """Releases the checkpoint, if there is one."""
@@ -244,6 +284,7 @@ class SnapshotSender:
         if file >= len(files) or offset >= files[file].size:
             return
         offer.used_at = offer.told_at[peer] = self._clock()
+        offer.verifying_since.pop(peer, None)
         length = min(message.length, self._settings.bounds.chunk_bytes)
         data = offer.checkpoint.read(file, offset, length)
         chunk = SnapshotChunk(
@@ -267,9 +308,23 @@ class SnapshotSender:
             if message.last_index > raft.log.last_index:
                 raise InvariantViolation(f"{peer} has more committed entries than its leader")
             self._complained.pop(peer, None)
+            self._hanging.pop(peer, None)
             progress.installed(message.last_index)
         elif self._offer is not None:
-            self._offer.used_at = self._clock()
+            self._keep_for_verifier(self._offer, peer)
+
+    def _keep_for_verifier(self, offer: _Offer, peer: str) -> None:
+        """Keeps the log after the checkpoint for a verifying follower, for a limited time.
+
+        Otherwise a follower whose disk hangs would stop the compaction of the log, and keep other
+        followers from getting a new checkpoint.
+        """
+        now = self._clock()
+        if now - offer.verifying_since.setdefault(peer, now) < offer.verify_s_max:
+            offer.used_at = now
+        elif now >= self._hanging.get(peer, now):
+            self._hanging[peer] = now + _PAUSE_S
+            _log.warning("snapshot.offer.paused", peer=peer, reason="its disk may hang")
 
     def on_damaged(self, peer: str, message: SnapshotDamaged) -> None:
         """Handles a follower's report that the checksums of its files do not match.
@@ -285,7 +340,7 @@ class SnapshotSender:
             return
         if peer in self._complained:
             offer.refused_by.add(peer)
-            self._complained[peer] = self._clock() + _DAMAGED_PAUSE_S
+            self._complained[peer] = self._clock() + _PAUSE_S
             _log.warning("snapshot.offer.refused", peer=peer, reason="its disk may be faulty")
         else:
             self._complained[peer] = 0.0

@@ -2,7 +2,8 @@
 
 Links are first in, first out, as TCP connections are. A message travels when the test delivers it;
 a cut link loses what is in it and both ends are told; a crashed node loses what was not durable. No
-node stands for election unless told.
+node stands for election unless told, except during `Cluster.run`. After every turn, the cluster
+checks that no term has two leaders and that no committed entry has changed.
 """
 
 from __future__ import annotations
@@ -22,14 +23,16 @@ from namestore.core.commands import encode_command
 from namestore.core.keys import name_key
 from namestore.core.values import Decision, Verdict, decode_record
 from namestore.errors import NamestoreError
-from namestore.raft.admin import AdminRequest
+from namestore.raft.admin import Add, AdminRequest
 from namestore.raft.membership import Member, Membership
 from namestore.raft.messages import Hello, encode
 from namestore.raft.node import RaftNode, greeting
 from namestore.raft.proposals import Proposal
+from namestore.raft.raft import Raft
 from namestore.raft.read_index import Read
 from namestore.raft.settings import THIS_RELEASE, Bounds, Formats, Identity, Seams, Settings, Timing
 from namestore.storage.data_dir import reconcile
+from namestore.storage.interfaces import LogEntry
 from tests.support.memory_stores import MemoryDisk, MemoryIncoming, MemoryLog, MemoryState
 from tests.support.messages import decode
 from tests.support.registry_driver import register
@@ -138,6 +141,7 @@ class Cluster:
         now: Seconds on everybody's clock.
         refused: Who finds that nobody listens where the other one was.
         formats: Of the release on a node, by node.
+        hanging: The nodes whose worker thread finishes no job.
     """
 
     def __init__(self, nodes: str, bounds: Bounds | None = None, members: str = "") -> None:
@@ -156,7 +160,10 @@ class Cluster:
         self.greetings: dict[tuple[str, str], Hello] = {}
         self.refused: set[tuple[str, str]] = set()
         self.formats: dict[str, Formats] = {}
-        self.hold_jobs = False
+        self.hanging: set[str] = set()
+        self._timers_run = False
+        self._leaders: dict[int, str] = {}
+        self._committed: dict[int, LogEntry] = {}
         self.skew_ms: dict[str, int] = {}
         self._lives = self._requests = self._wipes = 0
         for node in self.nodes:
@@ -224,15 +231,27 @@ class Cluster:
         self.turn(node)
 
     def turn(self, node: str, campaign: bool = False) -> None:
-        if not self.hold_jobs:
+        if node not in self.hanging:
             jobs, self.jobs[node] = self.jobs[node], []
             for job in jobs:
                 job()
         engine = self.engines[node]
-        engine.raft._election_deadline = -math.inf if campaign else math.inf
+        if campaign or not self._timers_run:
+            engine.raft._election_deadline = -math.inf if campaign else math.inf
         # Turns follow each other in no time here, and each does everything.
         engine._chores_at = -math.inf
         engine.doTick(0.0)
+        self._check(engine.raft, self.disks[node].log)
+
+    def _check(self, raft: Raft, log: MemoryLog) -> None:
+        if raft.is_leader:
+            assert self._leaders.setdefault(raft.term, raft.node_id) == raft.node_id
+        # Entries with the same index and term imply equal logs before them (paper, 5.3).
+        if entry := log.peek(raft.commit_index):
+            assert self._committed.setdefault(entry.index, entry) == entry
+
+    def raft(self, node: str) -> Raft:
+        return self.engines[node].raft
 
     def write(self, node: str, name: str, owner: str, fails: bool = False) -> Answer:
         self._requests += 1
@@ -387,6 +406,35 @@ class Cluster:
             self._connect_all()  # who was refused may be wanted now
             self._step(among)
 
+    def run(self, seconds: float, among: str = "") -> None:
+        """Like `settle`, but the nodes' own timers start elections."""
+        self._timers_run = True
+        for node in self.running:
+            self.raft(node)._reset_election_deadline()
+        end = self.now + seconds
+        while self.now < end:
+            self.now += 0.05
+            self._connect_all()
+            for _ in range(3):
+                self._step(among)
+        self._timers_run = False
+
+    def until(self, condition: Callable[[], object], among: str = "") -> None:
+        """Delivers messages and runs turns, one at a time, until the condition holds."""
+        nodes = set(among or self.nodes)
+        for _ in range(400):
+            for source, target in sorted(self.links):
+                while {source, target} <= nodes and self.deliver(source, target, 1):
+                    if condition():
+                        return
+            self.now += 0.02
+            self._connect_all()
+            for node in sorted(self.running & nodes):
+                self.turn(node)
+                if condition():
+                    return
+        raise AssertionError("the condition never holds")
+
     def _step(self, among: str) -> bool:
         members, moved = set(among or self.nodes), False
         for source, target in sorted(self.links):
@@ -429,14 +477,54 @@ class Cluster:
         self.flush(among)
         assert self.leads(node), f"{node} was not elected"
 
+    def win(self, node: str, voters: str) -> None:
+        """Makes the node win an election by these votes. Its first messages stay in flight."""
+        for _ in range(4):
+            self.pass_time(ELECTION_S)
+            for each in node + voters:
+                self.turn(each)
+            for peer in voters:
+                self.take(node, peer)
+                self.take(peer, node)
+            self.turn(node, campaign=True)
+            for peer in 2 * voters:
+                self.talk(node, peer)
+                if self.leads(node):
+                    return
+        raise AssertionError(f"{node} was not elected")
+
+    def fill(self, node: str, count: int, among: str = "", prefix: str = "n:f") -> None:
+        """Registers numbered names for the owner u, each in its own entry."""
+        for number in range(count):
+            self.write(node, f"{prefix}{number}", "u")
+            self.settle(among, seconds=0.1)
+        self.settle(among, seconds=0.4)
+
+    def grants_names(self, after_s: float = 6.0) -> bool:
+        """Lets the cluster run by itself, and returns whether it then grants a name."""
+        self.run(after_s)
+        leaders = [node for node in self.running if self.leads(node)]
+        if not leaders:
+            return False
+        newest = max(leaders, key=lambda node: self.raft(node).term)
+        answer = self.write(newest, f"n:probe{self._requests}", "u")
+        self.run(1.0)
+        return answer.granted
+
     def first_leader(self, node: str) -> None:
         """As `elect`, and everybody has heard of it."""
         self.elect(node)
         self.settle()
 
 
-def led_by_a(nodes: str = "abc", bounds: Bounds | None = None) -> Cluster:
-    """a leads, and everybody has heard of it."""
-    cluster = Cluster(nodes, bounds)
-    cluster.first_leader("a")
+def led_by_a(nodes: str = "abc", bounds: Bounds | None = None, members: str = "") -> Cluster:
+    """Returns a cluster in which all members know that a leads."""
+    cluster = Cluster(nodes, bounds, members)
+    cluster.elect("a", members)
+    cluster.settle()
     return cluster
+
+
+def add(node: str) -> Add:
+    """Returns the request to add a node of a `Cluster`."""
+    return Add(node, f"{node}:1", f"{node}:2")

@@ -23,9 +23,9 @@ def test_a_kill_around_a_compaction_loses_nothing(turns: int) -> None:
     for number in range(20):
         answers[f"n:{number}"] = cluster.write("a", f"n:{number}", "u")
         cluster.turn("a")
-    cluster.hold_jobs = True  # the flush is under way for that many turns
+    cluster.hanging = set(cluster.nodes)  # the flush is under way for that many turns
     for _ in range(turns):
-        cluster.hold_jobs = turns % 2 == 0
+        cluster.hanging = set() if turns % 2 else set(cluster.nodes)
         cluster.turn("a")
     log = cluster.disks["a"].log
     assert log.first_index > 1

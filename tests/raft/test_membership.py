@@ -12,7 +12,7 @@ from namestore.errors import ChangeUnderWay, NoLeader, NoQuorum, OutcomeUnknown
 from namestore.raft.admin import Add, Remove
 from namestore.raft.membership import Member, Membership
 from namestore.raft.settings import Bounds
-from tests.raft.cluster import Cluster, led_by_a
+from tests.raft.cluster import Cluster, add, led_by_a
 from tests.support.memory_files import Killed
 from tests.support.messages import decode
 
@@ -354,3 +354,89 @@ def test_a_second_change_is_refused_while_the_first_is_under_way() -> None:
     cluster.order("a", Remove("d"))
     heard = cluster.order("a", Remove("c"))
     assert isinstance(heard[-1], ChangeUnderWay)
+
+
+def test_a_promoted_learner_votes_before_it_learns_of_its_promotion() -> None:
+    cluster = led_by_a("abc", members="ab")
+    cluster.order("a", add("c"))
+    cluster.until(lambda: "c" in cluster.raft("a").membership.voters)
+    cluster.settle("ab", seconds=0.5)
+    cluster.crash("a")
+    assert not cluster.raft("c").is_voter
+    assert cluster.grants_names()
+
+
+def test_a_leader_changes_no_members_before_its_first_commit() -> None:
+    """Otherwise two changes of different terms could commit with disjoint majorities."""
+    cluster = led_by_a("abcd")
+    cluster.crash("a")
+    cluster.win("b", "cd")
+    cluster.order("b", Remove("a"))
+    cluster.turn("b")
+    assert cluster.raft("b").membership.voters == set("abcd")
+
+
+def test_a_leader_that_is_cut_off_cannot_remove_all_other_members() -> None:
+    cluster = led_by_a("abcde")
+    cluster.isolate("a")
+    for node in "bcde":
+        cluster.order("a", Remove(node), timeout=0.1)
+        cluster.settle("a", seconds=0.2)
+    answer = cluster.write("a", "n:x", "ann")
+    cluster.run(3, "a")
+    assert not answer.granted
+    assert len(cluster.raft("a").membership.voters) >= 4
+
+
+def test_truncating_the_log_undoes_a_membership_change() -> None:
+    cluster = led_by_a()
+    cluster.isolate("a")
+    cluster.order("a", Remove("c"))
+    cluster.turn("a")
+    assert cluster.raft("a").membership.voters == set("ab")
+    cluster.win("b", "c")
+    cluster.rejoin("a")
+    cluster.settle()
+    cluster.crash("b")
+    assert cluster.raft("a").membership.voters == set("abc")
+    assert cluster.grants_names()
+
+
+def test_an_uncommitted_membership_survives_a_restart() -> None:
+    cluster = led_by_a("ab")
+    cluster.order("a", Remove("b"))
+    cluster.turn("a")
+    cluster.crash("a", "b")
+    cluster.restart("a")
+    assert cluster.grants_names()
+
+
+def test_a_removal_commits_entries_that_waited_for_the_removed_node() -> None:
+    cluster = led_by_a("ab")
+    answer = cluster.write("a", "n:x", "u")
+    cluster.turn("a")
+    cluster.order("a", Remove("b"))
+    cluster.settle("a", seconds=0.3)
+    assert answer.granted
+
+
+def test_a_removed_node_does_not_depose_the_leader() -> None:
+    """See the thesis, section 4.2.3."""
+    cluster = led_by_a("abcd")
+    cluster.isolate("d")
+    cluster.order("a", Remove("d"))
+    cluster.run(12)
+    term = cluster.raft("a").term
+    cluster.rejoin("d")
+    assert cluster.grants_names()
+    assert cluster.raft("a").term == term
+    assert cluster.engines["d"].removed
+
+
+def test_a_removal_is_refused_if_the_remaining_voters_are_disconnected() -> None:
+    """b answered a moment ago, but its connection has closed since."""
+    cluster = led_by_a()
+    cluster.crash("b")
+    cluster.turn("a")
+    heard = cluster.order("a", Remove("c"))
+    assert [type(answer) for answer in heard] == [NoQuorum]

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
-from namestore.raft.messages import AppendEntries, encode
-from tests.raft.cluster import UNJOINED, Cluster, led_by_a
+from namestore.errors import NoLeader
+from namestore.raft.messages import ReadResult
+from tests.raft.cluster import UNJOINED, add, led_by_a
+from tests.support.messages import decode
 
 
 def test_a_leader_that_is_cut_off_answers_no_read() -> None:
@@ -47,36 +48,111 @@ def test_a_read_at_any_node_sees_all_acknowledged_writes(reader: str) -> None:
 
 
 def test_a_late_message_of_a_leaders_earlier_process_confirms_no_read() -> None:
-    """Rounds begin anew with each process. What a sent before it was restarted reaches b after
-    that; b's answer counted for as many rounds of the new process, without b."""
+    """Read rounds start at 0 in each process, so the answer to an old heartbeat has a high round.
+
+    The clock is set back at the end: a was paused, and has not noticed a timeout.
+    """
     cluster = led_by_a()
     for _ in range(5):
         cluster.read("a")
+        cluster.turn("a")
         cluster.flush()
-    late = encode(replace(_append(cluster, "a"), read_round=1000))
+    cluster.pass_time()
+    cluster.turn("a")
+    late = cluster.take("a", "b")
     cluster.crash("a")
     cluster.restart("a")
     cluster.elect("a")
-    cluster.hear("b", "a", late)
+    cluster.settle()
+    cluster.put("a", "b", late)
     cluster.flush()
-    cluster.cut("a", "b", "c")
-    cluster.elect("b", among="bc")
-    cluster.write("b", "n:alice", "bob")
-    cluster.settle("bc")
-    answer = cluster.read("a")
-    for _ in range(3):
-        cluster.turn("a")
-    assert answer.heard == []
+    frozen = cluster.now
+    cluster.isolate("a")
+    cluster.win("b", "c")
+    cluster.grant("b", "n:x", "bob", "bc")
+    cluster.now = frozen
+    read = cluster.read("a")
+    cluster.turn("a")
+    cluster.turn("a")
+    assert cluster.leads("a")
+    assert not read.heard
 
 
-def _append(cluster: Cluster, leader: str) -> AppendEntries:
-    """A heartbeat of that leader, as it stands."""
-    log = cluster.disks[leader].log
-    return AppendEntries(
-        term=log.term,
-        prev_index=log.last_index,
-        prev_term=log.last_term,
-        commit_index=log.last_index,
-        read_round=0,
-        entries=[],
-    )
+def test_a_repeated_request_and_late_answers_confirm_no_later_read() -> None:
+    cluster = led_by_a()
+    cluster.read("b")
+    cluster.turn("b")
+    request = cluster.in_flight("b", "a")
+    cluster.deliver("b", "a")
+    for peer in "bc":
+        cluster.deliver("a", peer)
+    acks = {peer: cluster.take(peer, "a") for peer in "bc"}
+    cluster.put("b", "a", acks["b"])
+    cluster.deliver("b", "a")
+    frozen = cluster.now
+    cluster.win("b", "c")
+    cluster.grant("b", "n:x", "bob", "bc")
+    later, cluster.now = cluster.now, frozen  # a was paused: its clock shows no timeout yet
+    for peer in "bc":
+        cluster.take(peer, "a")
+    read = cluster.read("a")
+    cluster.turn("a")
+    for peer in "bc":
+        cluster.put(peer, "a", request * (peer == "b") + acks[peer])
+        cluster.deliver(peer, "a")
+    assert cluster.leads("a")
+    assert not read.heard
+    cluster.now = later
+    cluster.settle()
+    assert read.granted
+    assert cluster.owner("a", "n:x") == "bob"
+
+
+def test_a_learner_confirms_no_read_and_commits_nothing() -> None:
+    cluster = led_by_a("abcd", members="abc")
+    cluster.order("a", add("d"), timeout=0.5)
+    cluster.settle("abc")
+    cluster.settle()
+    assert "d" not in cluster.raft("a").membership.voters
+    assert cluster.raft("d").log.last_index
+    read, write = cluster.read("a"), cluster.write("a", "n:x", "u")
+    cluster.settle("ad", seconds=1)
+    assert not read.heard
+    assert not write.heard
+
+
+def test_a_read_after_an_election_sees_the_names_of_the_previous_leader() -> None:
+    cluster = led_by_a()
+    answer = cluster.write("a", "n:x", "ann")
+    cluster.turn("a")
+    cluster.talk("a", "b")
+    cluster.crash("a")
+    assert answer.granted
+    cluster.win("b", "c")
+    assert cluster.owner("b", "n:x") is None
+    reads = {node: cluster.read(node) for node in "bc"}
+    for node in "bc":
+        if not reads[node].heard:
+            cluster.until(lambda node=node: reads[node].heard)
+        assert cluster.owner(node, "n:x") == "ann"
+
+
+def test_a_read_index_commits_only_verified_entries() -> None:
+    """The former leader has an uncommitted entry below the index that the new leader sends."""
+    cluster = led_by_a()
+    cluster.isolate("a")
+    cluster.write("a", "n:x", "ann")
+    cluster.turn("a")
+    cluster.win("b", "c")
+    cluster.grant("b", "n:x", "bob", "bc")
+    cluster.rejoin("a")
+    cluster.turn("a")
+    cluster.raft("a").follow("b", cluster.raft("b").term)
+    cluster.engines["a"].proposals.fail_all(NoLeader(""))
+    cluster.read("a")
+    cluster.turn("a")
+    cluster.deliver("a", "b")
+    cluster.flush("bc")
+    cluster.put("b", "a", [m for m in cluster.take("b", "a") if isinstance(decode(m), ReadResult)])
+    assert cluster.deliver("b", "a") == 1
+    assert cluster.owner("a", "n:x") is None
