@@ -39,6 +39,7 @@ from namestore.engine import (
     BarrierDone,
     Changed,
     EngineStatus,
+    MemberInfo,
     ProposalDone,
     Step,
 )
@@ -266,6 +267,7 @@ class _MemoryEngine:
             meta=meta,
             commit_index=meta.applied_index,
             applied_index=meta.applied_index,
+            members=(MemberInfo(_NODE_ID, "127.0.0.1:0", "127.0.0.1:0", voter=True),),
         )
 
     def stop(self, timeout: float) -> None:
