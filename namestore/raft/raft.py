@@ -988,10 +988,8 @@ class Raft:
 
         Followers do this too, because the node may not know the leader or its present address.
         """
-        agreed, term = (
-            self.memberships.agreed(self.commit_index),
-            self.log.term_at(self.commit_index),
-        )
+        agreed = self.memberships.agreed(self.commit_index)
+        term = self.log.term_at(self.commit_index)
         if agreed and term and peer in agreed[1].removed and self._hears_leader():
             self.connections.answer(peer)
             self.send(peer, Removed(commit_term=term, commit_index=self.commit_index))
