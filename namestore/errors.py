@@ -69,7 +69,7 @@ class InvalidRequest(NamestoreError):
 
 
 class InvalidName(InvalidRequest):
-    """The name is invalid in every namespace."""
+    """The name is invalid in every namespace or, for a slug or a reservation, under the policy."""
 
     REASON = "INVALID_NAME"
 

@@ -9,7 +9,7 @@ changed after the rows were read.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
@@ -111,6 +111,8 @@ def reconcile(
     as_of: datetime | None = None,
     fix: bool = False,
     release: bool = False,
+    databases: Collection[str] | None = None,
+    shared: bool = False,
 ) -> Report:
     """Compares rows with a namespace of the registry. It holds both in memory.
 
@@ -127,8 +129,12 @@ def reconcile(
             is iterated. Never pass a list without `as_of`: newer names would seem to have no row.
         fix: Register the missing names.
         release: Release the names without a row, and hand names with a wrong owner over to the
-            owner of the row. Use this only if `rows` has the rows of *all* databases that share the
-            namespace. Otherwise, two rows can get the same name.
+            owner of the row. Without `databases`, use this only if `rows` has the rows of *all*
+            databases that share the namespace. Otherwise, two rows can get the same name.
+        databases: The databases that `rows` come from, by the names in their claims. Names that
+            other databases claimed need no row, and only names that these claimed are released or
+            handed over. None: the rows are those of all databases.
+        shared: With `databases`: imported names, which no database claimed, need no row either.
 
     Raises:
         InvalidRequest: `release` was set, but no row matches the registry. Nothing was changed.
@@ -139,6 +145,8 @@ def reconcile(
         records = {record.name: record for record in export}
     comparison = _Comparison(names, records, as_of)
     report = comparison.run(_Row(prefix + label, owner) for label, owner in rows)
+    if databases is not None:
+        _leave_to_others(report, databases, shared=shared)
     if release and records and not report.matching:
         raise InvalidRequest(
             f"no row matches a name in {prefix} and its owner, so all names would be released or "
@@ -232,7 +240,7 @@ class _Comparison:
     def _note(self, difference: Difference) -> None:
         """Adds a difference for a name that is held, unless the rows are too old to judge it."""
         record = difference.record
-        if record and (record.expire_time or self._has_changed_since(record)):
+        if record and (record.pending or record.expire_time or self._has_changed_since(record)):
             self._report.skipped += 1
         else:
             self._report.differences.append(difference)
@@ -257,13 +265,27 @@ class _Comparison:
         return any(each.to_time is None or each.to_time >= self._as_of for each in holdings[-1:])
 
 
+def _leave_to_others(report: Report, databases: Collection[str], *, shared: bool) -> None:
+    """Drops or protects the differences whose names may have a row in another database."""
+    kept = []
+    for difference in report.differences:
+        record = difference.record
+        if record is not None and record.database not in databases:
+            if difference.kind is Kind.WITHOUT_ROW and (record.database or shared):
+                continue
+            where = f"The database {record.database}" if record.database else "Another database"
+            difference.problem = difference.problem or f"{where} may have a row with this name."
+        kept.append(difference)
+    report.differences = kept
+
+
 # -- repairing ------------------------------------------------------------------------------------
 
 
 def _take_away(names: NameStore, difference: Difference) -> None:
     """Releases or hands over a name, unless it was registered again since the export."""
     record = difference.record
-    if record is None or difference.kind is Kind.DUPLICATE:
+    if record is None or difference.problem:
         return
     fence = record.create_revision
     try:

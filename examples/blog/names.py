@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
-from itertools import count
 from typing import Any, Protocol
 
 from namestore.client.slugs import slug_candidates
@@ -69,13 +68,7 @@ async def register(
 
 def candidate_slugs(slug: str | None, request_id: bytes) -> Iterator[str]:
     """The slugs to try, in order: only one if the author chose it and it is not like a SHA."""
-    numbers = count()
-    return slug_candidates(
-        slug,
-        short=False,
-        attempts=SLUG_ATTEMPTS,
-        generate=lambda: _derived(request_id, "slug", next(numbers)).hex(),
-    )
+    return iter(slug_candidates(slug, seed=request_id, attempts=SLUG_ATTEMPTS))
 
 
 async def _ask(names: Names, name: str, owner: str, request_id: bytes) -> RegisterResult:

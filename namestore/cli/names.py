@@ -21,7 +21,6 @@ from namestore.cli.output import (
     BAD_USAGE,
     DONE,
     INTERRUPTED,
-    OUTCOME_UNKNOWN,
     PROGRAM,
     REFUSED,
     by_text,
@@ -44,7 +43,7 @@ from namestore.client.values import (
     RegisterResult,
 )
 from namestore.core.names import normalized_name
-from namestore.errors import InvalidRequest, NamestoreError, NameTaken, OutcomeUnknown, Refused
+from namestore.errors import InvalidRequest, NamestoreError, NameTaken, Refused
 from namestore.terminal import tell
 
 # Collects the commands of this module. The help of the program lists them in this order.
@@ -95,6 +94,7 @@ def _each_name(session: Session, names: Sequence[str], act: Callable[[str], int]
     help="Reserve the name for this time, such as 90s, 15m, 2h or 7d; 0 means the time in the "
     "namespace's policy. The confirm command makes it permanent.  [default: permanent]",
 )
+@click.option("--first", is_flag=True, help="Register only the first NAME that can be granted.")
 @request_id_option
 @owner_option
 def register_command(
@@ -102,14 +102,21 @@ def register_command(
     names: tuple[str, ...],
     payload: str,
     ttl: float | None,
+    first: bool,
     request_id: bytes | None,
 ) -> int:
     """Register each NAME, such as user:alice, if it is free.
 
-    Each name is registered independently. With several names, the exit code is the highest one.
+    Without --first, each name is registered independently, and the exit code is the highest one.
     """
+    if first:
+        with session.store() as store:
+            result = store.register_first(
+                names, session.owner or "", os.fsencode(payload), ttl=ttl, request_id=request_id
+            )
+        return _registered(session, result)
     if request_id is not None and len(names) > 1:
-        raise click.UsageError("--request-id works with one NAME only.")
+        raise click.UsageError("--request-id works with one NAME only, or with --first.")
 
     def register(name: str) -> int:
         result = store.register(
@@ -360,6 +367,7 @@ def release_command(
 @command("slug", group=group)
 @click.argument("prefix")
 @click.argument("slug", required=False)
+@click.option("--title", default="", metavar="TEXT", help="Generate the slug from this title.")
 @click.option(
     "--short", is_flag=True, help="Generate a short slug: 7 digits, or more if they are taken."
 )
@@ -370,30 +378,35 @@ def release_command(
     show_default=True,
     help="Maximum number of slugs to try.",
 )
+@request_id_option
 @owner_option
 def slug_command(
-    session: Session, prefix: str, slug: str | None, short: bool, attempts: int
+    session: Session,
+    prefix: str,
+    slug: str | None,
+    title: str,
+    short: bool,
+    attempts: int,
+    request_id: bytes | None,
 ) -> int:
     """Register a slug for a post, such as post:hello.
 
-    PREFIX is the namespace with its colon: post:. Without SLUG, one of 40 hexadecimal digits is
-    generated. A SLUG that is taken is only replaced if it looks like a generated one.
+    PREFIX is the namespace with its colon: post:. Without SLUG and --title, a SHA of 40 hexadecimal
+    digits is generated. A SLUG that is taken is replaced only if it is such a SHA.
     """
     try:
         with session.store() as store:
             record = store.register_slug(
-                prefix, slug, owner=session.owner or "", short=short, attempts=attempts
+                prefix,
+                slug,
+                owner=session.owner or "",
+                title=title,
+                short=short,
+                attempts=attempts,
+                request_id=request_id,
             )
     except NameTaken as error:
         return _registered(session, error.result)
-    except OutcomeUnknown as error:
-        name = shown(error.metadata.get("name", "SLUG"))
-        session.error(
-            error,
-            hint=f"{name} may be registered; to find out, run: {PROGRAM} register {name}, with the "
-            "same --owner and this --request-id",
-        )
-        return OUTCOME_UNKNOWN
     value = {"name": record.name, "registered": True, "record": record}
     session.result(_granted_line(record), value)
     return DONE

@@ -15,13 +15,14 @@ import os
 import re
 import weakref
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from itertools import repeat
 from math import ceil
 from random import Random, SystemRandom
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, cast
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
@@ -30,7 +31,7 @@ from namestore.client.batcher import PERMANENT, Lookup, Register
 from namestore.client.channel import Channel
 from namestore.client.connection import Http2Network, Network, NoAnswer, Path, Tls, Token
 from namestore.client.endpoints import parse_endpoints
-from namestore.client.slugs import ends_search, fresh_sha, slug_candidates
+from namestore.client.slugs import ATTEMPTS, is_chosen, slug_candidates
 from namestore.client.streams import (
     AsyncBackup,
     AsyncExport,
@@ -89,7 +90,7 @@ from namestore.errors import (
 )
 from namestore.rpc import methods
 from namestore.rpc.columns import without
-from namestore.rpc.refusals import Refusal, sentence
+from namestore.rpc.refusals import Refusal, deciding_place, sentence
 from namestore.rpc.request_ids import REQUEST_ID_BYTES, draw_request_id
 from namestore.v1 import cluster_pb2 as cluster
 from namestore.v1 import namespaces_pb2 as namespaces
@@ -106,7 +107,7 @@ _TEXT_BYTES_MAX = 4096
 _REVISION_MAX = 2**64 - 1
 _TTL_SECONDS_MAX = 1_000_000_000
 _TIMEOUT_SECONDS_MAX = 1_000_000
-_ATTEMPTS_MAX = 1_000_000
+_ATTEMPTS_MAX = BATCH_REQUESTS_MAX
 _PLACE = re.compile(r"(requests|names)\[(\d+)\]")
 
 ItemT = TypeVar("ItemT")
@@ -233,6 +234,34 @@ class NameStore:
                 raise failure from error
         return results
 
+    async def register_first(
+        self,
+        names: Iterable[str | tuple[str, str] | NewName],
+        owner: str = "",
+        payload: bytes = b"",
+        *,
+        ttl: float | timedelta | None = None,
+        request_id: bytes | None = None,
+        timeout: float | None = None,
+    ) -> RegisterResult:
+        """Registers the first available name; see `namestore.NameStore.register_first`."""
+        identity, wanted = _checked_request_id(request_id), several(names)
+        if not 1 <= len(wanted) <= BATCH_REQUESTS_MAX:
+            raise InvalidRequest(
+                f"names has {len(wanted)} names; give 1 to {BATCH_REQUESTS_MAX}", field="names"
+            )
+        request = _batch_request(wanted, owner, payload, ttl, part_request_id(identity, 0))
+        request.mode = registry.RegisterManyRequest.FIRST
+        seconds = self._seconds(timeout)
+        try:
+            results = _batch_results(request, await self._call(request, seconds))
+        except NamestoreError as error:
+            first = request.names[0] if request.names else request.requests[0].name
+            error.metadata |= {"name": first, "request_id": identity.hex()}
+            raise
+        chosen = deciding_place([(bool(result), result.refusal) for result in results])
+        return replace(results[chosen], request_id=identity)
+
     async def register_slug(
         self,
         prefix: str,
@@ -240,8 +269,10 @@ class NameStore:
         owner: str = "",
         payload: bytes = b"",
         *,
+        title: str = "",
         short: bool = False,
-        attempts: int = 16,
+        attempts: int = ATTEMPTS,
+        request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> NameRecord:
         """Registers a slug for a post; see `namestore.NameStore.register_slug`."""
@@ -250,18 +281,36 @@ class NameStore:
         _check_attempts(attempts)
         if slug is not None:
             _checked_name(slug)
-        loop = self._channel().loop
+        if not isinstance(cast("object", title), str):
+            raise InvalidRequest(
+                f"title is {type(title).__name__}; it must be a str", field="title"
+            )
+        identity, loop = _checked_request_id(request_id), self._channel().loop
         deadline = loop.time() + self._seconds(timeout)
-        tried = 0
-        for candidate in slug_candidates(slug, short=short, attempts=attempts, generate=fresh_sha):
-            tried += 1
-            left = max(deadline - loop.time(), 0.001)
-            result = await self.register(prefix + candidate, owner, payload, timeout=left)
+        slugs = slug_candidates(slug, title=title, seed=identity, short=short, attempts=attempts)
+        names = [prefix + each for each in slugs]
+        # A random SHA is nearly always free, and a single name shares its round trip with other
+        # calls. A title is often taken, so all its slugs go in one request.
+        if slug or not title:
+            result = await self.register(
+                names.pop(0), owner, payload, request_id=identity, timeout=timeout
+            )
             if result:
                 return result.record
-            if ends_search(candidate, slug, result.refusal or Refusal.OTHER, short=short):
+            if is_chosen(slug):
                 raise refused(result)
-        raise SlugsExhausted(f"all {tried} slugs that were tried are taken", attempts=str(tried))
+        if names:
+            left = max(deadline - loop.time(), 0.001)
+            result = await self.register_first(
+                names, owner, payload, request_id=identity, timeout=left
+            )
+        if result:
+            return result.record
+        refusal = result.refusal or Refusal.OTHER
+        if refusal is Refusal.INVALID_BY_POLICY or not refusal.another_name_helps:
+            raise refused(result)
+        tried = str(len(slugs))
+        raise SlugsExhausted(f"all {tried} slugs that were tried are taken", attempts=tried)
 
     async def check(
         self, name: str, owner: str = "", *, stale: bool = False, timeout: float | None = None
@@ -812,9 +861,16 @@ class ReservedBlock:
             )
 
 
-def refused(result: NotGranted) -> NameTaken:
+def refused(result: NotGranted) -> NameTaken | InvalidName:
     """Returns the exception for a refused name."""
     refusal = result.refusal.name if result.refusal else "OTHER"
+    if result.refusal is Refusal.INVALID_BY_POLICY:
+        return InvalidName(
+            f"{result.name!a} is invalid. {result.message}",
+            field="name",
+            name=result.name,
+            policy_reason=result.policy_reason or "",
+        )
     return NameTaken(
         f"{result.name!a} was refused ({refusal}). {result.message}",
         result.record or None,

@@ -13,6 +13,7 @@ from namestore.client import async_client
 from namestore.client.async_client import ReservedBlock, several
 from namestore.client.connection import Path, Tls, Token
 from namestore.client.portal import portal, warn_inside_event_loop
+from namestore.client.slugs import ATTEMPTS
 from namestore.client.streams import AsyncBackup, AsyncExport, AsyncFeed, AsyncItems
 from namestore.client.values import (
     CheckResult,
@@ -163,6 +164,45 @@ class NameStore:
             timeout=timeout,
         )
 
+    def register_first(
+        self,
+        names: Iterable[str | tuple[str, str] | NewName],
+        owner: str = "",
+        payload: bytes = b"",
+        *,
+        ttl: float | timedelta | None = None,
+        request_id: bytes | None = None,
+        timeout: float | None = None,
+    ) -> RegisterResult:
+        """Registers the first of several names that can be granted, in one atomic step.
+
+        The result is that of the granted name. If all are refused, it is falsy: the refusal of the
+        first name, unless the owner or the namespace has reached its limit.
+
+        Args:
+            names: 1 to 1000, the best first, as for `register_many`. Names that the policy does not
+                allow are skipped.
+            owner: See `register`.
+            payload: See `register`.
+            ttl: See `register`.
+            request_id: See the class.
+            timeout: See the class.
+
+        Raises:
+            InvalidName: No namespace allows one of the names. Nothing was registered.
+
+        Retry: the same names in the same order, with the `request_id` of the `OutcomeUnknown`.
+        """
+        return _run(
+            self._names.register_first,
+            several(names),
+            owner,
+            payload,
+            ttl=ttl,
+            request_id=request_id,
+            timeout=timeout,
+        )
+
     def register_slug(
         self,
         prefix: str,
@@ -170,27 +210,34 @@ class NameStore:
         owner: str = "",
         payload: bytes = b"",
         *,
+        title: str = "",
         short: bool = False,
-        attempts: int = 16,
+        attempts: int = ATTEMPTS,
+        request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> NameRecord:
         """Registers a slug for a post. Returns the record, whose name is the permalink.
 
         Args:
-            prefix: The namespace with its colon, such as "post:".
-            slug: Chosen by the author, and tried once. If it looks like a generated one (7 to 40 of
-                0-9 and a-f) and is taken, another one is generated. None: generate one.
+            prefix: The namespace with its colon, such as "post:", and optionally a scope.
+            slug: Chosen by the author, and tried once. Only a whole SHA (40 of 0-9 and a-f) is
+                replaced by a generated one if it is taken. None or empty: generate one.
             owner: The owner of the name.
             payload: Data to store with the name, at most 1 KiB.
-            short: Generate 7 digits, or more if they are taken, instead of 40.
-            attempts: Maximum number of slugs to try.
+            title: Generate the slug from it, in one round trip: hello-world, hello-world-2 to -9,
+                then hello-world- with 7 digits of a SHA. The slug has at most 50 ASCII characters.
+                It is a SHA if the title has no letter or digit, or the policy refuses the others.
+            short: Generate a SHA of 7 digits, or more if they are taken, instead of 40.
+            attempts: Maximum number of slugs to try, from 1 to 1000.
+            request_id: See the class.
             timeout: Seconds for all attempts together.
 
         Raises:
-            NameTaken: The chosen slug was refused; `record` is the conflicting one.
+            InvalidName: The slug is invalid; the message says why.
+            NameTaken: The chosen slug was refused, or a limit was reached.
             SlugsExhausted: All slugs that were tried were refused.
 
-        Retry: `register` with the `name` and `request_id` in the metadata of `OutcomeUnknown`.
+        Retry: the same arguments, with the `request_id` of the `OutcomeUnknown`.
         """
         return _run(
             self._names.register_slug,
@@ -198,8 +245,10 @@ class NameStore:
             slug,
             owner,
             payload,
+            title=title,
             short=short,
             attempts=attempts,
+            request_id=request_id,
             timeout=timeout,
         )
 
@@ -436,6 +485,7 @@ class NameStore:
             timeout: Seconds for each of the two calls.
 
         Raises:
+            InvalidName: Before the block: the name is invalid; the message says why.
             NameTaken: Before the block: the name was refused; `record` is the conflicting one.
             ReservationExpired: After the block: the reservation had ended. Undo what the block did,
                 because another owner may hold the name.

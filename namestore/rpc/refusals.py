@@ -7,6 +7,7 @@ Invariant: a message names neither the holder nor any other registered name.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import Enum
 from typing import Self
 
@@ -48,3 +49,19 @@ class Refusal(Enum):
 def sentence(finding: str) -> str:
     """Returns a finding of a policy as a message, with a capital letter and a full stop."""
     return f"{finding[:1].upper()}{finding[1:]}."
+
+
+def deciding_place(results: Sequence[tuple[bool, Refusal | None]]) -> int:
+    """Returns the place of the result that answers a request for the first available name.
+
+    That is the granted name. Otherwise it is a limit, which no other name avoids, or else the first
+    refusal.
+
+    Args:
+        results: For each name, whether it was granted, and its refusal.
+    """
+    ranks = [
+        (not granted, refusal is None, refusal is None or refusal.another_name_helps)
+        for granted, refusal in results
+    ]
+    return ranks.index(min(ranks))

@@ -158,7 +158,7 @@ POLICIES = (
 _WISHES = (
     (14, "register"),
     (22, "reserve"),
-    (8, "many"),
+    (12, "many"),
     (14, "confirm"),
     (9, "release"),
     (12, "update"),
@@ -256,7 +256,7 @@ class Wishes:
     def _many(self) -> Wish:
         names = {self._name() for _ in range(self._rng.randrange(1, 4))}
         modes = pb.RegisterManyRequest.Mode
-        mode = self._rng.choice([modes.INDEPENDENT, modes.ALL_OR_NOTHING])
+        mode = self._rng.choice([modes.INDEPENDENT, modes.ALL_OR_NOTHING, modes.FIRST])
         if self._rng.random() < 0.4:
             return Wish(methods.REGISTER_MANY, self._alike(sorted(names), mode))
         wanted = [self._wanted(name, 0.4) for name in sorted(names)]
@@ -269,7 +269,7 @@ class Wishes:
         self, names: list[str], mode: pb.RegisterManyRequest.Mode.ValueType
     ) -> pb.RegisterManyRequest:
         """Returns a batch in the short form. Some contain a name twice, which is granted once."""
-        if mode == pb.RegisterManyRequest.INDEPENDENT and self._rng.random() < 0.2:
+        if mode != pb.RegisterManyRequest.ALL_OR_NOTHING and self._rng.random() < 0.2:
             names = [*names, names[0]]
         return pb.RegisterManyRequest(
             names=names,

@@ -441,6 +441,12 @@ class TakesSomeOfAll(Planted):
     replaced = ((register, "_grant_all", _what_is_free),)
 
 
+class TakesAllThatAreFree(Planted):
+    """A request for the first available name takes the later ones, too."""
+
+    replaced = ((register, "_grant_first", _what_is_free),)
+
+
 _keep_holding = lifecycle._keep_holding
 
 

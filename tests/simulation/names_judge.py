@@ -122,6 +122,8 @@ class Judge:
     def _problem_of_write(self, each: Asked) -> str:
         if isinstance(each.request, ns.PutNamespaceRequest):
             return self._problem_of_policy(each)
+        if _is_first(each.request) and not isinstance(each.heard, NamestoreError):
+            return self._problem_of_first(each)
         if never_proposed(each.heard):
             return self._problem_of_refusal(each)
         answers = []
@@ -133,6 +135,25 @@ class Judge:
                 return "it was answered before it was committed"
             answers += decided.answers
         return differs(each.request, each.heard, answers)
+
+    def _problem_of_first(self, each: Asked) -> str:
+        """Checks a request for the first available name, and all its retries."""
+        heard: Any = each.heard
+        decided = [self._ledger.decided.get(request_id) for request_id in each.request_ids]
+        granted = [one for one in decided if one and one.answers[0].verdict == "GRANTED"]
+        if len(granted) > 1:
+            return "several of its names were granted"
+        for one, result, logged in zip(each.request.requests, heard.results, decided, strict=True):
+            if result.registered or result.refusal:
+                problem = self._problem_of_one(one, result)
+            else:
+                verdict = logged.answers[0].verdict if logged else "NOT_TRIED"
+                problem = "" if verdict == "NOT_TRIED" else f"{one.name} was {verdict}"
+            if logged and result.registered and self._committed_at[logged.index] > each.returned:
+                problem = "it was answered before it was committed"
+            if problem:
+                return problem
+        return ""
 
     def _problem_of_refusal(self, each: Asked) -> str:
         """Checks a name that a policy refused: a policy of that revision must forbid it."""
@@ -371,6 +392,11 @@ class Judge:
                         "stale, never backwards", _told(each, f"it showed {shown_before} before")
                     )
                 earlier.append(each)
+
+
+def _is_first(request: Any) -> bool:
+    many = pb.RegisterManyRequest
+    return isinstance(request, many) and request.mode == many.FIRST
 
 
 def _accepted(heard: Any) -> bool:

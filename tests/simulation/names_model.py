@@ -34,6 +34,7 @@ from namestore.core.commands import (
     Wanted,
     decode_command,
     decode_entry,
+    register,
     rows,
 )
 from namestore.core.policy import KeyKind, Policy, Profile
@@ -174,6 +175,13 @@ class Ledger:
         answers = tuple(self.model.decide(command))
         for event in self.model.told[len(self.happened) :]:
             self._happen(index, event)
+        if isinstance(command, Register) and command.mode is Mode.FIRST:
+            # The log lacks the names that a policy refused, so each name has its own result.
+            for wanted, answer in zip(rows(command), answers, strict=True):
+                if answer.verdict != "POLICY_CHANGED":
+                    decided = Decided(index, register([wanted]), (answer,))
+                    self.decided.setdefault(wanted.request_id, decided)
+            return
         own = getattr(command, "request_id", None)
         request_id = command.request_ids[0] if isinstance(command, Register) else own
         if request_id is not None and answers[0].verdict not in ("POLICY_CHANGED", "POLICY_BUSY"):

@@ -225,6 +225,10 @@ def _register_many(names: testing.MemoryStore, name: str, **given: Any) -> Any:
     return names.register_many(["user:other", NewName(name, **given)])[-1].record
 
 
+def _register_first(names: testing.MemoryStore, name: str, **given: Any) -> Any:
+    return names.register_first([name, "user:other"], **given).record
+
+
 def _register_slug(names: testing.MemoryStore, name: str, **given: Any) -> NameRecord:
     return names.register_slug("user:", name.removeprefix("user:"), **given)
 
@@ -251,6 +255,7 @@ _ARGUMENTS = {"ttl": "expire_time", "new_owner": "owner"}
         (_register_together, testing.MemoryStore.register),
         (_register_traced, testing.MemoryStore.register),
         (_register_many, NewName),
+        (_register_first, testing.MemoryStore.register_first),
         (_register_slug, testing.MemoryStore.register_slug),
         (_reserve, testing.MemoryStore.reserve),
         (_update, testing.MemoryStore.update),

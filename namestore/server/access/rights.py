@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
 from itertools import chain, product
-from math import inf
+from math import ceil, inf
 from typing import Any
 
 from msgspec.structs import replace
@@ -42,6 +42,9 @@ from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 
 _log = get_logger(__name__)
+
+# The candidates for one slug count as one write. Longer lists cost more, since refusals are stored.
+_CANDIDATES_PER_WRITE = 16
 
 
 class Rights:
@@ -419,7 +422,7 @@ class GuardedNode:
             if present.policy.exclusion_group or present.pending_policy.exclusion_group:
                 raise self._lacks(rule, "")
         if call in _WRITES:
-            self._count_writes(1 if call == "rename" else len(names))
+            self._count_writes(_writes_in(call, request, len(names)))
         if rule.is_logged:
             self._log_operation("caller.operates", call, request)
         elif call in _WRITES:
@@ -565,6 +568,13 @@ def _own_id(owner: str, request_id: bytes) -> bytes:
         return request_id  # the node refuses it
     key = blake2b(owner.encode(errors="surrogatepass")).digest()
     return blake2b(request_id[:-2], digest_size=16, key=key).digest() + request_id[-2:]
+
+
+def _writes_in(call: str, request: Any, names: int) -> int:
+    """Returns how much a request with this many names counts against the caller's rate limit."""
+    if call == "claim" or getattr(request, "mode", None) == pb.RegisterManyRequest.FIRST:
+        return ceil(names / _CANDIDATES_PER_WRITE)
+    return 1 if call == "rename" else names
 
 
 def _plain(name: str) -> str:

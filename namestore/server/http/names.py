@@ -9,22 +9,18 @@ generated.
 
 from __future__ import annotations
 
-import asyncio
 import re
-from hashlib import sha1
-from itertools import count
 from random import SystemRandom
-from typing import Any
 from urllib.parse import quote
 
 from starlette.responses import Response
 from starlette.routing import BaseRoute
 
-from namestore.client.slugs import ends_search, slug_candidates
+from namestore.client.slugs import slug_candidates
 from namestore.client.suggestions import alternatives
 from namestore.core.commands import member_ids
-from namestore.errors import InvalidRequest, Overloaded
-from namestore.rpc.refusals import Refusal
+from namestore.errors import InvalidRequest
+from namestore.rpc.refusals import Refusal, deciding_place
 from namestore.rpc.requests import checked_name
 from namestore.server.http.calls import Call, Calls, Serve, answered, boolean
 from namestore.server.http.operations import (
@@ -36,9 +32,6 @@ from namestore.server.http.operations import (
     Operation,
 )
 from namestore.v1 import registry_pb2 as pb
-
-# The same as in `NameStore.register_slug`.
-SLUGS_TRIED_MAX = 16
 
 
 def routes(calls: Calls) -> list[BaseRoute]:
@@ -65,7 +58,7 @@ async def _suggest(operation: Operation, call: Call) -> Response:
 
 
 async def _create_slug(operation: Operation, call: Call) -> Response:
-    """Tries slugs until one is granted. See `NameStore.register_slug`.
+    """Registers the first available slug. See `NameStore.register_slug`.
 
     Generated slugs are derived from the call's key, so that a retry tries the same ones.
     """
@@ -73,32 +66,20 @@ async def _create_slug(operation: Operation, call: Call) -> Response:
     if ":" not in prefix:
         raise InvalidRequest("prefix must have a colon, such as post:", field="prefix")
     short = boolean("short", call.query.get("short", "false"))
-    shas = (sha1(b"%b/%d" % (call.request_id, n), usedforsecurity=False) for n in count())
-    candidates = slug_candidates(
-        slug, short=short, attempts=SLUGS_TRIED_MAX, generate=lambda: next(shas).hexdigest()
-    )
-    clock = asyncio.get_running_loop().time
-    deadline = clock() + call.timeout
-    request_ids = member_ids(call.request_id, SLUGS_TRIED_MAX)
-    answer: Any = None
-    for candidate, request_id in zip(candidates, request_ids, strict=False):
-        call.message.name, call.message.request_id = prefix + candidate, request_id
-        while True:
-            try:
-                answer = await call.node.register(call.message, deadline - clock())
-                break
-            except Overloaded as error:
-                if answer is None or not 0 < error.retry_after < deadline - clock():
-                    raise
-                # A retry would start with the first candidate, and could reach the limit again.
-                await asyncio.sleep(error.retry_after)
-        if answer.registered:
-            break
-        if ends_search(candidate, slug, Refusal[pb.Refusal.Name(answer.refusal)], short=short):
-            break
+    title = call.query.get("title", "")
+    slugs = slug_candidates(slug, title=title, seed=call.request_id, short=short)
+    request = pb.RegisterManyRequest(mode=pb.RegisterManyRequest.FIRST)
+    for each, request_id in zip(slugs, member_ids(call.request_id, len(slugs)), strict=True):
+        call.message.name, call.message.request_id = prefix + each, request_id
+        checked_name(call.message.name, "slug")
+        request.requests.append(call.message)
+    results = (await call.node.register_many(request, call.timeout)).results
+    refusals = [Refusal[pb.Refusal.Name(r.refusal)] if r.refusal else None for r in results]
+    place = deciding_place([(r.registered, why) for r, why in zip(results, refusals, strict=True)])
+    answer = results[place]
     # Relative to the path of this call, because a proxy may have changed the path.
     location = f"names/{quote(answer.record.name, safe=':')}"
-    return await answered(operation, call.message, answer, {"Location": location})
+    return await answered(operation, request.requests[place], answer, {"Location": location})
 
 
 async def _register_many(operation: Operation, call: Call) -> Response:

@@ -53,7 +53,7 @@ def test_an_unknown_outcome_says_how_to_retry(run: Run, store: ObservedStore) ->
     """The error shows the request id that was sent."""
     for command, advice in (
         (("register", "post:a"), "run the same command with this --request-id"),
-        (("slug", "post:"), "run: namestore-cli register post:a, with"),
+        (("slug", "post:"), "run the same command with this --request-id"),
     ):
         lost = errors.OutcomeUnknown("the answer was lost", request_id="00ff", name="post:a")
         store.after = Mock(side_effect=lost)

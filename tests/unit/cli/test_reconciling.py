@@ -76,6 +76,7 @@ def test_names_that_changed_after_the_export_are_left_alone(
     for label in ("slow", "waiting", "early"):
         names.register(f"user:{label}", "8", ttl=timedelta(days=6))
     names.confirm("user:early", "8")
+    names.claim("c1", "eu", "11", names=["user:pending"])
     set_clock(monkeypatch, AFTER)
     names.confirm("user:slow", "8")
     names.register("user:young", "10")
@@ -85,7 +86,7 @@ def test_names_that_changed_after_the_export_are_left_alone(
     del expected["user:orphan"], expected["user:early"]
     result = run("reconcile", "user:", "-", *RELEASE, stdin="name,owner\nann,1\nbob,2\ncy,other\n")
     assert (store.owners, result.exit_code) == (expected, 0)
-    assert "fixed 2; pending or recent 5" in result.stdout
+    assert "fixed 2; pending or recent 6" in result.stdout
 
 
 def test_a_name_registered_again_during_the_run_is_not_released(store: ObservedStore) -> None:

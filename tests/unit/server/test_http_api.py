@@ -18,7 +18,7 @@ from namestore import errors
 from namestore.config import LimitsConfig, dev_config
 from namestore.rpc.errors import STATUS_OF_ERROR
 from namestore.rpc.methods import BY_NAME
-from namestore.server.access.limits import REQUEST_BYTES_MAX, CallerLimits, RateLimit
+from namestore.server.access.limits import REQUEST_BYTES_MAX, CallerLimits
 from namestore.server.access.rights import Caller, GuardedNode, Rights
 from namestore.server.console import routes as console
 from namestore.server.http import events, problems
@@ -92,11 +92,13 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
     "POST /v1/names": (
         ("?prefix=user:&slug=hello", ANN, 201, {"name": "user:hello"}),
         ("?prefix=user:&slug=b", ANN, 409, TAKEN),
+        ("?prefix=user:&slug=a%00", ANN, 400, {"reason": "INVALID_NAME", "field": "slug"}),
         ("?slug=hello", ANN, 400, {"field": "prefix"}),
     ),
     "POST /v1/names:batch": (
         ("", {"names": ["user:c"], **ANN}, 200, {}),
         ("", {"names": ["user:b", "user:c"], "mode": "ALL_OR_NOTHING"}, 200, {}),
+        ("", {"names": ["user:b", "user:d", "user:e"], "mode": "FIRST"}, 200, {}),
         ("", {"names": ["user:c"], "requests": [{}]}, 400, {"field": "names"}),
     ),
     "POST /v1/names:check": (
@@ -268,6 +270,7 @@ async def test_a_repeated_call_finds_its_generated_slug(client: httpx.AsyncClien
     first = await client.post("/v1/names?prefix=post:&short=true", json=ANN, headers=key)
     name = first.json()["name"]
     assert (len(name), first.headers["Location"]) == (len("post:1234567"), f"names/{name}")
+    name = (await client.post("/v1/names?prefix=post:&slug=", json=ANN)).json()["name"]
     chosen = f"/v1/names?prefix=post:&short=true&slug={name.removeprefix('post:')}"
     passed = [await client.post(chosen, json=ANN, headers={"Idempotency-Key": "b"}) for _ in "12"]
     assert passed[0].json()["name"] == passed[1].json()["name"] != name
@@ -275,16 +278,14 @@ async def test_a_repeated_call_finds_its_generated_slug(client: httpx.AsyncClien
     assert again.json() == first.json()
 
 
-async def test_a_slug_search_waits_for_the_rate_limit(node: Node) -> None:
-    """A retry would begin with the slug that is taken, and reach the limit again."""
-    quota = RateLimit()
-    quota.take("page", 5, per_second=5)
-    caller = Caller("page", Rights(["register"]))
-    limited = GuardedNode(node, caller, count_writes=partial(quota.take, "page", per_second=5))
-    await node.register(pb.RegisterRequest(name="post:deadbeef"), 5)
+async def test_a_slug_counts_once_against_the_rate_limit(node: Node) -> None:
+    counted: list[int] = []
+    limited = GuardedNode(node, Caller("page", Rights(["register"])), count_writes=counted.append)
     async with serving(limited) as client:
-        answer = await client.post("/v1/names?prefix=post:&slug=deadbeef", json=ANN)
-        assert answer.status_code == 201
+        for name in ("post:hi-you", "post:hi-you-2"):
+            answer = await client.post("/v1/names?prefix=post:&title=Hi,%20you!", json=ANN)
+            assert answer.json()["name"] == name
+    assert counted == [1, 1]
 
 
 async def test_an_unexpected_body_is_refused(client: httpx.AsyncClient) -> None:

@@ -1,0 +1,158 @@
+"""`register_first` and slugs: which name is registered, in how many calls, and the errors."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from namestore import Refusal, errors
+from namestore.client.channel import Channel
+from namestore.client.slugs import slug_candidates, slugify
+from namestore.policy import policy_from
+from namestore.testing import MemoryStore
+from tests.support.observed_store import ObservedStore, observed_store, run_cli
+
+SHA = "[0-9a-f]{40}"
+
+
+@pytest.fixture
+def store() -> Iterator[ObservedStore]:
+    with observed_store() as made:
+        set_policy(made.names, reserved=["admin", "acme*"])
+        yield made
+
+
+@pytest.fixture
+def names(store: ObservedStore) -> MemoryStore:
+    return store.names
+
+
+def set_policy(names: MemoryStore, **settings: Any) -> None:
+    version = names.get_namespace("post").policy_version
+    policy = policy_from({"profile": "slug", **settings})
+    assert names.put_namespace("post", policy, expected_version=version)
+
+
+def slug(names: MemoryStore, *args: Any, **options: Any) -> str:
+    return names.register_slug("post:", *args, **options).name.removeprefix("post:")
+
+
+def test_the_first_available_name_is_registered(store: ObservedStore, names: MemoryStore) -> None:
+    wanted = ["post:taken", "post:admin", "post:not valid", "post:Free", "post:later"]
+    store.holds("post:taken", "other")
+    result = names.register_first(wanted, owner="ann")
+    assert (result.name, bool(result)) == ("post:Free", True)
+    assert store.owners == {"post:free": "ann", "post:taken": "other"}
+    assert names.register_first(wanted[:4]).refusal is Refusal.TAKEN
+    assert run_cli(store, "register", "--first", *wanted).stdout.startswith("granted  post:later")
+    assert run_cli(store, "register", "--first", *wanted).exit_code == 1
+
+
+@pytest.mark.parametrize(
+    ("title", "expected"),
+    (
+        ("Hello, World!", "hello-world"),
+        ("  Don\u2019t  stop_me -- now ", "dont-stop-me-now"),
+        ("Stra\u00dfe e\u0301te\u0301 \U0001f389", "strasse-ete"),
+        ("\u041f\u0440\u0438\u0432\u0435\u0442 \u4f60\u597d", "privet-nihao"),
+        ("word " * 2000, "-".join(["word"] * 10)),
+        ("x" * 60, "x" * 50),
+        ("Admin", "admin-2"),
+        ("Acme rocks", "[0-9a-f]{7}"),
+        ("\U0001f389 \u20ac?! \ud800", SHA),
+        ("", SHA),
+    ),
+    ids=range(10),
+)
+def test_every_title_gets_a_slug(names: MemoryStore, title: str, expected: str) -> None:
+    assert re.fullmatch(expected, slug(names, title=title))
+
+
+@given(st.text(), st.integers(16, 60))
+def test_slugs_from_titles_are_valid_and_short_enough(title: str, length_max: int) -> None:
+    candidates = slug_candidates("", title=title, seed=b"s", short=True, length_max=length_max)
+    for candidate in candidates if slugify(title) else candidates[:10]:
+        assert re.fullmatch("[a-z0-9]+(-[a-z0-9]+)*", candidate)
+        assert len(candidate) <= length_max
+
+
+def test_a_title_takes_one_call_however_often_it_was_used(
+    names: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls, call = [], Channel.call
+
+    def counted(*arguments: Any) -> Any:
+        calls.append(arguments)
+        return call(*arguments)
+
+    monkeypatch.setattr(Channel, "call", counted)
+    slugs = [slug(names, title="Hi") for _ in range(31)]
+    assert slugs[:9] == ["hi", *(f"hi-{number}" for number in range(2, 10))]
+    assert all(re.fullmatch("hi-[0-9a-f]{7}", each) for each in slugs[9:])
+    assert len(calls) == len(set(slugs)) == 31
+
+
+@pytest.mark.parametrize("chosen", ("hello", "20261226", "defaced", "a" * 39, "a" * 41))
+def test_a_chosen_slug_is_never_replaced(names: MemoryStore, chosen: str) -> None:
+    assert slug(names, chosen, owner="ann", title="Another") == chosen
+    with pytest.raises(errors.NameTaken) as caught:
+        slug(names, chosen, short=True, title="Another")
+    assert caught.value.record.owner == "ann"
+
+
+def test_a_whole_sha_is_tried_and_then_replaced(names: MemoryStore) -> None:
+    assert slug(names, "a" * 40) == "a" * 40
+    assert re.fullmatch(f"(?!a{{40}}){SHA}", slug(names, "a" * 40))
+    with pytest.raises(errors.SlugsExhausted):
+        slug(names, "a" * 40, attempts=1)
+
+
+def test_a_short_slug_is_the_shortest_that_can_be_granted(names: MemoryStore) -> None:
+    assert re.fullmatch("[0-9a-f]{7}", slug(names, "", short=True))
+    set_policy(names)
+    taken = slug_candidates(None, seed=b"id", short=True)[:2]
+    names.register_many(f"post:{each}" for each in taken)
+    assert re.fullmatch(f"{taken[1]}.", slug(names, short=True, request_id=b"id"))
+
+
+@pytest.mark.parametrize("invalid", ("Hello World", "alice/hello", "a\x00"))
+def test_an_invalid_slug_is_not_called_taken(names: MemoryStore, invalid: str) -> None:
+    with pytest.raises(errors.InvalidName, match="position"):
+        slug(names, invalid)
+    with pytest.raises(errors.InvalidName, match="position"), names.reserve(f"post:{invalid}"):
+        pass
+
+
+def test_the_error_shows_why_no_slug_can_be_granted(names: MemoryStore) -> None:
+    set_policy(names, length_max=30, names_per_owner_max=1)
+    with pytest.raises(errors.InvalidName, match="40 characters"):
+        slug(names)
+    slug(names, title="Hi", owner="ann")
+    with pytest.raises(errors.NameTaken, match="OWNER_LIMIT"):
+        slug(names, title="Hi", owner="ann")
+
+
+@pytest.mark.parametrize("applied", (True, False))
+@pytest.mark.parametrize(
+    "call",
+    (
+        lambda names, **options: names.register_first(["post:a", "post:b"], **options).name,
+        lambda names, **options: slug(names, title="Hi", **options),
+        lambda names, **options: slug(names, "a" * 40, **options),
+        lambda names, **options: slug(names, **options),
+    ),
+)
+def test_a_retry_gets_the_same_name(
+    store: ObservedStore, names: MemoryStore, call: Callable[..., str], applied: bool
+) -> None:
+    store.holds("post:" + "a" * 40)
+    names.fail_next("unknown", applied=applied)
+    with pytest.raises(errors.OutcomeUnknown) as caught:
+        call(names)
+    assert len({call(names, request_id=caught.value.request_id) for _ in range(2)}) == 1
+    assert len(store.records) == 2
