@@ -31,6 +31,7 @@ from namestore.localcluster.files import (
     render_config,
     secure_node,
 )
+from namestore.localcluster.in_region import GATEWAY_FILE, command_in
 from namestore.localcluster.process import (
     CONFIG,
     SERVER_COMMAND,
@@ -100,6 +101,7 @@ class LocalCluster:
         path: Path,
         *,
         nodes: int | None = None,
+        regions: Sequence[str] = (),
         base_port: int | None = None,
         tls: bool = False,
         settings: Settings | None = None,
@@ -110,6 +112,7 @@ class LocalCluster:
         Args:
             path: The directory.
             nodes: Number of nodes. None: unchanged, or 3 in a new cluster.
+            regions: The region of each node of a new cluster, instead of `nodes`. See `Regions`.
             base_port: gRPC port of n1. 0: free ports. None: unchanged, or 7101 in a new cluster.
             tls: Use TLS, and require tokens; see `credentials`. False: unchanged, or no TLS in a
                 new cluster.
@@ -122,7 +125,7 @@ class LocalCluster:
             PortTaken: Another program listens on a port of a new cluster.
         """
         if not (path / CONFIG).exists():
-            _create_files(path, nodes, base_port, tls, settings)
+            _create_files(path, len(regions) or nodes, regions, base_port, tls, settings)
         cluster = cls(path, command=command)
         port = int(cluster.config.nodes[0].grpc.rpartition(":")[2])
         for option, wanted, found in (
@@ -182,7 +185,7 @@ class LocalCluster:
         for name in (*self.node_ids, TLS):
             shutil.rmtree(self.path / name, ignore_errors=True)
         own = [f"{node}.{suffix}" for node in self.node_ids for suffix in ("log", "pid", "toml")]
-        for name in (*own, CONFIG, _MARKER):
+        for name in (*own, CONFIG, GATEWAY_FILE, _MARKER):
             (self.path / name).unlink(missing_ok=True)
         left = sorted(entry.name for entry in self.path.iterdir())
         if not left:
@@ -266,7 +269,8 @@ class LocalCluster:
         for node_id in node_ids or self.node_ids:
             if (self.path / TLS).exists():
                 secure_node(self.path, self.config.name, node_id)
-            self.process(node_id).start()
+            moved = command_in(self.path, self.config.node(node_id).region)
+            self.process(node_id).start(moved and (*moved, "server"))
 
     @contextmanager
     def starting(self, *node_ids: str) -> Iterator[None]:
@@ -472,7 +476,12 @@ class LocalCluster:
 
 
 def _create_files(
-    path: Path, nodes: int | None, base_port: int | None, tls: bool, settings: Settings | None
+    path: Path,
+    nodes: int | None,
+    regions: Sequence[str],
+    base_port: int | None,
+    tls: bool,
+    settings: Settings | None,
 ) -> None:
     """Creates the directory of a new cluster, unless the cluster could not start there."""
     names = {entry.name for entry in path.iterdir()} if path.exists() else set()
@@ -489,7 +498,7 @@ def _create_files(
     for node_id, each in addresses.items():
         _refuse_taken(node_id, each)
     # A random name distinguishes this cluster from others that use the same ports.
-    config = render_config(f"local-{secrets.token_hex(3)}", addresses, settings)
+    config = render_config(f"local-{secrets.token_hex(3)}", addresses, settings, regions)
     with interrupts_held():
         path.mkdir(parents=True, exist_ok=True)
         (path / _MARKER).touch()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from itertools import islice
 from pathlib import Path
@@ -44,23 +44,27 @@ def choose_addresses(nodes: int, base_port: int) -> dict[str, tuple[str, ...]]:
 
 
 def render_config(
-    name: str, addresses: Mapping[str, tuple[str, ...]], settings: Settings | None = None
+    name: str,
+    addresses: Mapping[str, tuple[str, ...]],
+    settings: Settings | None = None,
+    regions: Sequence[str] = (),
 ) -> str:
     """Formats a cluster.toml with the gRPC, Raft and HTTP addresses of each node.
 
-    A node without an HTTP address serves no HTTP.
+    A node without an HTTP address serves no HTTP. `regions` has one region for each node.
     """
     lines = [
         "# Created by `namestore-local-cluster up`, which never overwrites it.",
         "[cluster]",
         f'name = "{name}"',
     ]
-    for node_id, known in addresses.items():
+    placed = zip(addresses.items(), regions or ["local"] * len(addresses), strict=True)
+    for (node_id, known), region in placed:
         lines += ["", "[[nodes]]", f'id = "{node_id}"']
         lines += [
             f'{key} = "{address}"' for key, address in zip(_ADDRESS_KEYS, known, strict=False)
         ]
-        lines += [f'data_dir = "{node_id}"', 'region = "local"']
+        lines += [f'data_dir = "{node_id}"', f'region = "{region}"']
     for table, values in (settings or {}).items():
         lines += ["", f"[{table}]", *(f"{key} = {value}" for key, value in values.items())]
     return "\n".join([*lines, ""])

@@ -90,14 +90,15 @@ class NodeProcess:
         """Whether the process ended without a request, which leaves its pid file."""
         return self.pid_path.exists() and self.pid is None
 
-    def start(self) -> None:
+    def start(self, command: Sequence[str] | None = None) -> None:
         """Starts the process in the background, unless it is running.
 
-        The process appends its output to its log.
+        The process appends its output to its log. `command` replaces the usual one.
         """
         if not self.wait_gone(0):
             return
-        arguments = [*self._command, "--config", str(self.config_path), "--node", self.node_id]
+        command = command or self._command
+        arguments = [*command, "--config", str(self.config_path), "--node", self.node_id]
         # An interrupt before the pid is written would leave an unknown process behind.
         with (
             interrupts_held(),

@@ -1,0 +1,51 @@
+"""Runs a command of namestore as if it were in a simulated region; see `regions`.
+
+Each TCP connection of the process goes to the gateway instead, and begins with a line that names
+its target and the region.
+"""
+
+from __future__ import annotations
+
+import socket
+import sys
+from pathlib import Path
+from typing import Any
+
+from namestore.__main__ import main
+from namestore.config import split_address
+
+# Exists in a cluster's directory while its regions are simulated, and contains host:port.
+GATEWAY_FILE = "gateway"
+
+_CONNECT_S = 5.0
+
+
+def command_in(directory: Path, region: str) -> tuple[str, ...] | None:
+    """What replaces `python -m namestore` in a region. None: no regions are simulated."""
+    try:
+        gateway = (directory / GATEWAY_FILE).read_text()
+    except FileNotFoundError:
+        return None
+    return sys.executable, "-c", f"from {__name__} import run; run()", gateway, region
+
+
+def run() -> None:
+    """Redirects the connections of this process, and runs the command."""
+    gateway, region = split_address(sys.argv.pop(1)), sys.argv.pop(1)
+    connect = socket.socket.connect
+
+    def redirected(self: socket.socket, address: Any) -> None:
+        if (self.family, self.type) != (socket.AF_INET, socket.SOCK_STREAM):
+            connect(self, address)
+            return
+        # On loopback, the kernel completes both calls at once.
+        timeout = self.gettimeout()
+        self.settimeout(_CONNECT_S)
+        try:
+            connect(self, gateway)
+            self.sendall(f"{address[0]}:{address[1]} {region}\n".encode())
+        finally:
+            self.settimeout(timeout)
+
+    socket.socket.connect = redirected  # type: ignore[method-assign, assignment]
+    main()
