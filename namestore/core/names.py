@@ -92,7 +92,13 @@ def canonical_label(text: str) -> str:
 
 
 def _check_marks(text: str) -> None:
-    if len(text) > _MARKS_MAX and _TOO_MANY_MARKS.search(bytes(map(unicodedata.combining, text))):
+    if len(text) <= _MARKS_MAX:
+        return
+    # These Tibetan vowels have no combining class, but consist of two marks.
+    marked = (
+        text.replace("\u0f73", "\u0f71").replace("\u0f75", "\u0f71").replace("\u0f81", "\u0f71")
+    )
+    if _TOO_MANY_MARKS.search(bytes(map(unicodedata.combining, marked))):
         raise InvalidName(
             f"the label has more than {_MARKS_MAX} combining marks in a row", field="name"
         )

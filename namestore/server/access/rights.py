@@ -305,6 +305,12 @@ class GuardedNode:
             raise AttributeError(f"no access rule exists for {call}")
         return partial(self._stream if call in _STREAMS else self._answer, call)
 
+    def check_verb(self, call: str) -> None:
+        """Raises `PermissionDenied` if the caller may make this call for no name at all."""
+        rule = RULES[call]
+        if rule.verbs and self.rights.granted.keys().isdisjoint(rule.verbs):
+            raise self._lacks(rule, "")
+
     async def register_columns(
         self, ids: Sequence[int], command: Register, timeout: float
     ) -> pb.SessionResponse:

@@ -192,5 +192,7 @@ async def _policy(node: Any, request: Request, timeout: float) -> Any:
         "".join(labels).encode()  # raises an error for invalid text
         return PolicyTrial(ParseDict(values["namespace"], namespaces_pb2.Namespace()), labels)
 
+    if isinstance(node, GuardedNode):
+        node.check_verb("preview_policy")  # reading the body is expensive
     trial = await read_body(request, LONG_BODY_BYTES_MAX, read)
     return [each._asdict() for each in await node.preview_policy(trial, timeout)]

@@ -20,6 +20,7 @@ from starlette.requests import Request
 from namestore.config import IssuerConfig, is_secure_url
 from namestore.errors import InvalidRequest, Overloaded, Unauthenticated
 from namestore.logs import get_logger
+from namestore.server.access.limits import RefusalLog
 from namestore.server.access.providers import discover, fetch, in_own_thread
 from namestore.server.http.calls import read_body
 from namestore.server.http.operations import BODY_BYTES_MAX
@@ -43,6 +44,7 @@ class SignIn:
         # By issuer: the time of the last request for its metadata, and the answer.
         self._asked: dict[str, tuple[float, asyncio.Task[Mapping[str, Any]]]] = {}
         self._exchanges = 0
+        self._refusals = RefusalLog()
 
     async def providers(self, request: Request) -> list[dict[str, str]]:
         """Returns the providers for signing in, with the parameters for each."""
@@ -84,6 +86,9 @@ class SignIn:
                 raise Overloaded(f"{issuer} does not answer; try again")
             form["client_id"] = config.console_client_id
             return await in_own_thread(_exchange, issuer, about["token_endpoint"], form)
+        except _Refused as refused:
+            self._refusals.note(f"a sign-in with {issuer}", str(refused))
+            raise Unauthenticated(f"{issuer} did not confirm the sign-in; try again") from None
         finally:
             self._exchanges -= 1
 
@@ -96,6 +101,10 @@ class SignIn:
             answer = asyncio.create_task(in_own_thread(_discover, config.issuer))
             self._asked[config.issuer] = now, answer
         return await asyncio.shield(answer)
+
+
+class _Refused(Exception):
+    """The provider refused a code. The message is its answer."""
 
 
 def _asked(values: Mapping[str, Any]) -> tuple[str, dict[str, str]]:
@@ -125,9 +134,6 @@ def _exchange(issuer: str, endpoint: str, form: Mapping[str, str]) -> dict[str, 
         return {"token": str(json.loads(fetch(endpoint, form))["access_token"])}
     except HTTPError as error:
         with error:
-            _log.warning(
-                "sign_in.refused", issuer=issuer, reason=error.read(1000).decode("latin-1")
-            )
-        raise Unauthenticated(f"{issuer} did not confirm the sign-in; try again") from None
+            raise _Refused(error.read(1000).decode("latin-1")) from None
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise Overloaded(f"{issuer} returned no token: {error!r}; try again") from None

@@ -39,9 +39,10 @@ from namestore.core.names import shown
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.rpc.methods import METHODS
 from namestore.server.access.limits import CallerLimits, time_for
+from namestore.server.access.rights import GuardedNode
 from namestore.server.http import problems
 from namestore.server.http.access import NodeFor
-from namestore.server.http.operations import Operation
+from namestore.server.http.operations import BODY_BYTES_MAX, Operation
 from namestore.server.service.node import stated_error
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
@@ -186,6 +187,8 @@ class Calls:
         known = {"timeout", *operation.in_query, *operation.parameters}
         query = _query_of(request, known)
         seconds = _seconds(query.pop("timeout", None))
+        if operation.body_bytes_max > BODY_BYTES_MAX and isinstance(node, GuardedNode):
+            node.check_verb(operation.method.call)  # reading such a body is expensive
         if operation.body:
             target = message if operation.body == "*" else getattr(message, operation.body)
             await read_body(request, operation.body_bytes_max, partial(ParseDict, message=target))

@@ -20,8 +20,8 @@ T = TypeVar("T")
 _TURN_S_MAX = 0.01
 # This many waiting tasks check in each turn whether they may continue. The others sleep.
 _AWAKE_MAX = 256
-# Outside ASCII, NFC takes up to half a microsecond for each character.
-_CHARS_ON_LOOP_MAX = 16_384
+# Outside ASCII, NFC takes up to 2 µs for each character.
+_CHARS_ON_LOOP_MAX = 8192
 
 
 async def normalizing(names: Iterable[str], convert: Callable[[A], T], request: A) -> T:

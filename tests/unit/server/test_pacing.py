@@ -83,7 +83,7 @@ async def test_a_paced_task_keeps_its_errors_and_timeouts() -> None:
 @pytest.mark.parametrize(
     ("label", "count", "is_on_loop"),
     (
-        ("a" * 40, 128, True),
+        ("a" * 20, 128, True),
         ("\u00e9", 1, True),
         ("a" * 500, 128, False),
         ("\u4e00" * 160, 8, False),

@@ -527,3 +527,14 @@ async def test_callers_that_are_bound_to_owners_have_their_own_request_ids(node:
     again = register([Wanted("user:a", b"1", "ann"), Wanted("user:b", b"1\0\0", "ann")])
     response = await ann().register_columns([7, 8], again, 5)
     assert all(each.register.registered for each in response.answers)
+
+
+@pytest.mark.parametrize(
+    "call", ("POST /v1/names:batch", "PUT /v1/namespaces/user", "POST /console/policy")
+)
+async def test_a_long_body_is_not_read_without_the_verb_for_it(call: str) -> None:
+    """If it were, this one would be refused as malformed."""
+    headers = {"Authorization": "Bearer secret", "Content-Type": "application/json"}
+    verb, path = call.split()
+    answer = await over_http("check").request(verb, path, content="[", headers=headers)
+    assert answer.status_code == 403
