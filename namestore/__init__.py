@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from namestore.client.sync_client import Backup, Export, Feed, NameStore
     from namestore.client.values import (
         CheckResult,
+        Closure,
         ConflictKind,
         Ending,
         EndpointStatus,
@@ -74,6 +75,7 @@ __all__ = [
     "EndpointStatus",
     "NodeStatus",
     "NodeRole",
+    "Closure",
     "MemberState",
     "PeerState",
     # Others

@@ -23,6 +23,7 @@ The first level says whether the request was applied:
     ├── Unavailable             not applied; retry
     │   ├── NoQuorum
     │   ├── NoLeader
+    │   ├── ClusterClosed       restored, and not opened by an operator yet
     │   ├── Overloaded          wait first
     │   ├── ShuttingDown        retry at another node
     │   └── Unreachable         (client) no endpoint could be reached
@@ -198,6 +199,12 @@ class NoLeader(Unavailable):
     """The cluster had no leader within the timeout."""
 
     REASON = "NO_LEADER"
+
+
+class ClusterClosed(Unavailable):
+    """The cluster was restored, and refuses writes until an operator opens it: retry later."""
+
+    REASON = "CLUSTER_CLOSED"
 
 
 class Overloaded(Unavailable):

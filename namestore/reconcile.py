@@ -2,8 +2,8 @@
 
 The command line and the framework integrations all use this module.
 
-Invariant: a name is taken from its owner only on request, and never if it is pending, reserved, or
-changed after the rows were read.
+Invariant: a name is taken from its owner only on request, and never if it is pending, reserved in
+an open cluster, or changed after the rows were read.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from enum import Enum
 from typing import NamedTuple, TypeVar
 
 from namestore.client.sync_client import NameStore
-from namestore.client.values import CheckResult, NameRecord, NewName, Refusal
+from namestore.client.values import CheckResult, Closure, NameRecord, NewName, Refusal
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.names import normalized_name, shown
 from namestore.errors import InvalidName, InvalidRequest, Refused, RevisionCompacted
@@ -29,7 +29,7 @@ T = TypeVar("T")
 class Kind(Enum):
     """How the rows and the registry differ.
 
-    MISSING: A row has a name that the registry does not hold.
+    MISSING: A row has a name that the registry does not hold, or that a closed one only reserves.
     WITHOUT_ROW: The registry holds a name that no row has.
     WRONG_OWNER: The registry holds a row's name for another owner.
     DUPLICATE: Another row has the same name. Only a rename of one row repairs this.
@@ -117,7 +117,8 @@ def reconcile(
     """Compares rows with a namespace of the registry. It holds both in memory.
 
     It needs the rights `list` and `read`; with `as_of` also `watch`; with `fix`, `register`; and
-    with `release`, `change`.
+    with `release`, `change`. While the cluster is closed after a restore, fixing also needs
+    `change` and `operate`.
 
     Args:
         names: The client.
@@ -143,7 +144,8 @@ def reconcile(
     prefix = f"{namespace}:"
     with names.export(prefix) as export:  # before the rows, so that each name is older than them
         records = {record.name: record for record in export}
-    comparison = _Comparison(names, records, as_of)
+    closures = (each.node.closure for each in names.status() if each.node is not None)
+    comparison = _Comparison(names, records, as_of, next(filter(None, closures), None))
     report = comparison.run(_Row(prefix + label, owner) for label, owner in rows)
     if databases is not None:
         _leave_to_others(report, databases, shared=shared)
@@ -153,11 +155,15 @@ def reconcile(
             "handed over; check that these are the right rows and owners",
             field="rows",
         )
-    if release:  # first, because these names can prevent missing ones
+    missing = [each for each in report.differences if each.kind is Kind.MISSING]
+    if fix:  # before a reservation is handed over to another owner
+        for difference in missing:
+            _confirm(names, difference)
+    if release:  # before registering, because these names can prevent missing ones
         for difference in report.differences:
             _take_away(names, difference)
     if fix:
-        _register(names, [each for each in report.differences if each.kind is Kind.MISSING])
+        _register(names, [each for each in missing if each.record is None])
     return report
 
 
@@ -173,8 +179,13 @@ class _Comparison:
     """Compares rows with the records of an export, which are keyed by canonical name."""
 
     def __init__(
-        self, names: NameStore, records: dict[str, NameRecord], as_of: datetime | None
+        self,
+        names: NameStore,
+        records: dict[str, NameRecord],
+        as_of: datetime | None,
+        closure: Closure | None,
     ) -> None:
+        self._is_closed = closure is not None
         self._names = names
         self._records = records
         self._as_of = as_of
@@ -188,6 +199,8 @@ class _Comparison:
             ),
             default=0,
         )
+        if closure and as_of and closure.missing_after < as_of:  # the feed begins after these
+            self._old_revision = max(self._old_revision, closure.missing_after_revision)
 
     def run(self, rows: Iterable[_Row]) -> Report:
         by_name: dict[str, list[_Row]] = {}
@@ -224,7 +237,12 @@ class _Comparison:
             for other in rows
             if other is not row
         ]
-        if holders:
+        if record is not None and record.expire_time and self._is_closed:
+            # Its confirmation is lost, so it would expire although a row has the name.
+            self._report.differences.append(Difference(Kind.MISSING, *row, record))
+            if not holders:
+                self._report.differences.append(Difference(Kind.WRONG_OWNER, *row, record))
+        elif holders:
             self._report.matching += 1
         elif record is not None:
             self._note(Difference(Kind.WRONG_OWNER, *row, record))
@@ -259,7 +277,8 @@ class _Comparison:
 
     def _was_freed_since(self, check: CheckResult) -> bool:
         """Returns True if a name was released or renamed after the rows were read."""
-        if self._as_of is None or check.canonical is None:
+        # A closed cluster frees a name only by expiry, perhaps because its confirmation is lost.
+        if self._as_of is None or check.canonical is None or self._is_closed:
             return False
         holdings = self._names.history(check.canonical).holdings
         return any(each.to_time is None or each.to_time >= self._as_of for each in holdings[-1:])
@@ -285,15 +304,29 @@ def _leave_to_others(report: Report, databases: Collection[str], *, shared: bool
 def _take_away(names: NameStore, difference: Difference) -> None:
     """Releases or hands over a name, unless it was registered again since the export."""
     record = difference.record
-    if record is None or difference.problem:
+    if record is None or difference.problem or difference.kind is Kind.MISSING:
         return
     fence = record.create_revision
     try:
         if difference.kind is Kind.WITHOUT_ROW:
-            names.release(record.name, record.owner, create_revision=fence)
+            names.release(record.name, record.owner, create_revision=fence, repair=True)
         else:
             owner = difference.row_owner
-            names.update(record.name, record.owner, new_owner=owner, create_revision=fence)
+            names.update(
+                record.name, record.owner, new_owner=owner, create_revision=fence, repair=True
+            )
+        difference.fixed = True
+    except Refused as error:
+        difference.problem = error.message
+
+
+def _confirm(names: NameStore, difference: Difference) -> None:
+    """Makes a missing name permanent, if it is reserved."""
+    if (record := difference.record) is None:
+        return
+    try:
+        fence = record.create_revision
+        names.confirm(record.name, record.owner, create_revision=fence, repair=True)
         difference.fixed = True
     except Refused as error:
         difference.problem = error.message
@@ -302,7 +335,9 @@ def _take_away(names: NameStore, difference: Difference) -> None:
 def _register(names: NameStore, missing: Sequence[Difference]) -> None:
     # One name that no namespace allows would make the registry refuse its whole batch.
     for part in _parts([each for each in missing if _is_name(each.name)]):
-        results = names.register_many([NewName(each.name, each.row_owner) for each in part])
+        results = names.register_many(
+            [NewName(each.name, each.row_owner) for each in part], repair=True
+        )
         for difference, result in zip(part, results, strict=True):
             difference.fixed, difference.problem = bool(result), result.message or ""
 

@@ -24,6 +24,7 @@ from namestore.core.commands import (
     Expire,
     Mode,
     Register,
+    Repair,
     decode_command,
     decode_entry,
     encode_command,
@@ -159,6 +160,8 @@ def _parts(command: Command) -> Sequence[Command]:
     """Splits a command with many names into one command per name, if they are independent."""
     if isinstance(command, Register) and command.mode is Mode.INDEPENDENT:
         return [register([row]) for row in rows(command)]
+    if isinstance(command, Repair) and isinstance(inner := command.command, Register):
+        return [Repair(part) for part in _parts(inner) if isinstance(part, Register)]
     if isinstance(command, Expire):
         return [Expire((item,)) for item in command.items]
     return [command]

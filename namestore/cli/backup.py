@@ -187,6 +187,8 @@ def restore_backup(session: Session, url: str, until: str | None, key_file: Path
     session.result(
         f"restored {names:,} names into {session.data_dir}", {"names": names, "revision": revision}
     )
+    for warning in answer.node.warnings:  # that the registry is closed, and how to open it
+        tell(warning)
     return DONE
 
 

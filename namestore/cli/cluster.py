@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import shlex
 import subprocess
+import sys
 from collections.abc import Sequence
 from datetime import timedelta
 from time import monotonic, sleep
@@ -24,6 +25,7 @@ from namestore.cli.output import (
     print_warnings,
     reason,
     shown,
+    time_text,
 )
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, NodeStatus
 from namestore.errors import Unavailable, Unreachable
@@ -141,7 +143,9 @@ def _health(node: NodeStatus) -> str:
         return "no quorum"
     if not node.leader_id:
         return "no leader"
-    return "serving" if node.serving else "not serving"
+    if not node.serving:
+        return "not serving"
+    return "serving" if node.closure is None else "closed"
 
 
 def _as_json(answer: EndpointStatus, answers: Sequence[EndpointStatus]) -> dict[str, Any]:
@@ -180,6 +184,7 @@ def _as_json(answer: EndpointStatus, answers: Sequence[EndpointStatus]) -> dict[
         "version": node.version,
         "warnings": node.warnings,
         "watchers": node.watchers,
+        "closure": node.closure,
     }
 
 
@@ -305,7 +310,7 @@ def _print_members(
         session.result("  ".join(words), value)
 
 
-# -- rolling restart -------------------------------------------------------------------------------
+# -- the whole cluster -----------------------------------------------------------------------------
 
 
 _LOOK_EVERY_SECONDS: Final = 0.5
@@ -314,6 +319,36 @@ _LOOK_EVERY_SECONDS: Final = 0.5
 @click.group("cluster")
 def cluster_command() -> None:
     """Operate on all nodes of the cluster."""
+
+
+@command("open", group=cluster_command)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def open_cluster(session: Session, yes: bool) -> int:
+    """Let a restored or recovered cluster accept writes.
+
+    Such a cluster may lack names that were granted. Register them first, with reconcile --fix or
+    import. Otherwise it grants them a second time.
+    """
+    with session.store() as store:
+        nodes = [node for node in _nodes(store.status()) if node.serving]
+        if not nodes:
+            raise Unavailable("no node is serving; see: namestore-cli status")
+        closure = max(nodes, key=_how_far).closure
+        if closure is None:
+            session.result("the cluster is already open", {"opened": False})
+            return DONE
+        tell(
+            f"The cluster may lack the changes after {time_text(closure.missing_after)} (revision "
+            f"{closure.missing_after_revision}). Once it is open, it grants missing names again."
+        )
+        if not yes and not sys.stdin.isatty():
+            raise click.UsageError("there is no terminal to confirm this; to confirm, add --yes.")
+        if not yes and not click.confirm("Have you registered the missing names?", err=True):
+            tell("the cluster stays closed; register the names with: namestore-cli reconcile --fix")
+            return REFUSED
+        store.open_cluster()
+    session.result("the cluster is open", {"opened": True})
+    return DONE
 
 
 @command("rolling-restart", group=cluster_command)

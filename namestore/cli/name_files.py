@@ -442,7 +442,7 @@ class _Import:
                 if self._dry_run:
                     results = list(self._predict(store, batch))
                 else:
-                    results = store.register_many(batch, self._owner)
+                    results = store.register_many(batch, self._owner, repair=True)
                 for row, result in zip(batch, results, strict=True):
                     self._decided(row, result)
                 decided = batch[-1].line

@@ -55,6 +55,7 @@ _ADVICE: Final[dict[type[NamestoreError], str]] = {
     "nodes here: namestore-local-cluster up",
     errors.NoQuorum: "a majority of nodes must be up and connected; see: namestore-cli status",
     errors.NoLeader: "the nodes may be electing a leader; try again, or see: namestore-cli status",
+    errors.ClusterClosed: "an operator must repair and open the cluster; see: namestore-cli status",
     errors.Overloaded: "wait a moment, then try again",
     errors.ShuttingDown: "try again, or use other --endpoints",
     errors.Unavailable: "try again",

@@ -199,6 +199,7 @@ class NameStore:
         *,
         ttl: float | timedelta | None = None,
         all_or_nothing: bool = False,
+        repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> builtins.list[RegisterResult]:
@@ -221,6 +222,7 @@ class NameStore:
             await asyncio.sleep(0)  # lets other calls continue
         results: list[RegisterResult] = []
         for request in requests:
+            request.repair = bool(repair)
             if all_or_nothing:
                 request.mode = registry.RegisterManyRequest.ALL_OR_NOTHING
             left = max(deadline - channel.loop.time(), 0.001)
@@ -394,6 +396,7 @@ class NameStore:
         owner: str = "",
         *,
         create_revision: int = 0,
+        repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -403,6 +406,7 @@ class NameStore:
             owner=_checked_text(owner),
             request_id=_checked_request_id(request_id),
             create_revision=_checked_revision(create_revision),
+            repair=bool(repair),
         )
         response = await self._call(request, self._seconds(timeout))
         return int(response.revision)
@@ -415,6 +419,7 @@ class NameStore:
         payload: bytes | None = None,
         new_owner: str | None = None,
         create_revision: int = 0,
+        repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> NameRecord:
@@ -426,6 +431,7 @@ class NameStore:
             payload=None if payload is None else _checked_payload(payload),
             new_owner=None if new_owner is None else _checked_text(new_owner, "new_owner"),
             create_revision=_checked_revision(create_revision),
+            repair=bool(repair),
         )
         response = await self._call(request, self._seconds(timeout))
         return record_from(response.record)
@@ -436,6 +442,7 @@ class NameStore:
         owner: str = "",
         *,
         create_revision: int = 0,
+        repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> NameRecord:
@@ -445,6 +452,7 @@ class NameStore:
             owner=_checked_text(owner),
             request_id=_checked_request_id(request_id),
             create_revision=_checked_revision(create_revision),
+            repair=bool(repair),
         )
         response = await self._call(request, self._seconds(timeout))
         return record_from(response.record)
@@ -712,6 +720,10 @@ class NameStore:
         seconds = self._seconds(timeout, TRANSFER_LEADERSHIP_SECONDS)
         response = await self._call(request, seconds)
         return str(response.leader_id)
+
+    async def open_cluster(self, *, timeout: float | None = None) -> None:
+        """Opens a restored cluster; see `namestore.NameStore.open_cluster`."""
+        await self._call(cluster.OpenClusterRequest(), self._seconds(timeout))
 
     async def backup(self, *, timeout: float | None = None) -> AsyncBackup:
         """Iterates the chunks of a backup; see `namestore.NameStore.backup`."""

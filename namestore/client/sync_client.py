@@ -53,6 +53,8 @@ class NameStore:
     - `owner`: The owner of the name. Later changes need the same owner.
     - `timeout`: Seconds for the whole call, including retries. None: the client's timeout.
     - `request_id`: The id of an earlier call whose outcome is unknown. None: a new request.
+    - `repair`: Apply the write even while the cluster is closed; see `open_cluster`. Ignored if the
+      caller lacks the right `operate`. Applications must not set it.
 
     Args:
         endpoints: "host:port,host:port", or a sequence of host:port. Any nodes of one cluster.
@@ -133,6 +135,7 @@ class NameStore:
         *,
         ttl: float | timedelta | None = None,
         all_or_nothing: bool = False,
+        repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> builtins.list[RegisterResult]:
@@ -148,6 +151,7 @@ class NameStore:
             payload: See `register`.
             ttl: See `register`.
             all_or_nothing: Register all names or none; at most 1000.
+            repair: See the class.
             request_id: See the class.
             timeout: See the class.
 
@@ -160,6 +164,7 @@ class NameStore:
             payload,
             ttl=ttl,
             all_or_nothing=all_or_nothing,
+            repair=repair,
             request_id=request_id,
             timeout=timeout,
         )
@@ -347,6 +352,7 @@ class NameStore:
         owner: str = "",
         *,
         create_revision: int = 0,
+        repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -364,6 +370,7 @@ class NameStore:
             name,
             owner,
             create_revision=create_revision,
+            repair=repair,
             request_id=request_id,
             timeout=timeout,
         )
@@ -376,6 +383,7 @@ class NameStore:
         payload: bytes | None = None,
         new_owner: str | None = None,
         create_revision: int = 0,
+        repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> NameRecord:
@@ -397,6 +405,7 @@ class NameStore:
             payload=payload,
             new_owner=new_owner,
             create_revision=create_revision,
+            repair=repair,
             request_id=request_id,
             timeout=timeout,
         )
@@ -407,6 +416,7 @@ class NameStore:
         owner: str = "",
         *,
         create_revision: int = 0,
+        repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> NameRecord:
@@ -424,6 +434,7 @@ class NameStore:
             name,
             owner,
             create_revision=create_revision,
+            repair=repair,
             request_id=request_id,
             timeout=timeout,
         )
@@ -786,6 +797,17 @@ class NameStore:
         Retry: safe.
         """
         return _run(self._names.transfer_leadership, node_id, timeout=timeout)
+
+    def open_cluster(self, *, timeout: float | None = None) -> None:
+        """Lets a restored or recovered cluster accept writes. Has no effect on an open cluster.
+
+        Such a cluster is closed at first, because it may lack names that were granted: writes raise
+        `ClusterClosed`. Register those names first, with `namestore.reconcile.reconcile` or with
+        `repair=True`. Otherwise the cluster grants them a second time.
+
+        Retry: safe.
+        """
+        _run(self._names.open_cluster, timeout=timeout)
 
     def backup(self, *, timeout: float | None = None) -> Backup:
         """Iterates over the chunks of a backup of the whole registry at one revision.

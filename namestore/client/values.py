@@ -650,6 +650,19 @@ class MemberState:
 
 
 @value
+class Closure:
+    """What a closed cluster may lack; see `NameStore.open_cluster`.
+
+    Attributes:
+        missing_after: Changes after this time may be missing.
+        missing_after_revision: The last revision before those changes.
+    """
+
+    missing_after: datetime
+    missing_after_revision: int
+
+
+@value
 class NodeStatus:
     """One node's view of itself and of the cluster.
 
@@ -663,6 +676,7 @@ class NodeStatus:
         watchers: The number of feeds that it serves.
         serving: False: it is joining, catching up or stopping, or has no leader.
         cluster_id: A restored cluster has a new one. Empty: the node never knew a leader.
+        closure: None: the cluster is open.
         claim_count: The number of claims that are not settled.
         oldest_claim_age: For how long the oldest pending name has waited. None: there is none.
     """
@@ -690,6 +704,7 @@ class NodeStatus:
     watchers: int = 0
     serving: bool = True
     cluster_id: str = ""
+    closure: Closure | None = None
     claim_count: int = 0
     oldest_claim_age: timedelta | None = None
 
@@ -706,6 +721,9 @@ class EndpointStatus:
 def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
     """Converts the status of a node."""
     heard = message.HasField("last_heartbeat")
+    closure = Closure(
+        time_from(message.closure.missing_after), message.closure.missing_after_revision
+    )
     return NodeStatus(
         node_id=message.node_id,
         cluster_name=message.cluster_name,
@@ -738,6 +756,7 @@ def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
         warnings=tuple(message.warnings),
         watchers=message.watchers,
         serving=not message.not_serving,
+        closure=closure if message.HasField("closure") else None,
         claim_count=message.claim_count,
         oldest_claim_age=message.oldest_claim_age.ToTimedelta() if message.claim_count else None,
     )

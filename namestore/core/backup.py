@@ -1,12 +1,11 @@
 """Exports the whole state in chunks, and restores an empty registry from them.
 
-A restored registry gives the same answers as the original, including revisions, times, history,
-hold-backs and repeated requests. The restore does not check names against policies, so names that
-are older than a rule come back, too.
+A restored registry has the records, times, history, hold-backs and remembered requests of the
+original. The restore does not check names against policies, so names that are older than a rule
+come back, too. The registry begins closed; see `closing`.
 
-Invariants: a registry accepts chunks only if it has never changed, and only from one backup. From
-the first to the last chunk its revision stays 0, and it refuses other changes to names and
-policies.
+Invariants: a registry accepts chunks only if it has never changed, and only from one backup. Until
+the last chunk its revision stays 0, and it refuses all other commands.
 """
 
 from __future__ import annotations
@@ -17,22 +16,14 @@ from msgspec import MsgspecError
 from msgspec.msgpack import Decoder
 
 from namestore.core import keys
+from namestore.core.closing import close
 from namestore.core.commands import (
-    AbandonPolicy,
-    Command,
-    Expire,
-    IndexNames,
-    PutNamespace,
-    Register,
     Restore,
-    Settle,
-    names_count,
 )
 from namestore.core.integrity import KINDS, Row
 from namestore.core.keys import StateReader
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
-    Decision,
     Outcome,
     StateMeta,
     Verdict,
@@ -105,31 +96,15 @@ def restore_command(chunk: bytes) -> Restore:
 def restore(txn: Transaction, command: Restore) -> Outcome:
     """Stores a chunk if the registry has never changed. The last chunk completes the restore."""
     known = txn.get(keys.RESTORE_KEY)
-    meta = decode_meta(command.meta)
     if txn.revision:
-        came_twice = command.is_last and command.meta == known and txn.revision == meta.revision
+        came_twice = command.is_last and command.meta == known
         return Outcome(Verdict.ACCEPTED if came_twice else Verdict.STALE_FENCE, txn.revision)
     if known not in (None, command.meta):
         return Outcome(Verdict.STALE_FENCE, 0)  # do not mix the rows of two backups
     for key, value in command.rows:
         txn.put(key, value)
-    is_empty = command.is_last and not meta.revision
-    txn.put(keys.RESTORE_KEY, None if is_empty else command.meta)
+    txn.put(keys.RESTORE_KEY, command.meta)
     if command.is_last:
-        txn.adopt(meta)
+        txn.adopt(decode_meta(command.meta))
+        close(txn)
     return Outcome(Verdict.ACCEPTED, txn.revision)
-
-
-def refuse_during_restore(command: Command) -> Decision:
-    """The answer to any other command during a restore. The command has no effect."""
-    verdict = _REFUSALS.get(type(command), Verdict.POLICY_CHANGED)
-    count = names_count(command) if isinstance(command, Register | Expire | Settle) else 1
-    return (Outcome(verdict, 0),) * count
-
-
-_REFUSALS: dict[type[Command], Verdict] = {
-    Expire: Verdict.NOT_EXPIRED,
-    IndexNames: Verdict.STALE_FENCE,
-    AbandonPolicy: Verdict.STALE_FENCE,
-    PutNamespace: Verdict.POLICY_BUSY,
-}

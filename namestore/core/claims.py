@@ -211,9 +211,19 @@ def settle(txn: Transaction, command: Settle) -> Decision:
             txn.has_settled = True
             to_revision = 0
             for name in dict.fromkeys(filter(None, (stored.name, stored.old_name))):
-                to_revision = _settle_mark(txn, name, claim_id, committed, to_revision, command.by)
+                commits = name == stored.name if _is_older_than_restore(txn, stored) else committed
+                to_revision = _settle_mark(txn, name, claim_id, commits, to_revision, command.by)
         outcomes.append(Outcome(verdict, txn.revision))
     return tuple(outcomes)
+
+
+def _is_older_than_restore(txn: Transaction, stored: OpenClaim) -> bool:
+    """Whether a claim may have been settled before, by a change that is lost.
+
+    Its database then no longer knows that it committed, and another row may have taken its old name
+    since. Such a claim keeps both of its names, whatever the database says.
+    """
+    return txn.restored is not None and stored.time_ms <= txn.restored.time_ms
 
 
 def _settle_mark(

@@ -422,6 +422,20 @@ class Restore(Command, frozen=True, tag=11):
     is_last: bool
 
 
+class Repair(Command, frozen=True, tag=14):
+    """An operator's command, which is applied even while the registry is closed; see `closing`."""
+
+    command: Register | Release | Confirm | Update
+
+
+class Close(Command, frozen=True, tag=15):
+    """Closes a registry that may have lost changes, as a restore does. Repeating it is harmless."""
+
+
+class Open(Command, frozen=True, tag=16):
+    """Opens a closed registry to applications. It is idempotent and needs no request id."""
+
+
 def sent_by(command: C, caller: str) -> C:
     """Returns the command with the name of its caller, which is stored with the change."""
     if not caller:
@@ -443,6 +457,9 @@ _decode: Any = Decoder(
     | AbandonPolicy
     | KeepEvents
     | Restore
+    | Repair
+    | Close
+    | Open
 ).decode
 
 
@@ -478,13 +495,21 @@ def decode_command(data: bytes) -> Command:
 
 def names_count(command: Command) -> int:
     """The number of names in a command, at least 1: a measure of its cost."""
-    names = getattr(command, command.__struct_fields__[0])
+    if type(command) is Repair:
+        return names_count(command.command)
+    fields = command.__struct_fields__
+    names = getattr(command, fields[0]) if fields else None
     return max(1, len(names)) if type(names) is tuple else 1
+
+
+# The bytes of a `Repair` before those of its command.
+_REPAIR_START = encode((Repair.__struct_config__.tag, None))[:-1]
 
 
 def names_asked(data: bytes) -> int:
     """Like `names_count`, but reads only the first bytes of an encoded command."""
-    head = data[2]  # the type of the first field, after the array header and the tag
+    data = data.removeprefix(_REPAIR_START)
+    head = data[2] if len(data) > 2 else 0  # the first field's type, after array header and tag
     if 0x90 <= head <= 0x9F:
         return max(1, head & 0x0F)
     return int.from_bytes(data[3:5], "big") if head == 0xDC else 1

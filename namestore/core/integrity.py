@@ -139,7 +139,7 @@ def _stored(state: StateReader) -> tuple[Counter[bytes], Counter[bytes]]:
     """Decodes all rows. Returns their number and the sum of their hashes, by kind."""
     counts, sums = Counter[bytes](), Counter[bytes]()
     for key, value in state.scan(b"", b""):
-        if key == keys.META_KEY:
+        if key in (keys.META_KEY, keys.RESTORE_KEY):  # not part of a backup
             continue
         kind = KINDS.get(prefix := key[:1])
         if kind is None:
@@ -199,7 +199,7 @@ def _check_feed(state: StateReader, meta: StateMeta) -> None:
     for key, value in state.scan(keys.EVENTS_PREFIX, keys.EVENTS_PREFIX):
         if key != keys.events_key(expected):
             raise InvariantViolation(f"the feed of changes has a gap at revision {expected}")
-        expected += len(decode_events(expected, value))
+        expected += len(decode_events(expected, value)) + decode_chunk(value).skipped
     if expected != meta.revision + 1:
         raise InvariantViolation(f"the feed of changes ends at revision {expected - 1}")
 

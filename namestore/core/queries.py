@@ -136,8 +136,7 @@ class Events:
     Attributes:
         events: Consecutive events from the requested revision on. Empty if there are none yet, or
             if the feed no longer has that revision.
-        oldest_revision: The revision of the oldest event in the feed, or of the next one if the
-            feed is empty.
+        oldest_revision: See `StateMeta.feed_revision`.
     """
 
     events: list[Event]
@@ -149,8 +148,7 @@ def events(view: View, from_revision: int, count: int) -> Events:
 
     If `from_revision` is below the answer's `oldest_revision`, the feed has lost events in between.
     """
-    meta = view.meta
-    oldest = meta.oldest_revision or meta.revision + 1
+    oldest = view.meta.feed_revision
     if from_revision < oldest:
         return Events([], oldest)
     start = keys.events_key(max(0, from_revision - CHUNK_EVENTS_MAX + 1))

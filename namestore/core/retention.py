@@ -115,8 +115,9 @@ def events(txn: Transaction) -> tuple[int, int]:
         # Never remove the entry's own chunks.
         if oldest > txn.meta.revision or not oldest_ms:
             break
+        kept = txn.revision - oldest + 1 - (0 if txn.restored is None else txn.restored.skipped)
         if oldest_ms >= horizon_ms and (
-            txn.revision - oldest + 1 < txn.events_kept_max + CHUNK_EVENTS_MAX
+            kept < txn.events_kept_max + CHUNK_EVENTS_MAX
             or txn.time_ms - oldest_ms < txn.events_kept_ms_min
         ):
             break
@@ -133,7 +134,9 @@ def _remove_chunk(txn: Transaction, first: int) -> int:
         if kind in ENDS_HOLDING:
             name = decode_record(chunk.records[place]).name
             txn.changes[keys.holding_key(name, first + place)] = None
-    return first + len(chunk.kinds)
+    if chunk.skipped and txn.restored is not None:
+        txn.restored = txn.restored._replace(skipped=txn.restored.skipped - chunk.skipped)
+    return first + len(chunk.kinds) + chunk.skipped
 
 
 def _chunk_time_ms(txn: Transaction, first: int) -> int:

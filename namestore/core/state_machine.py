@@ -5,7 +5,7 @@ therefore reach the same state, byte for byte.
 
 Invariants: every readable entry can be applied, and every command gets a verdict instead of raising
 an error. Commands run in order, and each sees the changes of the ones before it. `revision`
-increases by one with every change, and every change has an event.
+increases by one with every change, and every change has an event. Only `closing` skips revisions.
 """
 
 from __future__ import annotations
@@ -14,26 +14,31 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from namestore.core import keys, retention
-from namestore.core.backup import refuse_during_restore, restore
+from namestore.core.backup import restore
 from namestore.core.claims import claim, oldest_claim_ms, settle
+from namestore.core.closing import close, is_refused, reopen, skip_revisions
 from namestore.core.commands import (
     AbandonPolicy,
     Change,
     Claim,
+    Close,
     Command,
     Confirm,
     Entry,
     Expire,
     IndexNames,
     KeepEvents,
+    Open,
     PutNamespace,
     Register,
     Release,
     Rename,
+    Repair,
     Restore,
     Settle,
     Update,
     decode_command,
+    names_count,
 )
 from namestore.core.idempotency import (
     SCAN_MIN,
@@ -100,9 +105,11 @@ def apply_entry(
         events_kept_ms_min=txn.events_kept_ms_min,
         next_hold_end_ms=next_hold_end_ms,
         namespace_count=txn.namespace_count,
+        restored=txn.restored,
         claim_count=txn.claim_count,
         oldest_claim_ms=oldest_claim_ms(txn),
     )
+    moved = skip_revisions(txn, moved)
     txn.changes[keys.META_KEY] = encode_meta(moved)
     return Applied(txn.changes, moved, decisions)
 
@@ -143,8 +150,10 @@ def _keys_read(commands: Sequence[Command]) -> Iterator[bytes]:
 def _decide(txn: Transaction, command: Command) -> Decision:
     if isinstance(command, Restore):
         return (restore(txn, command),)
-    if txn.is_restoring and not isinstance(command, KeepEvents):
-        return refuse_during_restore(command)
+    if is_refused(txn, command):
+        return (Outcome(Verdict.CLOSED, txn.revision),) * names_count(command)
+    if isinstance(command, Repair):
+        command = command.command
     match command:
         case Register():
             return register(txn, command)
@@ -152,6 +161,10 @@ def _decide(txn: Transaction, command: Command) -> Decision:
             return expire(txn, command)
         case IndexNames():
             return (index_names(txn, command),)
+        case Open():
+            return (reopen(txn),)
+        case Close():
+            return (close(txn),)
         case Settle():
             return settle(txn, command)
         case Change() | Claim() | PutNamespace() | AbandonPolicy() | KeepEvents():

@@ -3,7 +3,7 @@
 Reads include the changes. The transaction counts revisions and collects events, but decides
 nothing.
 
-Invariant: every revision has an event.
+Invariant: every revision has an event, except those that `closing` skips.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ class Transaction:
         events_kept_ms_min: The age up to which it keeps events beyond `events_kept_max`.
         next_hold_end_ms: A lower limit of the time at which the next hold-back ends.
         has_settled: Whether this entry has settled a claim.
+        restored: As in `StateMeta`, up to date with the changes.
         changes: Key to new value; None deletes the key.
         remembered: The request ids whose outcomes are in `changes`.
     """
@@ -66,6 +67,7 @@ class Transaction:
         self.events_kept_ms_min = meta.events_kept_ms_min
         self.next_hold_end_ms = meta.next_hold_end_ms
         self.has_settled = False
+        self.restored = meta.restored
         self.changes: dict[bytes, bytes | None] = {}
         self.remembered: list[bytes] = []
         # The current values of all keys that were read or changed.
@@ -174,6 +176,7 @@ class Transaction:
         self.events_kept_ms = meta.events_kept_ms
         self.events_kept_ms_min = meta.events_kept_ms_min
         self.next_hold_end_ms = meta.next_hold_end_ms
+        self.restored = meta.restored
         self._namespaces.clear()
 
     def put(self, key: bytes, value: bytes | None) -> None:

@@ -262,6 +262,7 @@ class EventChunk(Value, frozen=True):
         names: By position in the chunk: the other name of a rename, or the namespace of a policy
             event.
         callers: By position in the chunk: the caller, if known and not in the record.
+        skipped: The number of revisions without an event that follow. Only a restore skips any.
     """
 
     time_ms: int
@@ -269,6 +270,7 @@ class EventChunk(Value, frozen=True):
     records: list[bytes]
     names: dict[int, str] = {}
     callers: dict[int, str] = {}
+    skipped: int = 0
 
 
 decode_chunk: Callable[[bytes], EventChunk] = decoder(EventChunk, "a chunk of events")
@@ -384,6 +386,7 @@ class Verdict(IntEnum):
     ACCEPTED = 22
     EXCLUDED = 23  # held in another namespace of its exclusion group
     NAMESPACE_FULL = 24
+    CLOSED = 25  # the registry was restored, and is not open yet; never remembered
     CLAIMED = 30
     SETTLED = 31
     PENDING = 32  # the name cannot change before its claims are settled
@@ -533,13 +536,33 @@ class NamespaceState(Value, frozen=True):
 decode_namespace: Callable[[bytes], NamespaceState] = decoder(NamespaceState, "a namespace")
 
 
+class Restored(NamedTuple):
+    """How a registry continued after it may have lost changes; see `closing`.
+
+    Attributes:
+        time_ms: The log time of the restore.
+        revision: The revision from which the registry continued. It has no event.
+        missing_after_ms: Changes after this log time may be missing.
+        missing_after_revision: The last revision before those changes.
+        skipped: The sum of `EventChunk.skipped` over the chunks that are kept.
+        is_closed: Whether the registry still refuses the writes of applications.
+    """
+
+    time_ms: int
+    revision: int
+    missing_after_ms: int
+    missing_after_revision: int
+    skipped: int
+    is_closed: bool
+
+
 class StateMeta(NamedTuple):
     """The metadata of the state. Every write includes it, so it always matches the state.
 
     Attributes:
         applied_index: The index of the last applied entry; 0 if there is none.
         applied_term: The term of that entry.
-        revision: A counter that increases by one with every change.
+        revision: A counter that increases by one with every change, and jumps at a restore.
         name_count: The number of names held. Expired reservations count until they are removed.
         time_ms: The log time: the highest time in any applied entry.
         oldest_outcome_ms: No outcome in the outcome table is older; 0 if the table is empty.
@@ -553,6 +576,7 @@ class StateMeta(NamedTuple):
         claim_count: The number of claims that are not settled.
         oldest_claim_ms: The log time of the oldest of them; 0 if there is none.
         events_kept_ms_min: The age up to which the feed keeps events beyond `events_kept_max`.
+        restored: The last restore of this registry; None if there was none.
     """
 
     applied_index: int = 0
@@ -570,6 +594,18 @@ class StateMeta(NamedTuple):
     claim_count: int = 0
     oldest_claim_ms: int = 0
     events_kept_ms_min: int = EVENTS_KEPT_MS_MIN
+    restored: Restored | None = None
+
+    @property
+    def closure(self) -> Restored | None:
+        """The restore since which the registry is closed; None if it is open."""
+        return self.restored if self.restored is not None and self.restored.is_closed else None
+
+    @property
+    def feed_revision(self) -> int:
+        """The oldest revision from which a feed misses no change, and so not before a restore."""
+        restored = 0 if self.restored is None else self.restored.revision
+        return max(self.oldest_revision or self.revision + 1, restored + 1)
 
 
 # The format of the whole state. It changes when stored values get other fields or meanings.

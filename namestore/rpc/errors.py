@@ -66,6 +66,7 @@ STATUS_OF_ERROR: dict[type[errors.NamestoreError], Code] = {
     errors.NoQuorum: Code.UNAVAILABLE,
     errors.NoLeader: Code.UNAVAILABLE,
     errors.ShuttingDown: Code.UNAVAILABLE,
+    errors.ClusterClosed: Code.UNAVAILABLE,
     errors.Overloaded: Code.RESOURCE_EXHAUSTED,
     errors.OutcomeUnknown: Code.ABORTED,
 }

@@ -158,6 +158,7 @@ class StatusResponse(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     CLAIM_COUNT_FIELD_NUMBER: _builtins.int
     OLDEST_CLAIM_AGE_FIELD_NUMBER: _builtins.int
+    CLOSURE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_name: _builtins.str
     role: Global___Role.ValueType
@@ -209,6 +210,10 @@ class StatusResponse(_message.Message):
     def oldest_claim_age(self) -> _duration_pb2.Duration:
         """Age of the oldest of them, by this node's clock. Absent: there is none."""
 
+    @_builtins.property
+    def closure(self) -> Global___Closure:
+        """Present while the cluster is closed; see OpenCluster."""
+
     def __init__(
         self,
         *,
@@ -237,14 +242,43 @@ class StatusResponse(_message.Message):
         cluster_id: _builtins.str = ...,
         claim_count: _builtins.int = ...,
         oldest_claim_age: _duration_pb2.Duration | None = ...,
+        closure: Global___Closure | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat", b"last_heartbeat", "oldest_claim_age", b"oldest_claim_age", "uptime", b"uptime"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["closure", b"closure", "last_heartbeat", b"last_heartbeat", "oldest_claim_age", b"oldest_claim_age", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "claim_count", b"claim_count", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "commit_index", b"commit_index", "error_rate", b"error_rate", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "members", b"members", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "peers", b"peers", "region", b"region", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "role", b"role", "term", b"term", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "commit_index", b"commit_index", "error_rate", b"error_rate", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "members", b"members", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "peers", b"peers", "region", b"region", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "role", b"role", "term", b"term", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusResponse: _TypeAlias = StatusResponse  # noqa: Y015
+
+@_typing.final
+class Closure(_message.Message):
+    """What a restored or recovered cluster may lack."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MISSING_AFTER_FIELD_NUMBER: _builtins.int
+    MISSING_AFTER_REVISION_FIELD_NUMBER: _builtins.int
+    missing_after_revision: _builtins.int
+    """The last revision before those changes."""
+    @_builtins.property
+    def missing_after(self) -> _timestamp_pb2.Timestamp:
+        """Changes after this time may be missing."""
+
+    def __init__(
+        self,
+        *,
+        missing_after: _timestamp_pb2.Timestamp | None = ...,
+        missing_after_revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["missing_after", b"missing_after"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing_after", b"missing_after", "missing_after_revision", b"missing_after_revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Closure: _TypeAlias = Closure  # noqa: Y015
 
 @_typing.final
 class AddMemberRequest(_message.Message):
@@ -369,6 +403,36 @@ class TransferLeadershipResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TransferLeadershipResponse: _TypeAlias = TransferLeadershipResponse  # noqa: Y015
+
+@_typing.final
+class OpenClusterRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OpenClusterRequest: _TypeAlias = OpenClusterRequest  # noqa: Y015
+
+@_typing.final
+class OpenClusterResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OpenClusterResponse: _TypeAlias = OpenClusterResponse  # noqa: Y015
 
 @_typing.final
 class BackupRequest(_message.Message):

@@ -54,6 +54,11 @@ class ClusterStub(object):
                 request_serializer=namestore_dot_v1_dot_cluster__pb2.TransferLeadershipRequest.SerializeToString,
                 response_deserializer=namestore_dot_v1_dot_cluster__pb2.TransferLeadershipResponse.FromString,
                 _registered_method=True)
+        self.OpenCluster = channel.unary_unary(
+                '/namestore.v1.Cluster/OpenCluster',
+                request_serializer=namestore_dot_v1_dot_cluster__pb2.OpenClusterRequest.SerializeToString,
+                response_deserializer=namestore_dot_v1_dot_cluster__pb2.OpenClusterResponse.FromString,
+                _registered_method=True)
         self.Backup = channel.unary_stream(
                 '/namestore.v1.Cluster/Backup',
                 request_serializer=namestore_dot_v1_dot_cluster__pb2.BackupRequest.SerializeToString,
@@ -96,6 +101,15 @@ class ClusterServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def OpenCluster(self, request, context):
+        """Opens a cluster that was restored or recovered. Until then it is closed, because it may lack
+        names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
+        Register the missing names first. Has no effect on an open cluster, so retries are safe.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Backup(self, request, context):
         """Returns a copy of the registry at one revision. `namestore-cli backup create` archives it.
         """
@@ -125,6 +139,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.TransferLeadership,
                     request_deserializer=namestore_dot_v1_dot_cluster__pb2.TransferLeadershipRequest.FromString,
                     response_serializer=namestore_dot_v1_dot_cluster__pb2.TransferLeadershipResponse.SerializeToString,
+            ),
+            'OpenCluster': grpc.unary_unary_rpc_method_handler(
+                    servicer.OpenCluster,
+                    request_deserializer=namestore_dot_v1_dot_cluster__pb2.OpenClusterRequest.FromString,
+                    response_serializer=namestore_dot_v1_dot_cluster__pb2.OpenClusterResponse.SerializeToString,
             ),
             'Backup': grpc.unary_stream_rpc_method_handler(
                     servicer.Backup,
@@ -240,6 +259,33 @@ class Cluster(object):
             '/namestore.v1.Cluster/TransferLeadership',
             namestore_dot_v1_dot_cluster__pb2.TransferLeadershipRequest.SerializeToString,
             namestore_dot_v1_dot_cluster__pb2.TransferLeadershipResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def OpenCluster(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/namestore.v1.Cluster/OpenCluster',
+            namestore_dot_v1_dot_cluster__pb2.OpenClusterRequest.SerializeToString,
+            namestore_dot_v1_dot_cluster__pb2.OpenClusterResponse.FromString,
             options,
             channel_credentials,
             insecure,

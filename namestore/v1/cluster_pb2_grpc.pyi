@@ -45,6 +45,11 @@ class ClusterStub:
     """
     TransferLeadership: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]
     """Transfers leadership to another member."""
+    OpenCluster: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.OpenClusterRequest, _cluster_pb2.OpenClusterResponse]
+    """Opens a cluster that was restored or recovered. Until then it is closed, because it may lack
+    names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
+    Register the missing names first. Has no effect on an open cluster, so retries are safe.
+    """
     Backup: _grpc.UnaryStreamMultiCallable[_cluster_pb2.BackupRequest, _cluster_pb2.BackupChunk]
     """Returns a copy of the registry at one revision. `namestore-cli backup create` archives it."""
 
@@ -65,6 +70,11 @@ class ClusterAsyncStub(ClusterStub):
     """
     TransferLeadership: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]  # type: ignore[assignment]
     """Transfers leadership to another member."""
+    OpenCluster: _aio.UnaryUnaryMultiCallable[_cluster_pb2.OpenClusterRequest, _cluster_pb2.OpenClusterResponse]  # type: ignore[assignment]
+    """Opens a cluster that was restored or recovered. Until then it is closed, because it may lack
+    names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
+    Register the missing names first. Has no effect on an open cluster, so retries are safe.
+    """
     Backup: _aio.UnaryStreamMultiCallable[_cluster_pb2.BackupRequest, _cluster_pb2.BackupChunk]  # type: ignore[assignment]
     """Returns a copy of the registry at one revision. `namestore-cli backup create` archives it."""
 
@@ -106,6 +116,17 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.TransferLeadershipResponse, _abc.Awaitable[_cluster_pb2.TransferLeadershipResponse]]:
         """Transfers leadership to another member."""
+
+    @_abc_1.abstractmethod
+    def OpenCluster(
+        self,
+        request: _cluster_pb2.OpenClusterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.OpenClusterResponse, _abc.Awaitable[_cluster_pb2.OpenClusterResponse]]:
+        """Opens a cluster that was restored or recovered. Until then it is closed, because it may lack
+        names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
+        Register the missing names first. Has no effect on an open cluster, so retries are safe.
+        """
 
     @_abc_1.abstractmethod
     def Backup(

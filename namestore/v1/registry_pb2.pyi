@@ -76,6 +76,10 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     """UNIMPLEMENTED. This version does not serve the call yet."""
     ERROR_REASON_SHUTTING_DOWN: _ErrorReason.ValueType  # 14
     """UNAVAILABLE. Not applied: this node is shutting down. Retry at another node."""
+    ERROR_REASON_CLUSTER_CLOSED: _ErrorReason.ValueType  # 20
+    """UNAVAILABLE. Not applied: the cluster was restored, and refuses writes until an operator opens
+    it. Retry later.
+    """
     ERROR_REASON_CHANGE_UNDER_WAY: _ErrorReason.ValueType  # 15
     """FAILED_PRECONDITION. Another change of the members, or of the namespace's policy, is in
     progress, or the name is pending. Retry later.
@@ -125,6 +129,10 @@ ERROR_REASON_NOT_IMPLEMENTED: ErrorReason.ValueType  # 13
 """UNIMPLEMENTED. This version does not serve the call yet."""
 ERROR_REASON_SHUTTING_DOWN: ErrorReason.ValueType  # 14
 """UNAVAILABLE. Not applied: this node is shutting down. Retry at another node."""
+ERROR_REASON_CLUSTER_CLOSED: ErrorReason.ValueType  # 20
+"""UNAVAILABLE. Not applied: the cluster was restored, and refuses writes until an operator opens
+it. Retry later.
+"""
 ERROR_REASON_CHANGE_UNDER_WAY: ErrorReason.ValueType  # 15
 """FAILED_PRECONDITION. Another change of the members, or of the namespace's policy, is in
 progress, or the name is pending. Retry later.
@@ -422,6 +430,7 @@ class RegisterManyRequest(_message.Message):
     PAYLOAD_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     SHORT_ANSWER_FIELD_NUMBER: _builtins.int
+    REPAIR_FIELD_NUMBER: _builtins.int
     mode: Global___RegisterManyRequest.Mode.ValueType
     owner: _builtins.str
     payload: _builtins.bytes
@@ -429,6 +438,10 @@ class RegisterManyRequest(_message.Message):
     """At most 62 random bytes. A retry must send the same list."""
     short_answer: _builtins.bool
     """Allows the answer to put granted names into `granted`, which costs less than `results`."""
+    repair: _builtins.bool
+    """For operators: apply this even while the cluster is closed; see Cluster.OpenCluster. Ignored
+    if the caller lacks the right `operate`.
+    """
     @_builtins.property
     def requests(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegisterRequest]:
         """1 to 1000. With ALL_OR_NOTHING, names must differ. With ALL_OR_NOTHING and FIRST, the first
@@ -453,10 +466,11 @@ class RegisterManyRequest(_message.Message):
         payload: _builtins.bytes = ...,
         request_id: _builtins.bytes = ...,
         short_answer: _builtins.bool = ...,
+        repair: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode", "names", b"names", "owner", b"owner", "payload", b"payload", "request_id", b"request_id", "requests", b"requests", "short_answer", b"short_answer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode", "names", b"names", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id", "requests", b"requests", "short_answer", b"short_answer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -751,12 +765,15 @@ class ReleaseRequest(_message.Message):
     OWNER_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     CREATE_REVISION_FIELD_NUMBER: _builtins.int
+    REPAIR_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     owner: _builtins.str
     """The current owner."""
     request_id: _builtins.bytes
     create_revision: _builtins.int
     """Optional fence: release only the holding with this `create_revision`. 0: any."""
+    repair: _builtins.bool
+    """As in RegisterManyRequest."""
     def __init__(
         self,
         *,
@@ -764,10 +781,11 @@ class ReleaseRequest(_message.Message):
         owner: _builtins.str = ...,
         request_id: _builtins.bytes = ...,
         create_revision: _builtins.int = ...,
+        repair: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "name", b"name", "owner", b"owner", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "name", b"name", "owner", b"owner", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -806,6 +824,7 @@ class UpdateRequest(_message.Message):
     PAYLOAD_FIELD_NUMBER: _builtins.int
     NEW_OWNER_FIELD_NUMBER: _builtins.int
     CREATE_REVISION_FIELD_NUMBER: _builtins.int
+    REPAIR_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     owner: _builtins.str
     request_id: _builtins.bytes
@@ -815,6 +834,8 @@ class UpdateRequest(_message.Message):
     """Absent: unchanged."""
     create_revision: _builtins.int
     """Optional fence, as in ReleaseRequest."""
+    repair: _builtins.bool
+    """As in RegisterManyRequest."""
     def __init__(
         self,
         *,
@@ -824,10 +845,11 @@ class UpdateRequest(_message.Message):
         payload: _builtins.bytes | None = ...,
         new_owner: _builtins.str | None = ...,
         create_revision: _builtins.int = ...,
+        repair: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner", "_payload", b"_payload", "new_owner", b"new_owner", "payload", b"payload"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "name", b"name", "new_owner", b"new_owner", "owner", b"owner", "payload", b"payload", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "name", b"name", "new_owner", b"new_owner", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__new_owner: _TypeAlias = _typing.Literal["new_owner"]  # noqa: Y015
     _WhichOneofArgType__new_owner: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner"]  # noqa: Y015
@@ -873,11 +895,14 @@ class ConfirmRequest(_message.Message):
     OWNER_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     CREATE_REVISION_FIELD_NUMBER: _builtins.int
+    REPAIR_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     owner: _builtins.str
     request_id: _builtins.bytes
     create_revision: _builtins.int
     """Optional fence, as in ReleaseRequest."""
+    repair: _builtins.bool
+    """As in RegisterManyRequest."""
     def __init__(
         self,
         *,
@@ -885,10 +910,11 @@ class ConfirmRequest(_message.Message):
         owner: _builtins.str = ...,
         request_id: _builtins.bytes = ...,
         create_revision: _builtins.int = ...,
+        repair: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "name", b"name", "owner", b"owner", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "name", b"name", "owner", b"owner", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -33,7 +33,7 @@ def test_the_survivor_of_a_lost_majority_can_recover_alone(tmp_path: Path) -> No
         path, config = cluster.path, cluster.config_path
         command = [*SERVER_COMMAND, "--config", config, "--node", "n1", "--recover-alone"]
         # Each is refused: another node runs, and then nobody confirmed it.
-        for node_ids, words in ((["n1", "n2"], "n3 runs"), (["n3"], "with 20 names")):
+        for node_ids, words in ((["n1", "n2"], "n3 is running"), (["n3"], "with 20 names")):
             for node_id in node_ids:
                 cluster.kill(node_id)
             refused = run_program(*command, stdin=subprocess.DEVNULL)
@@ -44,6 +44,7 @@ def test_the_survivor_of_a_lost_majority_can_recover_alone(tmp_path: Path) -> No
         with NameStore(cluster.endpoint("n1"), timeout=SERVE_SECONDS) as names:
             eventually(lambda: len(names.members()) == 1, "it is a cluster of one")
             assert list(names.list()) == records
+            names.open_cluster()
             assert names.register("user:new", owner="o")
         assert len(list(path.glob("n1.before-*/log"))) == 1
         cluster.start("n2")
@@ -103,6 +104,8 @@ def test_a_restored_cluster_rejects_nodes_of_the_old_one(tmp_path: Path) -> None
         first.start()
         cluster.start("n2", "n3")
         with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as names:
+            assert names.lookup("user:ann")
+            names.open_cluster()
             assert not names.register("user:ann", owner="x")
             for other in map(cluster.config.node, ("n2", "n3")):
                 names.add_member(other.id, other.raft, other.grpc, timeout=SERVE_SECONDS)

@@ -103,6 +103,7 @@ def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None
     assert (code, restored["names"]) == (0, 1)
     with embedded.open(tmp_path / "last") as names:
         assert content(names) == original
+        names.open_cluster()
         assert names.register("user:bob", owner="x").refusal is Refusal.HELD_BACK
     code, (refused,) = run(tmp_path / "last", "restore", back)
     assert (code, "has data" in str(refused["message"])) == (3, True)

@@ -8,6 +8,7 @@ import socket
 import ssl
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ from namestore.server.console.cluster_view import ClusterView
 from namestore.v1 import cluster_pb2 as pb
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually
+from tests.support.restored import restored_into
 from tests.support.served_node import ServedNode, served_node
 
 pytest.importorskip("joserfc")
@@ -317,3 +319,16 @@ def test_the_console_shows_a_pending_first_policy(page: Any) -> None:
     page.goto("/#/policies/late")
     page.get_by_text("New names must already satisfy it").wait_for()
     assert page.get_by_text("every valid name is accepted").count() == 0
+
+
+def test_the_console_shows_that_a_restored_cluster_is_closed(browser: Any, tmp_path: Path) -> None:
+    def prepare() -> None:
+        with restored_into(tmp_path / "node") as names:
+            names.register("user:ann")
+
+    with ThreadPoolExecutor(1) as thread:  # the browser runs an event loop in this one
+        thread.submit(prepare).result()
+    with served_node(tmp_path / "node") as node, browser.new_page(base_url=node.http) as page:
+        page.goto("/")
+        page.get_by_role("heading", name="The cluster is closed").wait_for()
+        page.get_by_text("(revision 1)").wait_for()

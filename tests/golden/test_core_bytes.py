@@ -20,16 +20,19 @@ from namestore.core.commands import (
     Candidate,
     Change,
     Claim,
+    Close,
     Command,
     Confirm,
     IndexNames,
     Judgement,
     KeepEvents,
     Mode,
+    Open,
     PutNamespace,
     Register,
     Release,
     Rename,
+    Repair,
     Restore,
     Settle,
     Update,
@@ -108,6 +111,8 @@ def life() -> RegistryDriver:
     registry.apply(
         pending, Restore(((keys.name_key("post:y"), b""),), encode_meta(StateMeta()), is_last=False)
     )
+    registry.apply(Close(), release("r3", "post:c"), Repair(register_each("b4", "post:f")))
+    registry.apply(Open())
     return registry
 
 

@@ -132,6 +132,7 @@ class RegistryModel:
         # By the revision of each holding: what was asked for, and what was granted.
         self.granted: dict[int, tuple[object, Holding]] = {}
         self.told: list[Told] = []
+        self.skipped = 0  # revisions without an event
         self.past: dict[str, list[Past]] = {}
         self.since: dict[str, int] = {}
         # When the hold-back before each holding would have ended.
@@ -143,7 +144,7 @@ class RegistryModel:
 
     @property
     def revision(self) -> int:
-        return len(self.told)
+        return len(self.told) + self.skipped
 
     def space(self, name: str) -> Space:
         return self.spaces.get(name.partition(":")[0], Space())

@@ -46,7 +46,7 @@ WRITES: tuple[tuple[type[Message], dict[str, Any], Callable[[Any], Any]], ...] =
     (pb.SettleRequest, {"database": "eu", "committed": ["c"]}, requests.settle_command),
 )
 # About the call and its answer, not about what is written.
-_OF_THE_CALL = {"ids", "timeout_ms", "short_answer"}
+_OF_THE_CALL = {"ids", "timeout_ms", "short_answer", "repair"}
 
 
 def _one_by_one(columns: pb.SessionRequest.Registers) -> list[Any]:

@@ -254,6 +254,7 @@ RULES = {
     "add_member": _OPERATE,
     "remove_member": _OPERATE,
     "transfer_leadership": _OPERATE,
+    "open_cluster": _OPERATE,
     "backup": _OPERATE,
     # For the console.
     "preview_policy": Rule(("policy",), _policy_scope),
@@ -383,6 +384,8 @@ class GuardedNode:
         await self._check(call, request, timeout)
         if self._caller.owner is not None and call in _WRITES:
             request = _with_own_ids(self._caller.owner, request)
+        if getattr(request, "repair", False) and not self.rights.allow(_OPERATE.verbs, ""):
+            request.repair = False  # an ordinary write, which only an open cluster accepts
         caller = (self._caller.name,) if call in _WRITES else ()
         result = "unknown"
         try:

@@ -147,6 +147,7 @@ def _described(node: NodeStatus) -> dict[str, Any]:
         "revision": node.revision,
         "watchers": node.watchers,
         "warnings": node.warnings,
+        "missingAfter": node.closure and node.closure.missing_after.isoformat(),
     }
 
 

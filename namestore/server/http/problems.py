@@ -48,6 +48,7 @@ ANSWERS: dict[type[errors.NamestoreError], tuple[HTTPStatus, str]] = {
     errors.NoQuorum: (HTTPStatus.SERVICE_UNAVAILABLE, SAFE),
     errors.NoLeader: (HTTPStatus.SERVICE_UNAVAILABLE, SAFE),
     errors.ShuttingDown: (HTTPStatus.SERVICE_UNAVAILABLE, SAFE),
+    errors.ClusterClosed: (HTTPStatus.SERVICE_UNAVAILABLE, SAFE),
     errors.Overloaded: (HTTPStatus.SERVICE_UNAVAILABLE, SAFE),
     errors.OutcomeUnknown: (HTTPStatus.GATEWAY_TIMEOUT, SAME_ID),
 }

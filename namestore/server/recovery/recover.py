@@ -5,8 +5,9 @@ a backup. Only then does the new directory replace the old one, which is kept be
 interruption at any point loses no data.
 
 All entries of the log count, even those that this node does not know to be committed, because the
-other nodes may have committed and acknowledged them. Changes that the others accepted without this
-node are lost.
+other nodes may have committed and acknowledged them. If the configured backup has entries that
+this node lacks, the state comes from the backup instead. Changes that reached neither are lost, so
+the new cluster is closed until an operator opens it; see `core.closing`.
 """
 
 from __future__ import annotations
@@ -15,21 +16,26 @@ import asyncio
 import shutil
 import socket
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from namestore.backup.archive import Moment
-from namestore.backup.rebuild import RebuiltState, describe
-from namestore.config import ClusterConfig, split_address
+from namestore.backup.archive import Moment, archives
+from namestore.backup.rebuild import RebuiltState, Until, describe, rebuild
+from namestore.config import BackupConfig, ClusterConfig, backup_key, split_address
 from namestore.core.backup import chunks, read_chunk
-from namestore.errors import Refused, StorageError
+from namestore.errors import ConfigError, DiskDamaged, Refused, StorageError, Unavailable
 from namestore.logs import get_logger
+from namestore.raft.apply import MEMBERSHIP_KEY
+from namestore.raft.membership import decode_membership
+from namestore.raft.raft import KIND_MEMBERSHIP
 from namestore.server.recovery.rejoin import Confirm
 from namestore.server.recovery.restore import begin, temporary
 from namestore.storage.data_dir import DataDirectory, reconcile
 from namestore.storage.errors import unusable
 from namestore.storage.files import sync_directory
+from namestore.storage.interfaces import LogEntry, LogStore, StateStore
 
 _CONNECT_S = 2.0
 # Follows the name of the data directory in the name of the old one.
@@ -47,7 +53,8 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
     Raises:
         Refused: Another node is running. It could have newer names, and would continue the old
             cluster.
-        StorageError: The node has no data, or its data is damaged or in use.
+        StorageError: The node has no data, its data is in use, or it or the backup is damaged.
+        Unavailable: The configured backup cannot be read.
     """
     _check_alone(config, node_id)
     path = config.node(node_id).data_dir
@@ -60,9 +67,8 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
     try:
         with (
             temporary(path) as directory,
-            RebuiltState(directory / "state") as state,
+            _newest_state(old, config.backup, directory) as state,
         ):
-            _rebuild(old, state)
             meta = state.meta
             if not meta.revision:
                 raise StorageError(
@@ -70,9 +76,10 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
                 )
             if not confirm(
                 f"{node_id} becomes a new one-node cluster with {meta.name_count:,} names, as of "
-                f"{describe(Moment.of(meta))}. Changes that did not reach this node are lost. The "
-                "other nodes must not start again with their old data: two of them would "
-                f"continue as the old cluster. The old data of {node_id} stays in {aside}"
+                f"{describe(Moment.of(meta))}. Later changes are lost, so the cluster stays "
+                "closed until you open it. The other nodes must not start again with their old "
+                "data: two of them would continue as the old cluster. The old data of "
+                f"{node_id} stays in {aside}"
             ):
                 return False
             shutil.rmtree(beginning, ignore_errors=True)  # of an interrupted attempt
@@ -112,13 +119,63 @@ def _check_alone(config: ClusterConfig, node_id: str) -> None:
             )
 
 
-def _rebuild(old: DataDirectory, rebuilt: RebuiltState) -> None:
-    """Copies the state of a node, and applies the rest of its log to the copy."""
+@contextmanager
+def _newest_state(
+    old: DataDirectory, backup: BackupConfig | None, directory: Path
+) -> Iterator[RebuiltState]:
+    """Rebuilds the state from the backup if that has entries that the node lacks, else its own."""
     log, state = old.open_log(), old.open_state()
     reconcile(log, state)
-    with state.view() as view:
-        for chunk in chunks(view, view.meta):
-            rebuilt.add(read_chunk(chunk)[0])
-        rebuilt.begin(view.meta)
-    for index in range(rebuilt.meta.applied_index + 1, log.last_index + 1):
-        rebuilt.apply(log.entries(index, 1)[0])
+    if backup is not None and (newer := asyncio.run(_from_backup(backup, log, state, directory))):
+        with newer:
+            yield newer
+        return
+    with RebuiltState(directory / "own") as rebuilt:
+        with state.view() as view:
+            for chunk in chunks(view, view.meta):
+                rebuilt.add(read_chunk(chunk)[0])
+            rebuilt.begin(view.meta)
+        for entry in _unapplied(log, state):
+            rebuilt.apply(entry)
+        yield rebuilt
+
+
+async def _from_backup(
+    backup: BackupConfig, log: LogStore, state: StateStore, directory: Path
+) -> RebuiltState | None:
+    """Returns the newest archived state of the node's cluster, unless the node has its last entry.
+
+    Archived entries are committed. If the node has the last one, it has all of them (Raft paper,
+    section 5.3). Otherwise, none of the node's entries from that index on can be committed.
+    """
+    key = backup_key(backup.key_file)
+    try:
+        cluster_id = _cluster_id(log, state)
+        for archive in await archives(backup.to, key):
+            if archive.cluster_id == cluster_id and (bases := await archive.bases()):
+                files = (await archive.log_after(bases[-1].index)).files
+                end = files[-1].end if files else bases[-1]
+                if end.index <= state.meta.applied_index or log.term_at(end.index) == end.term:
+                    return None
+                _log.info("recover.backup_is_newer", backup=archive.url)
+                return await rebuild(archive, Until(index=end.index), directory)
+    except (ConfigError, DiskDamaged, Unavailable) as error:
+        raise type(error)(
+            f"the backup may have changes that this node lacks, but cannot be used: {error.message}"
+            ". Correct that. To recover without the backup, remove [backup] from the configuration"
+        ) from error
+    _log.warning("recover.no_backup", reason=f"{backup.to} has no backup of cluster {cluster_id}")
+    return None
+
+
+def _cluster_id(log: LogStore, state: StateStore) -> str:
+    """Returns the id of the node's cluster; empty if it has not joined one."""
+    (stored,) = state.get_many([MEMBERSHIP_KEY])
+    logged = (e.command[1:] for e in _unapplied(log, state) if e.command[0] == KIND_MEMBERSHIP)
+    membership = stored or next(logged, None)
+    return "" if membership is None else decode_membership(membership).cluster_id
+
+
+def _unapplied(log: LogStore, state: StateStore) -> Iterator[LogEntry]:
+    for index in range(state.meta.applied_index + 1, log.last_index + 1):
+        yield log.entries(index, 1)[0]

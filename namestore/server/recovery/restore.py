@@ -2,7 +2,8 @@
 
 The state is rebuilt first, so a backup that cannot be restored changes nothing. The node serves
 callers only afterwards, because they could otherwise register names that the backup contains. The
-new cluster has a new id, so nodes of the old one cannot join it.
+new cluster has a new id, so nodes of the old one cannot join it. It is closed until an operator
+opens it; see `core.closing`.
 
 After an interruption, run the same command again.
 """

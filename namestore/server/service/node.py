@@ -15,12 +15,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
 
 from namestore.config import ClusterConfig
-from namestore.core.commands import Register, sent_by
+from namestore.core.commands import Open, Register, encode_command, sent_by
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.values import Decision
 from namestore.engine import Engine, EngineStatus, RaftControls, Role
@@ -92,14 +92,9 @@ class Node:
         self._certificate_warnings = certificate_warnings
         callbacks = CallbackQueue()
         self.reads = ReadPath(engine, Admission(config.limits, clock), callbacks, clock)
-        self.writes = WritePath(
-            engine,
-            Admission(config.limits, clock),
-            Admission(config.limits, clock),
-            self.reads,
-            callbacks,
-            clock,
-        )
+        limits = Admission(config.limits, clock), Admission(config.limits, clock)
+        self.writes = WritePath(engine, *limits, self.reads, callbacks, clock)
+        self._repairs = WritePath(engine, *limits, self.reads, callbacks, clock, repairs=True)
         refuse = engine.refuse_proposals if isinstance(engine, RaftControls) else lambda _: None
         self.disk = background.DiskSpaceMonitor(config.node(node_id).data_dir, refuse)
         self.backup_status = BackupStatus()
@@ -153,7 +148,7 @@ class Node:
             command = sent_by(
                 await normalizing(written, requests.register_many_command, request), by
             )
-            (results,) = await self.writes.write([command], timeout)
+            (results,) = await self._writes(request.repair).write([command], timeout)
             response = responses.register_many_response(request, results)
             others = response.places if request.short_answer else range(len(results))
             self.metrics.granted(without(command.names, others))
@@ -186,7 +181,7 @@ class Node:
         """Releases a name."""
         with self.calls("Release"):
             command = sent_by(requests.release_command(request), by)
-            result = await self.writes.write_one(command, timeout)
+            result = await self._writes(request.repair).write_one(command, timeout)
             return responses.release_response(result)
 
     async def update(
@@ -195,7 +190,7 @@ class Node:
         """Changes the payload or the owner of a name, or both."""
         with self.calls("Update"):
             command = sent_by(requests.update_command(request), by)
-            result = await self.writes.write_one(command, timeout)
+            result = await self._writes(request.repair).write_one(command, timeout)
             return responses.update_response(result)
 
     async def confirm(
@@ -204,7 +199,7 @@ class Node:
         """Makes a reservation permanent."""
         with self.calls("Confirm"):
             command = sent_by(requests.confirm_command(request), by)
-            result = await self.writes.write_one(command, timeout)
+            result = await self._writes(request.repair).write_one(command, timeout)
             return responses.confirm_response(result)
 
     async def rename(
@@ -236,6 +231,22 @@ class Node:
             command = sent_by(requests.settle_command(request), by)
             (results,) = await self.writes.write([command], timeout)
             return responses.settle_response(command, results)
+
+    async def open_cluster(
+        self, request: cluster_pb2.OpenClusterRequest, timeout: float
+    ) -> cluster_pb2.OpenClusterResponse:
+        """Lets a restored cluster accept the writes of applications."""
+        del request
+        with self.unmeasured("OpenCluster"):
+            deadline = self._clock() + timeout
+            await self.writes.decide([encode_command(Open())], 1, timeout)
+            _log.info("cluster.opened", node=self._node_id)
+            with suppress(NamestoreError):  # so that this node accepts the caller's next write
+                await self.catch_up(max(0.0, deadline - self._clock()))
+            return cluster_pb2.OpenClusterResponse()
+
+    def _writes(self, repair: bool) -> WritePath:
+        return self._repairs if repair else self.writes
 
     # -- reads ------------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from google.protobuf.duration_pb2 import Duration
 
 from namestore import __version__
 from namestore.config import ClusterConfig
+from namestore.core.values import Restored
 from namestore.engine import EngineStatus, MemberInfo, PeerInfo, Role
 from namestore.rpc.responses import timestamp
 from namestore.server.service.call_metrics import CallFigures
@@ -26,6 +27,10 @@ _CLOCK_OFFSET_MS_MAX = 2000
 _OPEN_RAFT_PORT = (
     "callers need rights, but any process that can connect to the raft port can act as a node and "
     "change every name; add [tls] to the configuration"
+)
+_HOW_TO_OPEN = (
+    "register the missing names with namestore-cli reconcile --fix, then run namestore-cli cluster "
+    "open"
 )
 _SLOW_DISK = (
     "the disk of this node is slow: each sync of its log takes longer than a heartbeat; check what "
@@ -109,6 +114,9 @@ class StatusReport:
         if status.meta.claim_count:
             age_s = max(0.0, self._wall_clock() - status.meta.oldest_claim_ms / 1000)
             response.oldest_claim_age.CopyFrom(_duration(age_s))
+        if (closure := status.meta.closure) is not None:
+            response.closure.missing_after.CopyFrom(timestamp(closure.missing_after_ms))
+            response.closure.missing_after_revision = closure.missing_after_revision
         if status.heartbeat_age_ms is not None:
             heard_ms = self._wall_clock() * 1000 - status.heartbeat_age_ms
             response.last_heartbeat.CopyFrom(timestamp(int(heard_ms)))
@@ -155,7 +163,10 @@ class StatusReport:
         ]
         slow = [_SLOW_DISK] if status.disk_is_slow else []
         lost = [] if status.has_quorum else [alone]
+        closure = status.meta.closure
+        closed = [] if closure is None else [f"{closed_text(closure)}; {_HOW_TO_OPEN}"]
         return (
+            *closed,
             *lost,
             *status.warnings,
             *slow,
@@ -177,6 +188,15 @@ class StatusReport:
         return [
             peer.node_id for peer in status.peers if not peer.connected and peer.node_id in known
         ]
+
+
+def closed_text(closure: Restored) -> str:
+    """Says why the cluster is closed, and since when changes may be missing."""
+    time = timestamp(closure.missing_after_ms).ToJsonString()
+    return (
+        f"the cluster is closed, because it was restored and may lack the changes after {time} "
+        f"(revision {closure.missing_after_revision})"
+    )
 
 
 def member_message(member: MemberInfo) -> pb.Member:

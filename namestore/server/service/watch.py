@@ -387,7 +387,7 @@ class EventReader:
         def read(view: StateView) -> Part:
             found = queries.events(view, from_revision, STEP_EVENTS_MAX)
             if from_revision < found.oldest_revision:
-                raise compacted(from_revision, found.oldest_revision)
+                raise compacted(from_revision, view.meta)
             events = _limited(found.events)
             matching = [event for event in events if _subject(event).startswith(what.prefix)]
             messages = map(event_message, latest(view, matching) if squash else matching)
@@ -433,17 +433,18 @@ class EventReader:
 
 def check_kept(revision: int, meta: StateMeta) -> None:
     """Raises `RevisionCompacted` if the feed no longer reaches back to a revision."""
-    oldest = meta.oldest_revision or meta.revision + 1
-    if revision < oldest:
-        raise compacted(revision, oldest)
+    if revision < meta.feed_revision:
+        raise compacted(revision, meta)
 
 
-def compacted(revision: int, oldest_revision: int) -> RevisionCompacted:
-    """Returns the error for a watcher that wants events which are no longer kept."""
+def compacted(revision: int, meta: StateMeta) -> RevisionCompacted:
+    """Returns the error for a watcher that wants events which are no longer kept, or were lost."""
+    reason = f"the oldest one is {meta.feed_revision}"
+    if meta.restored is not None and revision <= meta.restored.revision:
+        reason = "because the cluster was restored and may have lost changes"
     return RevisionCompacted(
-        f"revision {revision} is no longer available, the oldest one is {oldest_revision}; start "
-        "again from an export",
-        oldest_revision=str(oldest_revision),
+        f"revision {revision} is no longer available, {reason}; start again from an export",
+        oldest_revision=str(meta.feed_revision),
     )
 
 

@@ -23,10 +23,16 @@ from itertools import chain, repeat
 from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
 from namestore import tracing
+from namestore.core.closing import needs_open_registry
 from namestore.core.commands import (
     Command,
+    Confirm,
     Mode,
     Register,
+    Release,
+    Repair,
+    Update,
+    decode_command,
     encode_command,
     names_count,
     picked,
@@ -34,9 +40,10 @@ from namestore.core.commands import (
     rows,
 )
 from namestore.core.queries import decided_before
-from namestore.core.values import Decision, Outcome, Verdict
+from namestore.core.values import Decision, Outcome, Restored, Verdict
 from namestore.engine import Engine, Step
 from namestore.errors import (
+    ClusterClosed,
     NamestoreError,
     OutcomeUnknown,
     Overloaded,
@@ -46,6 +53,7 @@ from namestore.rpc.responses import Result, Results
 from namestore.server.service import policy_check
 from namestore.server.service.admission import Admission, Ticket
 from namestore.server.service.callbacks import CallbackQueue, Pending, set_result
+from namestore.server.service.status import closed_text
 from namestore.storage.interfaces import StateView
 
 T = TypeVar("T")
@@ -99,6 +107,7 @@ class WritePath:
         reads: Reads the state against which names are checked.
         callbacks: The callback queue of the event loop.
         clock: Returns monotonic seconds.
+        repairs: Whether the commands are an operator's, which a closed cluster applies.
     """
 
     def __init__(
@@ -109,7 +118,10 @@ class WritePath:
         reads: Reads,
         callbacks: CallbackQueue,
         clock: Callable[[], float],
+        *,
+        repairs: bool = False,
     ) -> None:
+        self._repairs = repairs
         self._engine = engine
         self._admission = admission
         self._checks = checks
@@ -207,11 +219,13 @@ class WritePath:
             timeout: Seconds.
 
         Raises:
-            Overloaded: Nothing was proposed.
+            Overloaded, ClusterClosed: Nothing was proposed.
             NamestoreError: The engine refused the commands, or did not answer in time.
         """
         if timeout <= 0:
             raise Overloaded("the deadline passed before the request was proposed")
+        if (closure := self._engine.meta.closure) is not None:
+            encoded = [self._while_closed(command, closure) for command in encoded]
         ticket = self._admission.admit(names, sum(map(len, encoded)))
         decided: asyncio.Future[Sequence[Decision]] = self._callbacks.loop.create_future()
         replied = partial(self._replied, ticket, decided)
@@ -224,10 +238,27 @@ class WritePath:
             self._admission.release(ticket)
             raise
         try:
-            return await decided
+            decisions = await decided
         finally:
             if steps:
                 tracing.add_steps(steps, self._clock())
+        if any(decision[0].verdict is Verdict.CLOSED for decision in decisions):
+            # This node did not know yet that the cluster is closed. The refusal is not remembered,
+            # so a copy of the proposal that is still on its way could be applied once it is open.
+            raise OutcomeUnknown("the cluster is closed; retry later with the same request_id")
+        return decisions
+
+    def _while_closed(self, encoded: bytes, closure: Restored) -> bytes:
+        """Returns a command in the form that a closed cluster applies, or raises its refusal."""
+        command = decode_command(encoded)
+        if not needs_open_registry(command):
+            return encoded
+        if self._repairs and isinstance(command, Register | Release | Confirm | Update):
+            return encode_command(Repair(command))
+        raise ClusterClosed(
+            f"{closed_text(closure)}. This write was not applied; retry later. To repair names, a "
+            "caller needs the right operate"
+        )
 
     def _replied(
         self,

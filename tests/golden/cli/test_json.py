@@ -48,6 +48,7 @@ CASES: dict[str, tuple[tuple[str, ...], bytes, int]] = {
     "slug_taken": (("slug", "post:", "hello"), b"", 1),
     "list": (("list", "user:"), b"", 0),
     "status": (("status",), b"", 0),
+    "cluster_open": (("cluster", "open"), b"", 0),
     "members_list": (("members", "list"), b"", 0),
     "members_add": (
         ("members", "add", "n4", "--raft", "127.0.0.1:7204", "--grpc", "127.0.0.1:7104"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
@@ -25,6 +26,7 @@ from namestore.server.main import serve
 from namestore.server.recovery.recover import recover_alone
 from namestore.server.recovery.restore import BackupCheck, restore
 from namestore.storage.data_dir import check_restored
+from namestore.v1.registry_pb2 import RegisterRequest
 from tests.support.eventually import eventually
 from tests.unit.backup.conftest import Registry
 
@@ -177,3 +179,37 @@ async def test_two_clusters_that_write_at_the_same_time_are_not_mixed_up(tmp_pat
         await choose(url)
     assert f"{url}/first" in caught.value.message
     assert (await choose(f"{url}/first")).cluster_id == "first"
+
+
+@pytest.mark.parametrize("newer", ("backup", "node"))
+async def test_a_survivor_continues_from_its_own_data_or_the_backup_whichever_is_newer(
+    registry: Registry, new_config: ClusterConfig, tmp_path: Path, newer: str
+) -> None:
+    """It refuses if it cannot tell."""
+    archiver = await registry.begun()
+    await archiver.close()
+    await asyncio.to_thread(registry.replica.stop, 30)
+    data = registry.config.node("dev").data_dir
+    if newer == "backup":
+        shutil.copytree(data, tmp_path / "new")
+    later = await asyncio.to_thread(Registry, registry.config)
+    await later.node.catch_up(30)
+    await later.node.register(RegisterRequest(name="user:last", request_id=b"last"), 30)
+    await later.node.catch_up(30)
+    if newer == "backup":
+        await later.archiver().round()
+    await asyncio.to_thread(later.replica.stop, 30)
+    if newer == "node":
+        data.rename(tmp_path / "new")
+
+    (tmp_path / "backups").rename(tmp_path / "unmounted")
+    with pytest.raises(ConfigError, match="may have changes that this node lacks"):
+        await asyncio.to_thread(recover_alone, new_config, "dev", lambda _: True)
+    (tmp_path / "unmounted").rename(tmp_path / "backups")
+    assert await asyncio.to_thread(recover_alone, new_config, "dev", lambda _: True)
+    new = await asyncio.to_thread(Registry, new_config)
+    await new.node.catch_up(30)
+    await asyncio.to_thread(new.replica.stop, 30)
+    closure = new.replica.meta.closure
+    assert closure is not None
+    assert closure.missing_after_revision == later.replica.meta.revision

@@ -28,6 +28,7 @@ EXPECTED = {
     errors.NoLeader: 3,
     errors.Overloaded: 3,
     errors.ShuttingDown: 3,
+    errors.ClusterClosed: 3,
     errors.Unreachable: 3,
     errors.OutcomeUnknown: 4,
     errors.ClientMisuse: 2,

@@ -6,7 +6,7 @@ import pytest
 
 from namestore.core import backup, queries
 from namestore.core.commands import PutNamespace, Release, Wanted, register
-from namestore.core.keys import META_KEY, RESTORE_KEY
+from namestore.core.keys import META_KEY, RESTORE_KEY, events_key
 from namestore.core.policy import HoldBack, Policy
 from namestore.core.values import Verdict, encode_policy
 from namestore.errors import InvalidRequest
@@ -59,9 +59,12 @@ def test_a_restored_registry_has_the_same_state_to_the_byte(
     registry = restored(chunks)
     theirs, ours = dict(life.registry.state.content), dict(registry.state.content)
     del theirs[META_KEY], ours[META_KEY], ours[RESTORE_KEY]
+    del ours[events_key(life.registry.meta.revision + 1)]  # the revisions that it skips
     assert theirs == ours
-    index = registry.meta.applied_index
-    assert registry.meta == life.registry.meta._replace(applied_index=index)
+    meta, original = registry.meta, life.registry.meta
+    assert meta == original._replace(
+        applied_index=meta.applied_index, revision=meta.revision, restored=meta.closure
+    )
 
 
 def test_chunks_are_idempotent_and_a_used_registry_is_not_restored(life: Life) -> None:
@@ -76,7 +79,7 @@ def test_chunks_are_idempotent_and_a_used_registry_is_not_restored(life: Life) -
     assert outcome.verdict is Verdict.STALE_FENCE
     del before[META_KEY]
     assert before.items() <= other.registry.state.content.items()
-    assert registry.meta.revision == life.registry.meta.revision
+    assert registry.meta.revision == restored(chunks).meta.revision
 
 
 def test_until_a_restore_is_complete_nothing_else_changes_the_registry(
@@ -95,7 +98,7 @@ def test_until_a_restore_is_complete_nothing_else_changes_the_registry(
     )
     for command in changes:
         verdicts = {outcome.verdict for outcome in registry.decide(command)}
-        assert verdicts <= {Verdict.POLICY_CHANGED, Verdict.POLICY_BUSY}
+        assert verdicts == {Verdict.CLOSED}
     (outcome,) = registry.decide(backup.restore_command(later[0]))
     assert (outcome.verdict, outcome.revision) == (Verdict.STALE_FENCE, 0)
     for chunk in chunks:
@@ -118,8 +121,8 @@ def test_an_expired_reservation_does_not_disturb_a_restore(
         if due is not None:
             (outcome,) = registry.decide(due)
             whole = registry.meta.revision > 0
-            assert outcome.verdict is (Verdict.EXPIRED if whole else Verdict.NOT_EXPIRED)
-    assert registry.meta.revision == life.registry.meta.revision + 1
+            assert outcome.verdict is (Verdict.EXPIRED if whole else Verdict.CLOSED)
+    assert registry.meta.name_count == life.registry.meta.name_count - 1
 
 
 @pytest.mark.parametrize("damage", (b"", b"\x92\x91\x92\xc4\x01z\xc4\x00\xc4\x00"))

@@ -47,7 +47,7 @@ def test_rows_that_no_command_writes_are_found() -> None:
     record = decode_record(whole[key])
     for wrong, finding in (
         ({key: encode(replace(record, name="post:z"))}, "under another name"),
-        ({key: encode(replace(record, mod_revision=10**6))}, "impossible revision"),
+        ({key: encode(replace(record, mod_revision=meta.revision + 1))}, "impossible revision"),
         ({key: b"\xc1"}, "cannot be read"),
         ({b"c": b"the members of a cluster"}, "no known kind"),
     ):

@@ -193,7 +193,7 @@ def test_every_operation_has_examples() -> None:
 def test_every_other_rpc_has_a_path() -> None:
     """The listed rpcs are available only over gRPC."""
     without = {"LookupMany", "Session", "Export", "Backup"}
-    without |= {"AddMember", "RemoveMember", "TransferLeadership"}
+    without |= {"AddMember", "RemoveMember", "TransferLeadership", "OpenCluster"}
     assert BY_NAME.keys() - {each.rpc for each in OPERATIONS} == without
 
 

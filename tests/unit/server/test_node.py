@@ -10,6 +10,7 @@ import pytest
 
 from namestore import errors
 from namestore.config import LimitsConfig, dev_config
+from namestore.core.commands import Close
 from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb
@@ -264,3 +265,15 @@ async def test_transfer_leadership_names_the_new_leader(node: Node, replica: Fak
     replica.switches.drop_answers = True
     with pytest.raises(errors.OutcomeUnknown):
         await node.transfer_leadership(request, 0.01)
+
+
+async def test_a_node_that_does_not_know_of_the_closure_yet_grants_nothing(
+    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A new member can forward a write before it has applied the restore."""
+    before = replica.meta
+    replica.registry.decide(Close())
+    monkeypatch.setattr(FakeReplica, "meta", before)
+    with pytest.raises(errors.OutcomeUnknown, match="closed"):
+        await node.register(pb.RegisterRequest(name="user:a"), WAIT)
+    assert replica.registry.names() == set()

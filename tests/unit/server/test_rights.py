@@ -74,10 +74,18 @@ NEEDS = {
     "AddMember": "operate",
     "RemoveMember": "operate",
     "TransferLeadership": "operate",
+    "OpenCluster": "operate",
     "Backup": "operate",
 }
 # They concern more than the names of one prefix.
-GLOBAL = {"ListNamespaces", "AddMember", "RemoveMember", "TransferLeadership", "Backup"}
+GLOBAL = {
+    "ListNamespaces",
+    "AddMember",
+    "RemoveMember",
+    "TransferLeadership",
+    "OpenCluster",
+    "Backup",
+}
 FILES: Any = {"certificate": Path("unused"), "key": Path("unused")}
 # Each kind of caller: its headers, and what its connection proved.
 KINDS: dict[str, tuple[Any, Any]] = {

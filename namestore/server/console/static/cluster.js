@@ -79,6 +79,14 @@ function judge({ nodes, leaderId, hasQuorum }) {
   if (!leaderId) {
     return { level: "bad", title: "The nodes are electing a leader", more: "This takes about a second. Until then, calls wait." };
   }
+  const missingAfter = nodes.find((node) => node.missingAfter)?.missingAfter;
+  if (missingAfter) {
+    return {
+      level: "bad",
+      title: "The cluster is closed",
+      more: `It was restored, and may lack the changes after ${new Date(missingAfter).toLocaleString()}. Names cannot be registered until an operator opens it.`,
+    };
+  }
   if (members.length === 1) {
     return { level: "good", title: "The node is up", more: "It is the only node. While it is down, names cannot be registered." };
   }

@@ -1,0 +1,91 @@
+"""Closes a registry that may have lost changes, and opens it again.
+
+After a restore, the registry may lack names that were granted. It is therefore *closed*: it refuses
+the writes of applications until an operator has registered those names with `Repair`, and sends
+`Open`. It also skips every revision that the lost changes can have had. Old fences then match no
+new holding, and feeds cannot continue across the loss.
+
+Invariant: a closed registry grants a name only through `Repair`.
+"""
+
+from __future__ import annotations
+
+from namestore.core import keys
+from namestore.core.commands import (
+    AbandonPolicy,
+    Close,
+    Command,
+    Expire,
+    IndexNames,
+    KeepEvents,
+    Open,
+    PutNamespace,
+    Repair,
+    Settle,
+)
+from namestore.core.transaction import Transaction
+from namestore.core.values import EventChunk, Outcome, Restored, StateMeta, Verdict, encode
+
+# No registry keeps up a million changes per second. So one that continues at the microseconds since
+# the epoch is ahead of the original, and of all earlier restores. These revisions stay below 2**53,
+# which JavaScript can represent, until the year 2255.
+_REVISIONS_PER_MS = 1000
+
+# The commands that a closed registry applies. Any other one, such as a new command, is refused.
+_WHILE_CLOSED = (
+    Repair,
+    Close,
+    Open,
+    Expire,
+    Settle,
+    PutNamespace,
+    IndexNames,
+    AbandonPolicy,
+    KeepEvents,
+)
+
+
+def needs_open_registry(command: Command) -> bool:
+    """Whether a closed registry refuses a command."""
+    return not isinstance(command, _WHILE_CLOSED)
+
+
+def is_refused(txn: Transaction, command: Command) -> bool:
+    """Whether a command has no effect, because the registry is being restored or is closed."""
+    if txn.restored is None:
+        return txn.is_restoring
+    return txn.restored.is_closed and needs_open_registry(command)
+
+
+def close(txn: Transaction) -> Outcome:
+    """Closes the registry. `skip_revisions` completes this at the end of the entry."""
+    before = txn.restored
+    missing_after = txn.meta.time_ms, txn.revision
+    if before is not None and before.is_closed:  # what was missing then still is
+        missing_after = before.missing_after_ms, before.missing_after_revision
+    revision = max(txn.time_ms * _REVISIONS_PER_MS, txn.revision + 1)
+    skipped = 0 if before is None else before.skipped
+    txn.restored = Restored(txn.time_ms, revision, *missing_after, skipped, is_closed=True)
+    return Outcome(Verdict.ACCEPTED, txn.revision)
+
+
+def skip_revisions(txn: Transaction, meta: StateMeta) -> StateMeta:
+    """Returns the metadata after an entry, at its new revision if the entry closed the registry."""
+    restored = meta.restored
+    if restored is None or restored.revision <= meta.revision:
+        return meta
+    skipped = restored.revision - meta.revision
+    gap = EventChunk(meta.time_ms, b"", [], skipped=skipped)
+    txn.put(keys.events_key(meta.revision + 1), encode(gap))
+    return meta._replace(
+        revision=restored.revision,
+        oldest_event_ms=meta.oldest_event_ms or meta.time_ms,
+        restored=restored._replace(skipped=restored.skipped + skipped),
+    )
+
+
+def reopen(txn: Transaction) -> Outcome:
+    """Lets the registry accept the writes of applications. Causes no event."""
+    if txn.restored is not None:
+        txn.restored = txn.restored._replace(is_closed=False)
+    return Outcome(Verdict.ACCEPTED, txn.revision)
