@@ -34,6 +34,7 @@ The first level says whether the request was applied:
     ├── StorageError            the data directory cannot be used
     │   ├── DirectoryInUse
     │   ├── DiskDamaged         damaged, foreign or newer data
+    │   ├── StateDiverged       the state differs from that of the other nodes
     │   └── DiskFailed          a write or sync failed; the process must stop
     ├── MemberRemoved           this node was removed from its cluster; the process stops
     └── InvariantViolation      internal inconsistency; the process must stop
@@ -263,6 +264,10 @@ class DirectoryInUse(StorageError):
 
 class DiskDamaged(StorageError):
     """Data on disk is damaged. The message names the file, the problem and the remedy."""
+
+
+class StateDiverged(StorageError):
+    """This node's state differs from that of the majority. It stops, and keeps its files."""
 
 
 class DiskFailed(StorageError):

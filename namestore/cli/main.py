@@ -15,7 +15,7 @@ import click
 from click.shell_completion import BashComplete, FishComplete, ZshComplete
 
 from namestore import __version__
-from namestore.cli import backup, claims, cluster, name_files, names, namespaces, reconcile
+from namestore.cli import backup, claims, cluster, name_files, names, namespaces, reconcile, verify
 from namestore.cli.options import Session, command, owner_option, shared_options
 from namestore.cli.output import (
     BAD_USAGE,
@@ -119,6 +119,7 @@ for _command in (
     completion_command,
 ):
     cli.add_command(_command)
+cluster.cluster_command.add_command(verify.verify_command)
 
 
 def _interrupt(_number: int, _frame: FrameType | None) -> NoReturn:

@@ -124,8 +124,8 @@ class Session:
                 tell(f"error: {lost}")
 
 
-def open_store(session: Session, timeout: float) -> NameStore:
-    """Opens the selected registry.
+def open_store(session: Session, timeout: float, *, only: str = "") -> NameStore:
+    """Opens the selected registry. With `only`, the client uses just that endpoint.
 
     The imports are here to keep `--help` and shell completion fast.
 
@@ -149,7 +149,7 @@ def open_store(session: Session, timeout: float) -> NameStore:
         endpoints = ",".join(node.grpc for node in config.nodes)
         tls = config.callers is not None
     credentials = Credentials(session.ca, session.cert, session.key, session.token_file)
-    return NameStore(endpoints, timeout=timeout, **credentials.arguments(tls=tls))
+    return NameStore(only or endpoints, timeout=timeout, **credentials.arguments(tls=tls))
 
 
 def command(

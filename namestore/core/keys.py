@@ -21,7 +21,7 @@
 | `r`                                       | `StateMeta` of the backup that was restored here    |
 
 Numbers in keys are big-endian, so that keys sort by number. The Raft layer stores the membership of
-the cluster under the key `c`.
+the cluster under the key `c`, and its running checksum under `cs`.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from namestore.core.values import StateMeta
 from namestore.engine import Changed
 from namestore.errors import InvariantViolation
 from namestore.logs import get_logger
+from namestore.raft.checksums import Checksums
 from namestore.raft.membership import Membership, decode_membership
 from namestore.raft.proposals import Proposals
 from namestore.raft.raft import KIND_COMMANDS, KIND_MEMBERSHIP, KIND_NOTHING, Raft
@@ -52,6 +53,7 @@ class Applier:
     Args:
         raft: The Raft state of this node.
         proposals: The proposals whose callers wait for decisions.
+        checksums: The running checksums, which every entry extends.
         state: The state store.
         clock: A monotonic clock, in seconds.
 
@@ -66,11 +68,13 @@ class Applier:
         self,
         raft: Raft,
         proposals: Proposals,
+        checksums: Checksums,
         state: StateStore,
         clock: Callable[[], float],
     ) -> None:
         self._raft = raft
         self._proposals = proposals
+        self._checksums = checksums
         self._state = state
         self._clock = clock
         self.changed: Changed | None = None
@@ -159,6 +163,7 @@ class Applier:
             # Linearizable reads that follow the answer are served later in the turn, or after it,
             # so they see the write.
             self._proposals.decided(proposals, applied.decisions)
+        self._checksums.extend(applied.changes)
         self._state.write(applied.changes, applied.meta)
         self.applied_index = entry.index
         self._raft.cluster_time.applied(applied.meta.time_ms)
@@ -189,6 +194,7 @@ class Applier:
     def installed(self, index: int) -> None:
         """Continues after a snapshot has replaced the state."""
         self.applied_index = index
+        self._checksums.load()
 
     def stored_membership(self) -> Membership | None:
         """The last applied membership, or None."""

@@ -35,6 +35,7 @@ _Blobs = Annotated[list[_Blob], Meta(max_length=LIST_ITEMS_MAX)]
 # An admin request or its answer, which can contain a whole membership.
 _AdminBody = Annotated[bytes, Meta(max_length=256 * 1024)]
 _SnapshotId = Annotated[bytes, Meta(min_length=1, max_length=64)]
+_Checksum = Annotated[bytes, Meta(min_length=8, max_length=8)]
 _Sha256 = Annotated[bytes, Meta(min_length=32, max_length=32)]
 # The names of RocksDB's files. The receiver joins them to a directory, which they must not leave.
 _FileName = Annotated[str, Meta(pattern=r"\A(?!\.{1,2}\Z)[-.0-9A-Za-z_]{1,255}\Z")]
@@ -312,6 +313,23 @@ class SnapshotDamaged(_Message, frozen=True, tag=29):
     snapshot_id: _SnapshotId
 
 
+# -- running checksums ----------------------------------------------------------------------------
+
+
+class ChecksumRequest(_Message, frozen=True, tag=35):
+    """Asks for the checksum after an entry, and contains the sender's."""
+
+    index: _Uint
+    checksum: _Checksum
+
+
+class ChecksumResult(_Message, frozen=True, tag=36):
+    """The answer to `ChecksumRequest`. A node that does not know the checksum sends none."""
+
+    index: _Uint
+    checksum: _Checksum
+
+
 # The messages of the Raft algorithm itself, and all messages that the transport delivers.
 RaftMessage = RequestVote | VoteResult | AppendEntries | AppendResult | TimeoutNow | Removed
 Message = (
@@ -329,6 +347,8 @@ Message = (
     | SnapshotChunk
     | SnapshotResult
     | SnapshotDamaged
+    | ChecksumRequest
+    | ChecksumResult
 )
 
 

@@ -47,16 +47,20 @@ from namestore.errors import (
     MemberRemoved,
     NamestoreError,
     ShuttingDown,
+    StateDiverged,
     StorageError,
 )
 from namestore.logs import get_logger
 from namestore.raft.admin import Add, Admin, AdminAnswer, AdminDone, AdminRequest, Remove, Transfer
 from namestore.raft.apply import Applier
 from namestore.raft.bootstrap import JoinDiagnostics, founders_in
+from namestore.raft.checksums import Checksums
 from namestore.raft.membership import Membership
 from namestore.raft.messages import (
     AdminForward,
     AdminResult,
+    ChecksumRequest,
+    ChecksumResult,
     Forward,
     ForwardResult,
     Hello,
@@ -79,7 +83,7 @@ from namestore.raft.settings import Identity, Seams, Settings, bounds, initial_m
 from namestore.raft.snapshots import LogCompaction, SnapshotReceiver, SnapshotSender
 from namestore.raft.transport.tcp import SingleNodeTransport, TcpTransport
 from namestore.raft.trust import Trust
-from namestore.storage.data_dir import DataDirectory, reconcile
+from namestore.storage.data_dir import DataDirectory, check_not_diverged, note_divergence, reconcile
 from namestore.storage.errors import release_frames
 from namestore.storage.interfaces import StateStore, StateView
 from namestore.storage.snapshots import IncomingDirectory
@@ -92,6 +96,8 @@ _CHORES_S, _CHORES_S_MAX = 0.01, 0.05
 _EXPIRE_EVERY_S = 0.02
 # If no turn has begun for this long, the Raft thread hangs, most likely on the disk.
 _HANGS_S_MIN = 0.6
+# How long the status warns of a voter that has lost entries, unless it is replaced earlier.
+_LOSS_WARNING_S = 24 * 3600.0
 
 _log = get_logger(__name__)
 
@@ -238,7 +244,8 @@ class RaftNode(pysyncobj.SyncObj):
         self.snapshots = SnapshotSender(raft, settings)
         self.arrivals = SnapshotReceiver(raft, settings, self._installed)
         self.compaction = LogCompaction(settings, self.snapshots.droppable_through)
-        self.apply = Applier(raft, self.proposals, seams.state, seams.clock)
+        self.checksums = Checksums(raft, seams.state)
+        self.apply = Applier(raft, self.proposals, self.checksums, seams.state, seams.clock)
         raft.leadership_changed = self._leadership_changed
         # PySyncObj reads the properties below in its constructor. Its own log stays in memory,
         # unused.
@@ -306,7 +313,7 @@ class RaftNode(pysyncobj.SyncObj):
         else:
             self.trust.ignore(peer, message, now)
 
-    def _dispatch(self, peer: str, message: Message, now: float) -> None:
+    def _dispatch(self, peer: str, message: Message, now: float) -> None:  # noqa: C901  a table
         match message:
             case Forward():
                 self.proposals.on_forward(peer, message)
@@ -330,6 +337,10 @@ class RaftNode(pysyncobj.SyncObj):
                 self.snapshots.on_result(peer, message)
             case SnapshotDamaged():
                 self.snapshots.on_damaged(peer, message)
+            case ChecksumRequest():
+                self.checksums.on_request(peer, message)
+            case ChecksumResult():
+                self.checksums.on_result(peer, message)
             case MembersRequest():
                 self.trust.on_request(peer)
             case MembersResult():
@@ -385,6 +396,7 @@ class RaftNode(pysyncobj.SyncObj):
             self.admin.advance(now)
             self.arrivals.advance(now)
             self.snapshots.advance(now)
+            self.checksums.advance(now)
         self.proposals.advance(now)
         if raft.is_leader:
             raft.replicate(now)
@@ -489,12 +501,27 @@ class RaftNode(pysyncobj.SyncObj):
             meta=self._state.meta,
             peers=tuple(self._peer_info(peer) for peer in raft.peers),
             members=member_infos(membership),
-            warnings=(*warnings, *self.trust.warnings()),
+            warnings=(
+                *warnings,
+                *self.trust.warnings(),
+                *self.checksums.warnings(),
+                *self._losses(now),
+            ),
             log_time_ms=cluster_time and cluster_time[0] + int((now - cluster_time[1]) * 1000),
             disk_is_slow=self._disk.sync_s(now) >= self.settings.timing.heartbeat,
             syncs=self._disk.durations,
             cluster_id=raft.agreed_membership.cluster_id,
         )
+
+    def _losses(self, now: float) -> list[str]:
+        """Warnings about the voters that have recently lost acknowledged entries."""
+        return [
+            f"{member.node_id} has lost log entries that it had acknowledged: it was started on an "
+            "old copy of its data directory, or its disk ignores syncs. It may have lost votes, "
+            "too; replace it with --wipe-and-rejoin"
+            for member in self.raft.membership.members
+            if now - self.raft.lost_entries_at.get(member, -math.inf) < _LOSS_WARNING_S
+        ]
 
     def _peer_info(self, peer: str) -> PeerInfo:
         progress = self.raft.progress.get(peer)
@@ -690,6 +717,7 @@ class RaftEngine(NodeCalls):
         config, node = self._config, self._node
         self._directory = DataDirectory.open(node.data_dir, config.name, node.id)
         try:
+            check_not_diverged(node.data_dir)
             log, state = self._directory.open_log(), self._directory.open_state()
             reconcile(log, state)
             self._transport = self._make_transport()
@@ -780,7 +808,15 @@ class RaftEngine(NodeCalls):
             self._disk_failed = isinstance(error, StorageError)
             self._stopping.set()
             raft_node.answer_everybody()
+            if isinstance(error, StateDiverged):
+                self._keep_evidence(error)
             self._on_fatal(error)
+
+    def _keep_evidence(self, error: StateDiverged) -> None:
+        """Keeps the node from starting again, and writes its state for `cluster verify`."""
+        with suppress(OSError, StorageError):  # otherwise the next process finds it again
+            note_divergence(self._node.data_dir, error)
+            self._state.flush()
 
     def _run_posted(self) -> None:
         while self._posted:

@@ -30,6 +30,7 @@ from namestore.logs import get_logger
 from namestore.raft import bootstrap
 from namestore.raft.cluster_time import ClusterTime
 from namestore.raft.membership import (
+    Member,
     Membership,
     MembershipLog,
     decode_membership,
@@ -49,6 +50,7 @@ from namestore.raft.messages import (
 )
 from namestore.raft.progress import Phase, Progress
 from namestore.raft.settings import Settings
+from namestore.storage.errors import diverged
 from namestore.storage.interfaces import LogEntry
 
 # The first byte of an entry is its kind; the rest is the payload.
@@ -135,6 +137,8 @@ class Raft:
         read_round: On a leader: the latest round of heartbeats that confirms reads.
         transfer_to: The target of a leadership transfer in progress.
         is_leaving: Whether that target has caught up. The leader then proposes nothing more.
+        lost_entries_at: When this node, as the leader, found that a voter had lost acknowledged
+            entries.
         announced_index: The highest commit index received from a leader.
         peers: The other members and the `departing` ones, sorted by id.
         departing: Removed members that still receive the log, with the time when that ends.
@@ -185,6 +189,7 @@ class Raft:
         self.progress: dict[str, Progress] = {}
         self.first_of_term = self.read_round = 0
         self.heartbeat_at = 0.0
+        self.lost_entries_at: dict[Member, float] = {}
         self._last_append = _Append((), AppendEntries(0, 0, 0, 0, 0, []), 0, 0)
         # The cluster time at the last heartbeat, and the local time then. Read by any thread.
         self.cluster_time_at: tuple[int, float] | None = None
@@ -690,6 +695,8 @@ class Raft:
         if progress.has_lost(message.index):
             _log.warning("replication.entries.lost", peer=peer, acknowledged=progress.match)
             progress.forget()
+            if (member := self.membership.get(peer)) is not None and member.voter:
+                self.lost_entries_at[member] = self.now
         progress.rejected(message.index, self._agreeing_index(message) + 1)
 
     def _agreeing_index(self, message: AppendResult) -> int:
@@ -764,7 +771,7 @@ class Raft:
         for index, term in enumerate(terms, start):
             ours = self.log.term_at(index)
             if ours is not None and ours != term:
-                raise InvariantViolation(
+                raise diverged(
                     f"entry {index} is committed here with term {ours}, "
                     f"but the leader has it with term {term}"
                 )
@@ -804,7 +811,7 @@ class Raft:
 
     def _truncate(self, index: int) -> None:
         if index <= self.commit_index:
-            raise InvariantViolation(
+            raise diverged(
                 f"the leader conflicts with entry {index}, which is committed on this node"
             )
         self.log.truncate_from(index)

@@ -27,12 +27,14 @@ class Timing:
         election_min: The shortest election timeout.
         election_max: The longest election timeout.
         rest: The time without writes after which the state store may compact its files.
+        compare: The interval between two comparisons of the running checksums.
     """
 
     heartbeat: float = 0.1
     election_min: float = 0.6
     election_max: float = 1.2
     rest: float = 10.0
+    compare: float = 1.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ from typing import Any, Protocol
 from namestore import logs
 from namestore.config import ClusterConfig, NodeConfig, load, needs_restart
 from namestore.engine import Engine, MemberTokens
-from namestore.errors import ConfigError, DiskDamaged, MemberRemoved, NamestoreError
+from namestore.errors import ConfigError, DiskDamaged, MemberRemoved, NamestoreError, StateDiverged
 from namestore.server import EXIT_DONE, EXIT_FAILED, EXIT_FATAL, EXIT_REMOVED, EXIT_STORAGE
 from namestore.server.access.callers import Callers
 from namestore.server.access.limits import CallerLimits
@@ -375,4 +375,4 @@ def _exit_code(error: Exception) -> int:
     """Returns the exit code for an error. After damage, an operator must repair the node."""
     if isinstance(error, MemberRemoved):
         return EXIT_REMOVED
-    return EXIT_STORAGE if isinstance(error, DiskDamaged) else EXIT_FATAL
+    return EXIT_STORAGE if isinstance(error, DiskDamaged | StateDiverged) else EXIT_FATAL

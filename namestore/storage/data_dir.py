@@ -6,6 +6,7 @@
     state/      the state; see `namestore.storage.state_store`
     snapshots/  checkpoints for other nodes; removed at start
     incoming/   a snapshot that arrives from another node
+    diverged    exists if the state differs from that of the majority; contains the finding
 
 A node that lost its log may have voted, so it must never accept an emptied or foreign directory as
 its own. The identity is written first, marked as unfinished, and marked as finished once log and
@@ -22,12 +23,12 @@ import secrets
 import shutil
 import zlib
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
-from namestore.errors import DirectoryInUse, DiskDamaged, StorageError
+from namestore.errors import DirectoryInUse, DiskDamaged, StateDiverged, StorageError
 from namestore.storage.errors import (
     REMEDY,
     damaged,
@@ -46,6 +47,7 @@ DIRECTORY_VERSION = 1
 _LOCK, _IDENTITY, _LOG, _STATE, _SNAPSHOTS = "LOCK", "identity", "log", "state", "snapshots"
 # Exists while a backup is restored into the directory.
 _RESTORING = "restoring"
+_DIVERGED = "diverged"
 # Everything that namestore creates in a data directory, except the lock.
 _DATA = (
     _LOG,
@@ -55,6 +57,8 @@ _DATA = (
     _SNAPSHOTS,
     "incoming",
     _RESTORING,
+    _DIVERGED,
+    _DIVERGED + ".new",
     _IDENTITY + ".new",
     _IDENTITY,
 )
@@ -135,14 +139,14 @@ class DataDirectory:
         lock, self._lock = self._lock, None
         if lock is None:
             return
-        with ExitStack() as closing:
-            closing.callback(os.close, lock)
+        with ExitStack() as stack:
+            stack.callback(os.close, lock)
             # Unlock explicitly: a forked child may have a copy of the descriptor.
-            closing.callback(fcntl.flock, lock, fcntl.LOCK_UN)
+            stack.callback(fcntl.flock, lock, fcntl.LOCK_UN)
             if self._state is not None:
-                closing.callback(self._state.close)
+                stack.callback(self._state.close)
             if self._log is not None:
-                closing.callback(self._log.close)
+                stack.callback(self._log.close)
 
 
 def reconcile(log: LogStore, state: StateStore) -> None:
@@ -199,6 +203,7 @@ def check_usable(path: Path, cluster_name: str, node_id: str) -> None:
     if not os.access(there, os.R_OK | os.W_OK | os.X_OK):
         raise StorageError(f"{path}: this user may not write to {there}", path=str(path))
     check_wipeable(path, cluster_name, node_id)
+    check_not_diverged(path)
 
 
 # -- restoring a backup -------------------------------------------------------------------------
@@ -239,6 +244,35 @@ def check_restored(path: Path) -> None:
             "restore command again",
             path=str(path),
         )
+
+
+# -- a state that differs from the others -------------------------------------------------------
+
+
+def note_divergence(path: Path, error: StateDiverged) -> None:
+    """Keeps the node from starting until it is wiped. Raises `OSError`."""
+    write_atomically(path / _DIVERGED, error.message.encode())
+
+
+def check_not_diverged(path: Path) -> None:
+    """Raises the error of an earlier `note_divergence`."""
+    if os.access(path / _DIVERGED, os.R_OK):
+        finding = (path / _DIVERGED).read_text(errors="replace")
+        raise StateDiverged(f"{path}: {finding}", path=str(path))
+
+
+@contextmanager
+def stopped_state(path: Path) -> Iterator[RocksState]:
+    """Opens the state of a node that does not run, without the entries that only its log has.
+
+    Raises:
+        StorageError: The directory is in use, damaged, or not a data directory.
+    """
+    owner = _owner_of(path / _IDENTITY)
+    if owner is None:
+        raise StorageError(f"{path}: not a readable data directory of a node", path=str(path))
+    with closing(DataDirectory.open(path, *owner)) as directory:
+        yield directory.open_state()
 
 
 # -- removing a node's data ---------------------------------------------------------------------

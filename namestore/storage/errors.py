@@ -10,7 +10,7 @@ import errno
 import traceback
 from pathlib import Path
 
-from namestore.errors import DiskDamaged, DiskFailed, StorageError
+from namestore.errors import DiskDamaged, DiskFailed, StateDiverged, StorageError
 
 REMEDY = (
     "If the disk is not faulty, rebuild this node from the rest of the cluster: "
@@ -26,6 +26,16 @@ _DISK_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 def damaged(path: Path, finding: str) -> DiskDamaged:
     """The error for a file whose content differs from what was written."""
     return DiskDamaged(f"{path}: {finding}. {REMEDY}", path=str(path))
+
+
+def diverged(finding: str) -> StateDiverged:
+    """The error for a node whose state differs from that of the majority."""
+    return StateDiverged(
+        f"this node differs from the majority: {finding}. A name may have been granted twice. To "
+        "list the names that differ, run on this machine: namestore-cli --config CONFIG cluster "
+        "verify DATA_DIR. Then replace the node: namestore-server --config CONFIG --node NODE "
+        "--wipe-and-rejoin"
+    )
 
 
 def newer_format(path: Path, found: object, known: int) -> DiskDamaged:

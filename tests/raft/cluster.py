@@ -144,6 +144,9 @@ class Cluster:
         hanging: The nodes whose worker thread finishes no job.
     """
 
+    # Without periodic comparisons, tests see only the messages that they cause.
+    timing = Timing(compare=math.inf)
+
     def __init__(self, nodes: str, bounds: Bounds | None = None, members: str = "") -> None:
         self.nodes = list(nodes)
         self.now = 1000.0
@@ -223,7 +226,7 @@ class Cluster:
         )
         formats = self.formats.get(node, THIS_RELEASE)
         identity = Identity(node, disk.incarnation, self.membership, formats)
-        settings = Settings(identity, seams, Timing(), self.bounds)
+        settings = Settings(identity, seams, self.timing, self.bounds)
         self.engines[node] = RaftNode(self.wires[node], settings)
 
     def hear(self, node: str, source: str, message: Any) -> None:
@@ -249,6 +252,10 @@ class Cluster:
         # Entries with the same index and term imply equal logs before them (paper, 5.3).
         if entry := log.peek(raft.commit_index):
             assert self._committed.setdefault(entry.index, entry) == entry
+
+    def stop_checking(self) -> None:
+        """Ends the checks after each turn, for a fault that Raft cannot tolerate."""
+        self._check = lambda raft, log: None
 
     def raft(self, node: str) -> Raft:
         return self.engines[node].raft

@@ -46,6 +46,8 @@ GOLDEN: list[tuple[m.Message, str]] = [
     (m.SnapshotDamaged(b"s"), "921dc40173"),
     (m.AdminForward(7, 300, 9, b"abc"), "951e07cd012c09c403616263"),
     (m.AdminResult(7, b"abc"), "931f07c403616263"),
+    (m.ChecksumRequest(9, SHA[:8]), "932309c4080001020304050607"),
+    (m.ChecksumResult(9, SHA[:8]), "932409c4080001020304050607"),
 ]
 EACH = pytest.mark.parametrize(
     ("message", "golden"), GOLDEN, ids=[kind_of(each) for each, _ in GOLDEN]

@@ -1,0 +1,149 @@
+"""`cluster verify`: lists the names in which the copy of a node differs from the leader's.
+
+The two copies are rarely at the same revision. The leader's is read last, and a difference counts
+only if the leader's later changes do not explain it.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from itertools import groupby
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from namestore.cli.cluster import STATUS_SECONDS, leader_view
+from namestore.cli.options import DEFAULT_TIMEOUT, Session, command, open_store
+from namestore.cli.output import DONE, REFUSED, UNAVAILABLE, fields_of, shown
+from namestore.client.values import EndpointStatus, NameRecord, record_from
+from namestore.errors import NoLeader
+from namestore.terminal import tell
+
+if TYPE_CHECKING:
+    from namestore import NameStore
+
+# The revision of a copy, and its records in byte order.
+Copy = tuple[int, Iterable[NameRecord]]
+# The records of one name in a node's copy and in the leader's. None: the name is free there.
+Pair = tuple[NameRecord | None, NameRecord | None]
+
+
+@command("verify", reads=True)
+@click.argument(
+    "directory", required=False, type=click.Path(exists=True, file_okay=False, path_type=Path)
+)
+def verify_command(session: Session, directory: Path | None) -> int:
+    """List the names in which nodes differ from the leader.
+
+    Compares owners and payloads at all running nodes, or in DIRECTORY, the data directory of a
+    node that has stopped. The exit code is 1 if a name differs, and 3 if a node is not compared.
+    """
+    with session.store(timeout=STATUS_SECONDS) as store:
+        answers = store.status()
+    status = leader_view(answers)
+    if status is None:
+        raise NoLeader("no leader answers, so there is nothing to compare with")
+    leader = next(answer for answer in answers if answer.node is status)
+    serving = {each.node.node_id: each for each in answers if each.node and each.node.serving}
+    others = [member.node_id for member in status.members if member.node_id != status.node_id]
+    missing = [] if directory else [node_id for node_id in others if node_id not in serving]
+    copies = (
+        {str(directory): _stopped_copy(directory)}
+        if directory
+        else {each: _running_copy(session, serving[each]) for each in others if each in serving}
+    )
+    count = 0
+    with _connect(session, leader) as store:
+        for where, opening in copies.items():
+            with opening as copy:
+                found = differences(copy, store)
+            for pair in found:
+                _print(session, where, pair)
+            count += len(found)
+            tell(f"{shown(where)}: {len(found):,} names differ from {shown(status.node_id)}")
+    for node_id in missing:
+        tell(f"{shown(node_id)} was not compared: it is not serving, or not among the endpoints")
+    if count:
+        tell("  next: see docs/guides/replacing-a-node.md#a-node-that-differs-from-the-others")
+        return REFUSED
+    return UNAVAILABLE if missing else DONE
+
+
+def differences(copy: Copy, leader: NameStore) -> list[Pair]:
+    """Returns the names in which a copy differs from the leader's present state, in byte order."""
+    revision, records = copy
+    with leader.export() as export:
+        unequal = [
+            (own, leaders)
+            for own, leaders in _pairs(records, export)
+            if _content(own) != _content(leaders)
+        ]
+    if export.revision <= revision:
+        return unequal
+    return [pair for pair in unequal if not _changed_since(revision, pair, leader)]
+
+
+def _pairs(own: Iterable[NameRecord], leaders: Iterable[NameRecord]) -> Iterator[Pair]:
+    rows = heapq.merge(
+        ((each.name, 0, each) for each in own), ((each.name, 1, each) for each in leaders)
+    )
+    for _, group in groupby(rows, key=lambda row: row[0]):
+        found = {side: record for _, side, record in group}
+        yield found.get(0), found.get(1)
+
+
+def _content(record: NameRecord | None) -> tuple[str, bytes] | None:
+    # Not the revisions: after one lost change, those of all later names would differ.
+    return None if record is None else (record.owner, record.payload)
+
+
+def _changed_since(revision: int, pair: Pair, leader: NameStore) -> bool:
+    """Whether the leader's changes after a revision explain a difference."""
+    own, leaders = pair
+    if leaders is not None and leaders.mod_revision <= revision:
+        return False
+    if own is None or own.expire_time is not None or own.pending:
+        return True  # it was registered since, or could end by itself
+    return any(
+        holding.owner == own.owner and (holding.end_revision or revision + 1) > revision
+        for holding in leader.history(own.name).holdings
+    )
+
+
+def _print(session: Session, where: str, pair: Pair) -> None:
+    own, leaders = pair
+    name = next(record.name for record in pair if record is not None)
+    here, there = (f"owner '{shown(each.owner)}'" if each else "free" for each in pair)
+    if here == there:
+        there = "another payload"
+    value = {
+        "name": name,
+        "where": where,
+        "record": own and fields_of(own),
+        "leader_record": leaders and fields_of(leaders),
+    }
+    session.result(f"{shown(name)}  {shown(where)}: {here}  leader: {there}", value)
+
+
+def _connect(session: Session, node: EndpointStatus) -> NameStore:
+    return open_store(session, session.timeout or DEFAULT_TIMEOUT, only=node.endpoint)
+
+
+@contextmanager
+def _running_copy(session: Session, node: EndpointStatus) -> Iterator[Copy]:
+    with _connect(session, node) as store, store.export() as export:
+        yield export.revision, export
+
+
+@contextmanager
+def _stopped_copy(directory: Path) -> Iterator[Copy]:
+    # These need namestore[server].
+    from namestore.server.service.export import export_pages
+    from namestore.storage.data_dir import stopped_state
+
+    with stopped_state(directory) as state, state.view() as view:
+        pages = export_pages(view, "")
+        yield view.meta.revision, (record_from(each) for page in pages for each in page.records)
