@@ -26,7 +26,16 @@ from namestore.core.limits import BATCH_REQUESTS_MAX, CLAIM_LABEL
 from namestore.errors import ConfigError, InvalidName, NameTaken
 from namestore.rpc.refusals import Refusal
 
-__all__ = ["TABLE", "VENDORS", "Change", "Claims", "Connection", "Swept", "check_database"]
+__all__ = [
+    "TABLE",
+    "VENDORS",
+    "Change",
+    "Claims",
+    "Connection",
+    "Swept",
+    "check_database",
+    "check_vendor",
+]
 
 # Its only column is `id varchar(64) PRIMARY KEY`.
 TABLE = "namestore_claims"
@@ -95,6 +104,12 @@ def check_database(name: object) -> None:
         )
 
 
+def check_vendor(vendor: str) -> None:
+    """Raises `ConfigError` unless the kind of a database is one of `VENDORS`."""
+    if vendor not in VENDORS:
+        raise ConfigError(f"claims are not tested on {vendor}; use PostgreSQL or SQLite")
+
+
 class Claims:
     """The claims of one database. It has no state, so threads and tasks can share it.
 
@@ -153,7 +168,7 @@ class Claims:
             ConfigError: The database is not one of `VENDORS`.
             NamestoreError: The registry did not answer. Roll back; trying again is safe.
         """
-        _check_vendor(connection)
+        check_vendor(connection.vendor)
         try:
             return self._claim(connection, owner, old, new, ())
         except InvalidName as error:
@@ -178,7 +193,7 @@ class Claims:
         Raises:
             NamestoreError: The registry did not answer. Trying again is safe.
         """
-        _check_vendor(connection)
+        check_vendor(connection.vendor)
         claims = [each for each in self._list() if name in (each.name, each.old_name)]
         return bool(self._clear(connection, claims)[_Transaction.ROLLED_BACK])
 
@@ -207,7 +222,7 @@ class Claims:
             ConfigError: The database is not one of `VENDORS`.
             NamestoreError: The registry did not answer. Trying again is safe.
         """
-        _check_vendor(connection)
+        check_vendor(connection.vendor)
         listed = [claim.claim_id for claim in self._list()]
         with connection.atomic():
             committed = dict.fromkeys(connection.execute(f"SELECT id FROM {TABLE}", {}))
@@ -294,7 +309,8 @@ def _probe(connection: Connection, claim_id: str) -> _Transaction:
     A query cannot do that: it finds no id both in an open transaction and after a rollback.
     """
     try:
-        with connection.atomic():
+        # The inner savepoint also protects a connection in autocommit, which would keep the id.
+        with connection.atomic(), connection.atomic():
             if connection.vendor == "postgresql":
                 connection.execute(f"SET LOCAL lock_timeout = {_LOCK_TIMEOUT_MS}", {})
             _insert(connection, claim_id)
@@ -354,8 +370,3 @@ def _placeholders(claim_ids: Sequence[str]) -> tuple[str, dict[str, str]]:
 
 def _parts(claim_ids: Sequence[str]) -> Iterator[Sequence[str]]:
     return (claim_ids[start : start + _IDS_MAX] for start in range(0, len(claim_ids), _IDS_MAX))
-
-
-def _check_vendor(connection: Connection) -> None:
-    if connection.vendor not in VENDORS:
-        raise ConfigError(f"claims are not tested on {connection.vendor}; use PostgreSQL or SQLite")

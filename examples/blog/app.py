@@ -1,230 +1,165 @@
-"""The HTTP interface: routes, startup and shutdown, and errors as status codes.
+"""The routes, the connection to namestore, and its errors as status codes.
 
-The application uses `namestore.aio.NameStore` because FastAPI handlers are coroutines. While a new
-leader is elected, waiting calls then occupy no threads, and reading goes on. One client serves all
-requests of the process, so concurrent calls share round trips.
-
-    uvicorn --factory examples.blog.app:create_app
+uvicorn --factory examples.blog.app:create_app
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import secrets
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from datetime import UTC, datetime, timedelta
-from typing import Annotated, Any
+from typing import Annotated
 
-from fastapi import Depends, FastAPI, Header, HTTPException, Request, Response
+from fastapi import APIRouter, Depends, FastAPI, HTTPException, Request
 from fastapi.responses import JSONResponse
 from pydantic import BaseModel, Field
-from sqlalchemy.exc import DataError, InterfaceError, OperationalError
-from sqlalchemy.ext.asyncio import async_sessionmaker
+from sqlalchemy import select
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 
-from examples.blog import answers
-from examples.blog.answers import Answer
-from examples.blog.database import create_tables, make_engine
-from examples.blog.names import Names, request_id_of
-from examples.blog.service import Blog
-from examples.blog.settings import Settings
+from examples.blog.models import Base, Post, User
 from namestore.aio import NameStore
-from namestore.errors import InvalidRequest, OutcomeUnknown, Unavailable
+from namestore.contrib.sqlalchemy import AsyncDatabase, NameRefused, attach
+from namestore.errors import OutcomeUnknown, Unavailable
 
-RETRY_AFTER_SECONDS = 2
-KEY_HEADER = "Idempotency-Key"
+SWEEP_SECONDS = 60
 
 _log = logging.getLogger("blog")
 
-# PostgreSQL cannot store NUL in text. Refuse it before the name is registered.
-_StoredText = Annotated[str, Field(min_length=1, max_length=100_000, pattern=r"^[^\x00]*$")]
-# namestore validates names; this only limits their size.
-_Label = Annotated[str, Field(min_length=1, max_length=512, pattern=r"^[^\x00]*$")]
 
-
-class NewUser(BaseModel):
-    """A sign-up."""
-
-    username: _Label
-
-
-class NewPost(BaseModel):
-    """A post. Without a slug it gets a SHA, without an author it is anonymous."""
-
-    title: _StoredText
-    body: _StoredText
-    slug: _Label | None = None
-    author: _Label | None = None
-
-
-def create_app(settings: Settings | None = None, store: Names | None = None) -> FastAPI:
-    """An instance of the blog.
+def create_app(names: NameStore | None = None) -> FastAPI:
+    """Creates an instance from BLOG_DATABASE, BLOG_DATABASE_URL and NAMESTORE_ENDPOINTS.
 
     Args:
-        settings: None: read from the environment.
-        store: Replaces the client for the cluster in `settings`; the caller closes it.
+        names: Replaces the client for NAMESTORE_ENDPOINTS, for tests.
     """
-    settings = settings or Settings.from_environment()
+    region = os.environ.get("BLOG_DATABASE", "eu")
+    url = os.environ.get("BLOG_DATABASE_URL", f"sqlite+aiosqlite:///blog-{region}.db")
+    if names is None:
+        names = NameStore(os.environ.get("NAMESTORE_ENDPOINTS", "127.0.0.1:7101"))
+    engine = create_async_engine(url)
+    database = attach(engine, names, database=region)
 
     @asynccontextmanager
     async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-        engine = make_engine(settings.async_database_url())
-        names = store or NameStore(settings.endpoints, timeout=settings.timeout)
-        try:
-            await create_tables(engine)
-            # The cluster may be down at startup: existing posts can still be read.
-            blog = Blog(async_sessionmaker(engine, expire_on_commit=False), names, _utc_now)
-            app.state.blog = blog
-            stopping = asyncio.Event()
-            healing = asyncio.create_task(
-                _keep_healing(blog, _utc_now(), settings.heal_seconds, stopping)
-            )
-            try:
-                yield
-            finally:
-                # Do not cancel: that could interrupt a database statement.
-                stopping.set()
-                await healing
-        finally:
-            if isinstance(names, NameStore) and names is not store:
-                await names.close()
-            await engine.dispose()
+        async with engine.begin() as connection:
+            await connection.run_sync(Base.metadata.create_all)
+        app.state.sessions = async_sessionmaker(engine, expire_on_commit=False)
+        stopping = asyncio.Event()
+        sweeper = asyncio.create_task(_keep_sweeping(database, stopping))
+        yield
+        stopping.set()
+        await sweeper
+        await names.close()
+        await engine.dispose()
 
     app = FastAPI(title="A blog over namestore", lifespan=lifespan)
-    _add_writing(app)
-    _add_reading(app)
-    _add_errors(app)
+    app.include_router(routes)
+
+    @app.exception_handler(NameRefused)
+    async def refused(_: Request, error: NameRefused) -> JSONResponse:
+        return JSONResponse({"field": error.attribute, "detail": error.message}, 409)
+
+    @app.exception_handler(Unavailable)
+    @app.exception_handler(OutcomeUnknown)
+    async def unavailable(_: Request, error: Exception) -> JSONResponse:
+        _log.warning("namestore did not answer: %s", error)
+        return JSONResponse({"detail": "Nothing was saved. Try again."}, 503, {"Retry-After": "2"})
+
     return app
 
 
-def _utc_now() -> datetime:
-    return datetime.now(UTC)
-
-
-async def _keep_healing(
-    blog: Blog, before: datetime, every_seconds: float, stopping: asyncio.Event
-) -> None:
-    """Completes requests left by earlier processes, and later those that this one did not finish.
-
-    Skips recent requests, which may still be in progress.
-    """
+async def _keep_sweeping(database: AsyncDatabase, stopping: asyncio.Event) -> None:
+    """Settles the names that crashed processes left pending."""
     while not stopping.is_set():
         try:
-            await blog.heal(before, stopping.is_set)
-        except Exception:  # noqa: BLE001  # keep healing after an unexpected error
-            _log.exception("heal.failed")
+            await database.sweep()
+        except Exception as error:  # noqa: BLE001  # the next sweep tries again
+            _log.warning("the sweep failed: %s", error)
         with suppress(TimeoutError):
-            await asyncio.wait_for(stopping.wait(), every_seconds)
-        before = _utc_now() - timedelta(seconds=every_seconds)
+            await asyncio.wait_for(stopping.wait(), SWEEP_SECONDS)
 
 
-# -- routes ---------------------------------------------------------------------------------
+# -- routes -------------------------------------------------------------------------------------
+
+routes = APIRouter()
+
+_NO_NUL = r"^[^\x00]*$"  # PostgreSQL cannot store it
+Text = Annotated[str, Field(max_length=100_000, pattern=_NO_NUL)]
+Username = Annotated[str, Field(max_length=30, pattern=r"^[^\x00/]+$")]
+Slug = Annotated[str, Field(max_length=50, pattern=r"^[^\x00/]*$")]
 
 
-def _blog(request: Request) -> Blog:
-    blog: Blog = request.app.state.blog
-    return blog
+class UserBody(BaseModel):
+    username: Username
 
 
-def _key(
-    request: Request,
-    key: Annotated[str | None, Header(alias=KEY_HEADER, min_length=1, max_length=255)] = None,
-) -> str:
-    """The client's Idempotency-Key, or a generated one. Every answer contains it, for retries.
-
-    Anybody who knows a key can read its answer again. In an application with logins, include the
-    account in the request id.
-    """
-    request.state.key = key or secrets.token_urlsafe(16)
-    drawn: str = request.state.key
-    return drawn
+class PostBody(BaseModel):
+    title: Text
+    body: Text
+    slug: Slug = ""
 
 
-_BlogHere = Annotated[Blog, Depends(_blog)]
-_Key = Annotated[str, Depends(_key)]
+class NewPost(PostBody):
+    author: Username | None = None
 
 
-def _add_writing(app: FastAPI) -> None:
-    @app.post("/users", status_code=201)
-    async def sign_up(new: NewUser, blog: _BlogHere, key: _Key) -> Response:
-        request_id = request_id_of("POST /users", key)
-        return _response(await blog.sign_up(request_id, new.username), key)
-
-    @app.post("/posts", status_code=201)
-    async def publish(new: NewPost, blog: _BlogHere, key: _Key) -> Response:
-        request_id = request_id_of("POST /posts", key)
-        answer = await blog.publish(request_id, new.title, new.body, new.slug, new.author)
-        return _response(answer, key)
+async def _session(request: Request) -> AsyncIterator[AsyncSession]:
+    async with request.app.state.sessions() as session:
+        yield session
 
 
-def _add_reading(app: FastAPI) -> None:
-    # A username or a slug may hold a slash.
-    @app.get("/users/{username:path}")
-    async def read_user(username: str, blog: _BlogHere) -> dict[str, Any]:
-        user = await blog.user(username)
-        if user is None:
-            raise HTTPException(404, "no such user in this instance's database")
-        return answers.user_body(user)
-
-    @app.get("/posts/{slug:path}")
-    async def read_post(slug: str, blog: _BlogHere) -> dict[str, Any]:
-        post = await blog.post(slug)
-        if post is None:
-            raise HTTPException(404, "no such post in this instance's database")
-        return answers.post_body(post)
+Session = Annotated[AsyncSession, Depends(_session)]
 
 
-# -- answers and errors ---------------------------------------------------------------------
+async def _user(session: AsyncSession, username: str) -> User:
+    user = await session.scalar(select(User).filter_by(username=username))
+    if user is None:
+        raise HTTPException(404, "This instance has no such user.")
+    return user
 
 
-def _response(answer: Answer, key: str, headers: dict[str, str] | None = None) -> JSONResponse:
-    sent = headers or {}
-    if key:
-        sent[KEY_HEADER] = key
-    if answer.status == 201:
-        sent["Location"] = answer.body["url"]
-    return JSONResponse(answer.body, answer.status, sent)
+@routes.post("/users", status_code=201, response_model=UserBody)
+async def sign_up(body: UserBody, session: Session) -> User:
+    user = User(username=body.username)
+    session.add(user)
+    await session.commit()
+    return user
 
 
-def _later(request: Request, error: str, detail: str) -> JSONResponse:
-    """503, with the key for a retry."""
-    key = getattr(request.state, "key", "")
-    body = {"error": error, "detail": detail}
-    if key:
-        body["what_to_do"] = f"send the same request again, with the header {KEY_HEADER}: {key}"
-    headers = {"Retry-After": str(RETRY_AFTER_SECONDS)}
-    return _response(Answer(503, body), key, headers)
+@routes.get("/users/{username}", response_model=UserBody)
+async def read_user(username: Username, session: Session) -> User:
+    return await _user(session, username)
 
 
-def _add_errors(app: FastAPI) -> None:
-    """Maps errors to status codes that say whether the request was applied."""
+@routes.patch("/users/{username}", response_model=UserBody)
+async def rename_user(username: Username, body: UserBody, session: Session) -> User:
+    user = await _user(session, username)
+    user.username = body.username
+    await session.commit()
+    return user
 
-    @app.exception_handler(Unavailable)
-    async def unavailable(request: Request, error: Unavailable) -> JSONResponse:
-        _log.warning("namestore.unavailable: %s", error)
-        return _later(request, "unavailable", "names cannot be registered now; nothing was changed")
 
-    @app.exception_handler(OutcomeUnknown)
-    async def unknown(request: Request, error: OutcomeUnknown) -> JSONResponse:
-        _log.warning("namestore.outcome_unknown: %s", error)
-        return _later(
-            request,
-            "outcome_unknown",
-            "the request may have been applied",
-        )
+@routes.delete("/users/{username}", status_code=204)
+async def delete_user(username: Username, session: Session) -> None:
+    await session.delete(await _user(session, username))
+    await session.commit()
 
-    @app.exception_handler(OperationalError)
-    @app.exception_handler(InterfaceError)
-    async def database_away(request: Request, error: Exception) -> JSONResponse:
-        _log.error("database.unavailable: %s", error)
-        return _later(request, "database_unavailable", "the request may have been applied in part")
 
-    @app.exception_handler(DataError)
-    async def not_storable(request: Request, error: DataError) -> JSONResponse:
-        # A path with NUL cannot match any row in PostgreSQL.
-        return JSONResponse({"detail": "not found"}, 404)
+@routes.post("/posts", status_code=201, response_model=PostBody)
+async def publish(body: NewPost, session: Session) -> Post:
+    post = Post(title=body.title, body=body.body, slug=body.slug)
+    if body.author is not None:
+        post.author_id = (await _user(session, body.author)).id
+    session.add(post)
+    await session.commit()
+    return post
 
-    @app.exception_handler(InvalidRequest)
-    async def invalid(request: Request, error: InvalidRequest) -> JSONResponse:
-        return _response(answers.invalid(error), getattr(request.state, "key", ""))
+
+@routes.get("/posts/{slug}", response_model=PostBody)
+async def read_post(slug: Slug, session: Session) -> Post:
+    post = await session.scalar(select(Post).filter_by(slug=slug))
+    if post is None:
+        raise HTTPException(404, "This instance has no such post.")
+    return post

@@ -481,10 +481,12 @@ class NameStore:
         """Reserves a name for the duration of a `with` block.
 
             with names.reserve("user:alice", owner="account-17", ttl=60) as reservation:
-                insert_the_user_row()
+                insert_an_inactive_row()
+            activate_the_row()
 
         `reservation` is the record. If the block succeeds, the name is confirmed; if it raises, the
-        name is released. If the process dies, the name is free again after `ttl` seconds.
+        name is released. If the process dies, the name is free again after `ttl` seconds, even if
+        the block has committed a row. For rows that count at once, use claims: see docs/claims.md.
 
         Args:
             name: As for `register`.

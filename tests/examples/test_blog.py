@@ -1,141 +1,91 @@
-"""The blog of examples/: names are unique over two instances that share no database."""
+"""The blog of examples/: names are unique across two instances that share no database."""
 
 from __future__ import annotations
 
 import asyncio
-import re
-from typing import Any
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from pathlib import Path
 
 import httpx
 import pytest
 
-from examples.blog.names import candidate_slugs, request_id_of
-from examples.blog.settings import Settings
-from namestore.aio import NameStore
+from examples.blog.app import create_app
+from namestore import testing
 
 Instances = list[httpx.AsyncClient]
 
-POST = {"title": "On names", "body": "Each is given once."}
+ALICE = {"username": "alice"}
+POST = {"title": "Hello, World!", "body": "Each name is given once."}
 
 
-def key(text: str) -> dict[str, str]:
-    return {"Idempotency-Key": text}
+@pytest.fixture
+async def registry() -> AsyncIterator[testing.MemoryStore]:
+    with testing.registry() as names:
+        yield names
 
 
-def derived_slugs(idempotency_key: str, count: int) -> list[str]:
-    """The SHAs that a post without a slug will try first."""
-    slugs = candidate_slugs(None, request_id_of("POST /posts", idempotency_key))
-    return [next(slugs) for _ in range(count)]
+@pytest.fixture
+async def instances(
+    registry: testing.MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Instances]:
+    """Two instances with one registry. A crashed process of "eu" has left user:carol pending."""
+    monkeypatch.chdir(tmp_path)
+    await registry.aio.claim("crashed", "eu", "carol", names=["user:carol"])
+    async with AsyncExitStack() as stack:
+        clients = []
+        for region in ("us", "eu"):
+            monkeypatch.setenv("BLOG_DATABASE", region)
+            app = create_app(registry.aio)
+            await stack.enter_async_context(app.router.lifespan_context(app))
+            client = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://blog")
+            clients.append(await stack.enter_async_context(client))
+        while await registry.aio.list_claims():  # noqa: ASYNC110  # until the first sweep
+            await asyncio.sleep(0.01)
+        yield clients
 
 
-def test_an_instance_is_configured_by_its_environment() -> None:
-    environment = {
-        "BLOG_DATABASE_URL": "sqlite:///a.db",
-        "NAMESTORE_ENDPOINTS": "a:1,b:2",
-        "BLOG_TIMEOUT": "3",
-        "BLOG_HEAL_SECONDS": "9",
-    }
-    assert Settings.from_environment(environment) == Settings("sqlite:///a.db", "a:1,b:2", 3, 9)
+async def test_an_instance_sweeps_when_it_starts(instances: Instances) -> None:
+    assert (await instances[0].post("/users", json={"username": "carol"})).status_code == 201
 
 
 async def test_one_of_many_sign_ups_at_two_instances_is_granted(instances: Instances) -> None:
-    """Twenty callers ask two instances with separate databases for one username."""
-    answers = await asyncio.gather(
-        *(instances[n % 2].post("/users", json={"username": "alice"}) for n in range(20))
-    )
-    statuses = [answer.status_code for answer in answers]
-    assert sorted(statuses) == [201] + [409] * 19
-    granted = answers[statuses.index(201)].json()
-    assert {a.json()["held_by"] for a in answers if a.status_code == 409} == {granted["id"]}
+    answers = await asyncio.gather(*(instances[n % 2].post("/users", json=ALICE) for n in range(8)))
+    assert sorted(answer.status_code for answer in answers) == [201] + [409] * 7
     reads = [await instance.get("/users/alice") for instance in instances]
     assert sorted(read.status_code for read in reads) == [200, 404]
 
 
-async def test_a_chosen_slug_that_is_taken_is_refused(instances: Instances) -> None:
-    alice = (await instances[0].post("/users", json={"username": "alice"})).json()
-    post = {**POST, "slug": "hello", "author": "alice"}
-    first = await instances[0].post("/posts", json=post)
-    assert (first.status_code, first.json()["slug"]) == (201, "hello")
-    for instance in instances:
-        refused = await instance.post("/posts", json={**POST, "slug": "hello"})
-        assert refused.status_code == 409
-        body = refused.json()
-        assert (body["error"], body["name"]) == ("taken", "post:hello")
-        assert body["held_by"] == alice["id"]
-        assert "choose another slug" in body["what_to_do"]
-    assert (await instances[0].get("/posts/hello")).json() == first.json()
+async def test_slugs_come_from_titles_unless_they_are_chosen(instances: Instances) -> None:
+    slugs = [(await instance.post("/posts", json=POST)).json()["slug"] for instance in instances]
+    assert slugs == ["hello-world", "hello-world-2"]
+    assert (await instances[1].get("/posts/hello-world-2")).json()["title"] == POST["title"]
+    refused = await instances[1].post("/posts", json={**POST, "slug": "hello-world"})
+    assert (refused.status_code, refused.json()["field"]) == (409, "slug")
 
 
-async def test_an_author_from_another_instance_is_known(instances: Instances) -> None:
-    await instances[0].post("/users", json={"username": "alice"})
-    known = await instances[1].post("/posts", json={**POST, "slug": "far", "author": "alice"})
-    assert (known.status_code, known.json()["author"]) == (201, "alice")
-    unknown = await instances[1].post("/posts", json={**POST, "author": "bob"})
-    assert (unknown.status_code, unknown.json()["error"]) == (422, "unknown_author")
-
-
-async def test_anonymous_posts_get_a_sha(instances: Instances) -> None:
-    answers = await asyncio.gather(*(instances[n % 2].post("/posts", json=POST) for n in range(10)))
-    slugs = [answer.json()["slug"] for answer in answers]
-    assert all(re.fullmatch("[0-9a-f]{40}", slug) for slug in slugs)
-    assert len(set(slugs)) == 10
-    assert (await instances[0].get(f"/posts/{slugs[0]}")).json()["author"] is None
-
-
-async def test_a_sha_that_is_taken_is_regenerated(
-    instances: Instances, registry: NameStore
+async def test_renaming_and_deleting_a_user_release_names(
+    instances: Instances, registry: testing.MemoryStore
 ) -> None:
-    """The first two SHAs are taken by others: the post gets the third."""
-    first, second, third = derived_slugs("k", 3)
-    for slug in (first, second):
-        assert await registry.register(f"post:{slug}", "somebody else")
-    answer = await instances[0].post("/posts", json=POST, headers=key("k"))
-    assert (answer.status_code, answer.json()["slug"]) == (201, third)
+    await instances[0].post("/users", json=ALICE)
+    await instances[0].post("/posts", json={**POST, "author": "alice"})
+    assert (await instances[0].patch("/users/alice", json={"username": "ali"})).status_code == 200
+    assert (await instances[1].post("/users", json=ALICE)).status_code == 201
+    assert (await instances[0].delete("/users/ali")).status_code == 204
+    assert [record.name async for record in registry.aio.list()] == ["user:alice"]
 
 
-@pytest.mark.parametrize(
-    ("route", "content"),
-    (
-        ("/users", {"username": "alice"}),
-        ("/posts", {**POST, "slug": "hello"}),
-        ("/posts", POST),
-    ),
-)
-async def test_a_request_sent_again_gets_the_same_answer(
-    instances: Instances, route: str, content: dict[str, Any]
+@pytest.mark.parametrize("ending", ("unavailable", "unknown"))
+async def test_a_sign_up_without_an_answer_writes_no_row_and_can_be_repeated(
+    instances: Instances, registry: testing.MemoryStore, ending: testing.Ending
 ) -> None:
-    sends = [instances[n % 2].post(route, json=content, headers=key("k")) for n in range(6)]
-    answers = await asyncio.gather(*sends)
-    assert {answer.status_code for answer in answers} == {201}
-    assert len({answer.text for answer in answers}) == 1
+    registry.fail_next(ending, applied=True)
+    assert (await instances[0].post("/users", json=ALICE)).status_code == 503
+    assert (await instances[0].get("/users/alice")).status_code == 404
+    assert (await instances[0].post("/users", json=ALICE)).status_code == 201
 
 
-async def test_a_repeated_request_gets_the_same_refusal(instances: Instances) -> None:
-    await instances[0].post("/users", json={"username": "alice"})
-    refused = [
-        await instances[0].post("/users", json={"username": "alice"}, headers=key("k"))
-        for _ in range(2)
-    ]
-    assert {answer.status_code for answer in refused} == {409}
-    assert refused[0].json() == refused[1].json()
-
-
-async def test_a_key_belongs_to_one_request(instances: Instances) -> None:
-    """Reusing the key for another sign-up is an error at the same instance. The other instance
-    detects it only if namestore refused the first request."""
-    await instances[0].post("/users", json={"username": "alice"}, headers=key("k"))
-    answer = await instances[0].post("/users", json={"username": "bob"}, headers=key("k"))
-    assert (answer.status_code, answer.json()["error"]) == (422, "idempotency_key_reused")
-    await instances[0].post("/users", json={"username": "alice"}, headers=key("refused"))
-    answer = await instances[1].post("/users", json={"username": "bob"}, headers=key("refused"))
-    assert (answer.status_code, answer.json()["error"]) == (422, "idempotency_key_reused")
-    other_route = await instances[0].post("/posts", json=POST, headers=key("k"))
-    assert other_route.status_code == 201
-
-
-@pytest.mark.parametrize("username", ("", "a\tb", "x" * 513, "é" * 300, "a\u0000b"))
-async def test_an_invalid_username_gets_422(instances: Instances, username: str) -> None:
-    answer = await instances[0].post("/users", json={"username": username}, headers=key("k"))
-    assert answer.status_code == 422
-    again = await instances[0].post("/users", json={"username": username}, headers=key("k"))
-    assert again.text == answer.text
+@pytest.mark.parametrize("username", ("", "a\tb", "x" * 31, "a/b", "a\u0000b"))
+async def test_an_invalid_username_is_refused(instances: Instances, username: str) -> None:
+    answer = await instances[0].post("/users", json={"username": username})
+    assert answer.status_code in (409, 422)

@@ -1,0 +1,503 @@
+"""Columns whose values are unique across databases, for `Session` and `AsyncSession`.
+
+A flush claims the names of the rows that it writes, and the end of the session's transaction
+settles them; see `namestore.claims`. docs/guides/sqlalchemy.md shows how to use this module.
+
+Invariant: on an attached engine, a statement built by SQLAlchemy changes such a column only as part
+of a flush. On any other engine, such a flush fails.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, overload
+
+import sqlalchemy as sa
+from sqlalchemy import event, orm
+from sqlalchemy.ext.asyncio import AsyncEngine
+from sqlalchemy.util import await_only
+
+from namestore import aio
+from namestore.claims import TABLE, Claims, Swept, check_vendor
+from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, slug_candidates
+from namestore.client.sync_client import NameStore
+from namestore.core.names import NAMESPACE
+from namestore.errors import ConfigError, InvalidName, NameTaken
+from namestore.reconcile import Report, reconcile
+from namestore.rpc.refusals import Refusal, sentence
+
+__all__ = ["AsyncDatabase", "Database", "NameRefused", "attach", "unique_name", "unique_slug"]
+
+# The key in the `info` of columns, tables, sessions and connections, and in execution options.
+_KEY = "namestore"
+
+_log = logging.getLogger("namestore.claims")
+
+
+class NameRefused(sa.exc.IntegrityError):
+    """The registry refused a name. As after any failed flush, roll the session back.
+
+    Attributes:
+        attribute: The name of the mapped attribute, such as "username".
+        message: An explanation that an application can show to its user. It hides the holder.
+        refusal: The reason. None: the name is invalid in every namespace.
+    """
+
+    def __init__(self, attribute: str, error: NameTaken | InvalidName) -> None:
+        super().__init__(None, None, error)
+        self.attribute = attribute
+        self.refusal: Refusal | None = None
+        self.message = sentence(error.message.removeprefix("names[0]: "))
+        if isinstance(error, NameTaken):
+            self.refusal, self.message = error.result.refusal, error.result.message
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.attribute, self.orig)
+
+
+# -- columns ------------------------------------------------------------------------------------
+
+
+def unique_name(
+    namespace: str, *args: Any, owner: str | None = None, scope: str | None = None, **options: Any
+) -> orm.MappedColumn[Any]:
+    """A `mapped_column` whose values are registered in a namespace. NULL is not registered.
+
+    Args:
+        namespace: Such as "user".
+        *args: For `mapped_column`, such as `String(30)`.
+        owner: The attribute that identifies the row in all databases, such as a UUID. It must never
+            change. None: the primary key.
+        scope: An attribute, such as "author_id". Names are then unique only for each of its values,
+            and are registered as `<namespace>:<scope>/<name>`.
+        **options: For `mapped_column`, such as `index=True`.
+
+    Raises:
+        ConfigError: The namespace is invalid. Other mistakes are raised when the class is mapped.
+    """
+    return _column(_Options(namespace, owner, scope), args, options)
+
+
+def unique_slug(
+    namespace: str,
+    *args: Any,
+    populate_from: str = "",
+    owner: str | None = None,
+    scope: str | None = None,
+    **options: Any,
+) -> orm.MappedColumn[Any]:
+    """Like `unique_name`, but a flush generates a slug if the value is None or empty.
+
+    The slug comes from the attribute `populate_from`: hello, hello-2 and so on. If there is no such
+    attribute, or it has no letter or digit, the slug is a SHA. It stays when the title changes.
+    """
+    return _column(_Options(namespace, owner, scope, populate_from), args, options)
+
+
+@dataclass(frozen=True, slots=True)
+class _Options:
+    namespace: str
+    owner: str | None
+    scope: str | None
+    populate_from: str | None = None  # None: not a slug
+
+
+def _column(own: _Options, args: Sequence[Any], options: dict[str, Any]) -> orm.MappedColumn[Any]:
+    if not NAMESPACE.fullmatch(own.namespace):
+        raise ConfigError(f"{own.namespace!r} is not a namespace; use a name such as 'user'")
+    return orm.mapped_column(*args, info={**options.pop("info", {}), _KEY: own}, **options)
+
+
+class _Field:
+    """A unique column of a mapped class.
+
+    Attributes:
+        columns: The columns of the name, the owner and, if there is one, the scope.
+        keys: Their attributes.
+    """
+
+    def __init__(self, mapper: orm.Mapper[Any], column: sa.Column[Any]) -> None:
+        self.mapper = mapper
+        self.options: _Options = column.info[_KEY]
+        self.title = f"{mapper.class_.__name__}.{mapper.get_property_by_column(column).key}"
+        self.columns = [column, self._owner_column()]
+        if self.options.scope is not None:
+            self.columns.append(self._column_of(self.options.scope))
+        self.keys = [mapper.get_property_by_column(each).key for each in self.columns]
+        source = self.options.populate_from
+        if source and not hasattr(mapper.class_, source):
+            raise ConfigError(f"{self.title}: the class has no attribute {source!r}")
+        if column.server_default is not None or any(
+            each.onupdate is not None or each.server_onupdate is not None for each in self.columns
+        ):
+            raise ConfigError(
+                f"{self.title}: remove server_default and onupdate; they would bypass the registry"
+            )
+        if any((key.ondelete or "").upper() == "CASCADE" for key in column.table.foreign_keys):
+            raise ConfigError(
+                f"{self.title}: ON DELETE CASCADE would delete rows without releasing their names; "
+                "use relationship(cascade='all, delete-orphan') instead"
+            )
+
+    def _column_of(self, key: str) -> Any:
+        if key not in self.mapper.columns:
+            raise ConfigError(f"{self.title}: the class has no column {key!r}")
+        return self.mapper.columns[key]
+
+    def _owner_column(self) -> Any:
+        owner = self.options.owner
+        columns = self.mapper.primary_key if owner is None else (self._column_of(owner),)
+        if len(columns) > 1 or columns[0] is columns[0].table.autoincrement_column:
+            raise ConfigError(
+                f"{self.title}: the owner must be one column that is unique across databases; add "
+                "uid: Mapped[UUID] = mapped_column(default=uuid4), and pass owner='uid'"
+            )
+        return columns[0]
+
+    def label(self, value: str, scope: Sequence[object]) -> str:
+        """Returns the label in the registry. `scope` has the value of the scope, or is empty."""
+        if any(each is None or "/" in str(each) for each in scope):
+            raise ValueError(f"{self.title}: {self.keys[2]} must be set, and contain no slash")
+        return "/".join([*map(str, scope), value])
+
+    def name(self, value: str, scope: Sequence[object]) -> str:
+        """Like `label`, with the namespace."""
+        return f"{self.options.namespace}:{self.label(value, scope)}"
+
+    def candidates(self, target: object, value: str | None, *, is_kept: bool) -> list[str]:
+        """Returns the values that the column may get, best first."""
+        source = self.options.populate_from
+        if source is None or (value and is_kept):
+            return [] if value is None else [value]
+        length = getattr(self.columns[0].type, "length", None) or TITLE_SLUG_CHARS_MAX
+        title = str(getattr(target, source) or "") if source else ""
+        return slug_candidates(
+            value, title=title, seed=os.urandom(16), short=length < 40, length_max=length
+        )
+
+    def select(self) -> Any:
+        """Returns the query for `columns`."""
+        return sa.select(*self.columns).select_from(self.mapper.persist_selectable)
+
+
+@event.listens_for(orm.Mapper, "after_mapper_constructed")
+def _prepare(mapper: Any, _class: type) -> None:
+    """Makes flushes claim the unique columns of a class, and defines the table of claims."""
+    for column in mapper.columns:
+        if not isinstance(column, sa.Column) or _KEY not in column.info:
+            continue
+        own = _Field(mapper, column)
+        for each in own.columns:
+            each.table.info.setdefault(_KEY, {}).setdefault(column, own)
+        if TABLE not in column.table.metadata.tables:
+            key = sa.Column("id", sa.String(64), primary_key=True)
+            sa.Table(TABLE, column.table.metadata, key, schema=sa.BLANK_SCHEMA)
+        event.listen(mapper, "before_insert", partial(_before_insert, own))
+        event.listen(mapper, "before_update", partial(_before_update, own))
+        event.listen(mapper, "before_delete", partial(_before_delete, own))
+
+
+# -- flushing -----------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class _Work:
+    """The ids of the claims in a session's transaction, and whether it is flushing such rows."""
+
+    claim_ids: dict[sa.Connection, list[str]] = field(default_factory=dict)
+    is_flushing: bool = False
+
+
+def _before_insert(own: _Field, mapper: Any, connection: sa.Connection, target: Any) -> None:
+    for key, column in zip(own.keys, own.columns, strict=True):
+        # SQLAlchemy would apply these defaults only after the claim.
+        default: Any = column.default
+        if getattr(target, key) is None and default is not None:
+            setattr(target, key, default.arg(None) if default.is_callable else default.arg)
+    session = sa.inspect(target).session
+    # Deleting a row and adding one with its primary key becomes an UPDATE, without before_delete.
+    replaced = session.identity_map.get(mapper.identity_key_from_instance(target))
+    is_replacing = replaced is not None and replaced in session.deleted
+    stored = _begin(own, connection, target, replaced if is_replacing else None)
+    _change(own, connection, target, stored, [getattr(target, key) for key in own.keys])
+
+
+def _before_update(own: _Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
+    histories = [sa.inspect(target).attrs[key].history for key in own.keys]
+    if not any(history.has_changes() for history in histories):
+        return
+    stored = _begin(own, connection, target, target)
+    if stored is not None:  # otherwise, the UPDATE raises StaleDataError
+        values = [
+            next(iter(history.added), None) if history.has_changes() else value
+            for history, value in zip(histories, stored, strict=True)
+        ]
+        _change(own, connection, target, stored, values)
+
+
+def _before_delete(own: _Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
+    stored = _begin(own, connection, target, target)
+    if stored is not None and stored[0] is not None:
+        _claim(connection, target, str(stored[1]), own.name(stored[0], stored[2:]), [])
+
+
+def _begin(own: _Field, connection: sa.Connection, target: Any, row: Any) -> Sequence[Any] | None:
+    """Allows the flush to write. Returns what the columns of `row` contain now, and locks it."""
+    if _KEY not in connection.get_execution_options():
+        raise ConfigError(
+            f"{own.title} needs the registry: call namestore.contrib.sqlalchemy.attach(engine, …)"
+        )
+    raw: Any = connection.connection
+    if connection.dialect.name == "sqlite":
+        # SQLite has no locks on rows. Any write begins the transaction and locks the database.
+        connection.exec_driver_sql(f"DELETE FROM {TABLE} WHERE 0")  # noqa: S608
+        is_autocommit = not raw.driver_connection.in_transaction
+    else:
+        is_autocommit = connection.dialect.detect_autocommit_setting(raw.dbapi_connection)
+    if is_autocommit:
+        raise ConfigError(f"{own.title} needs a transaction; do not use AUTOCOMMIT")
+    work = connection.info[_KEY] = sa.inspect(target).session.info.setdefault(_KEY, _Work())
+    work.is_flushing = True
+    if row is None:
+        return None
+    identity = zip(own.mapper.primary_key, sa.inspect(row).identity, strict=True)
+    query = own.select().where(*(column == value for column, value in identity))
+    found: Sequence[Any] | None = connection.execute(query.with_for_update(key_share=True)).first()
+    return found
+
+
+def _change(
+    own: _Field,
+    connection: sa.Connection,
+    target: Any,
+    stored: Sequence[Any] | None,
+    values: Sequence[Any],
+) -> None:
+    """Claims the change of a row from `stored` to `values`, and sets the granted name."""
+    value, owner, *scope = values
+    if owner is None or any(isinstance(each, sa.ClauseElement) for each in values):
+        raise ValueError(
+            f"{own.title}: {', '.join(own.keys)} must be Python values before the flush, and "
+            f"{own.keys[1]} must be set"
+        )
+    if stored is not None and str(stored[1]) != str(owner):
+        raise ValueError(f"{own.title}: {own.keys[1]} is the owner of the name and cannot change")
+    old = None if stored is None or stored[0] is None else own.name(stored[0], stored[2:])
+    is_kept = stored is not None and stored[0] == value
+    new = {own.name(each, scope): each for each in own.candidates(target, value, is_kept=is_kept)}
+    if list(new) == ([] if old is None else [old]):
+        return
+    try:
+        granted = _claim(connection, target, str(owner), old, list(new))
+    except (NameTaken, InvalidName) as error:
+        raise NameRefused(own.keys[0], error) from error
+    if granted is not None and new[granted] != value:
+        setattr(target, own.keys[0], new[granted])
+
+
+def _claim(
+    connection: sa.Connection, target: Any, owner: str, old: str | None, new: Sequence[str]
+) -> str | None:
+    claims: Claims = connection.get_execution_options()[_KEY]
+    change = claims.change(_Connection(connection), owner, old=old, new=new)
+    work: _Work = sa.inspect(target).session.info[_KEY]
+    work.claim_ids.setdefault(connection, []).append(change.claim_id)
+    return change.name
+
+
+@event.listens_for(orm.Session, "after_transaction_end")
+def _finish(session: orm.Session, transaction: orm.SessionTransaction) -> None:
+    """Runs after each flush, savepoint and transaction. Settles the claims of a transaction."""
+    work: _Work | None = session.info.get(_KEY)
+    if work is None:
+        return
+    work.is_flushing = False
+    if transaction.parent is not None:
+        return
+    del session.info[_KEY]
+    for used, claim_ids in work.claim_ids.items():
+        # A session can be bound to a connection whose own transaction continues.
+        if used.in_transaction():
+            continue
+        try:
+            with used.engine.connect() as connection:
+                used.get_execution_options()[_KEY].finish(_Connection(connection), claim_ids)
+        except (sa.exc.SQLAlchemyError, OSError) as error:  # the transaction's result stands
+            _log.warning("names stay pending until the next sweep: %s", error)
+
+
+def _refuse_bulk(
+    connection: sa.Connection, _cursor: Any, sql: str, _values: Any, context: Any, _many: bool
+) -> None:
+    """Refuses a statement that would change a unique column outside a flush."""
+    statement = getattr(context.compiled, "statement", None)
+    if not isinstance(statement, sa.UpdateBase):
+        return
+    work: _Work | None = connection.info.get(_KEY)
+    if work is not None and work.is_flushing:
+        return
+    quote = connection.dialect.identifier_preparer.quote
+    for own in getattr(statement.table, "info", {}).get(_KEY, {}).values():
+        assigned = "|".join(re.escape(quote(column.name)) for column in own.columns)
+        if not statement.is_update or re.search(rf"(SET|,) ({assigned})=", sql):
+            raise sa.exc.InvalidRequestError(
+                f"this statement would change {own.title} without the registry; use "
+                "session.add_all() and session.delete(), or assign to the attribute"
+            )
+
+
+class _Connection:
+    """A `namestore.claims.Connection`."""
+
+    def __init__(self, connection: sa.Connection) -> None:
+        self.vendor = connection.dialect.name
+        self._connection = connection
+
+    def execute(self, sql: str, parameters: Mapping[str, str]) -> Sequence[str]:
+        result = self._connection.execute(sa.text(sql), parameters)
+        return result.scalars().all() if result.returns_rows else ()
+
+    def atomic(self) -> AbstractContextManager[object]:
+        connection = self._connection
+        return connection.begin_nested() if connection.in_transaction() else connection.begin()
+
+
+# -- databases ----------------------------------------------------------------------------------
+
+
+class Database:
+    """An engine that is attached to a registry. `attach` creates it."""
+
+    def __init__(self, engine: sa.Engine, names: NameStore, claims: Claims) -> None:
+        self._engine, self._names, self._claims = engine, names, claims
+
+    def sweep(self) -> Swept:
+        """Settles the claims that crashes left behind. Run it about once a minute, anywhere.
+
+        Raises:
+            NamestoreError: The registry did not answer. Trying again is safe.
+        """
+        with self._engine.connect() as connection:
+            return self._claims.sweep(_Connection(connection))
+
+    def reconcile(
+        self, metadata: sa.MetaData, *, fix: bool = False, release: bool = False
+    ) -> dict[str, Report]:
+        """Compares the unique columns of all tables with the registry. Also the first import.
+
+        See `namestore.reconcile.reconcile` for `fix`, `release` and the errors. Use `release` only
+        if no other database shares the namespaces.
+
+        Returns:
+            The report for each namespace.
+        """
+
+        def rows(fields: Sequence[_Field]) -> Iterator[tuple[str, str]]:
+            with self._engine.connect() as connection:
+                yield from _rows(connection, fields)
+
+        return {
+            namespace: reconcile(self._names, namespace, rows(fields), fix=fix, release=release)
+            for namespace, fields in _by_namespace(metadata).items()
+        }
+
+
+class AsyncDatabase:
+    """`Database` for an `AsyncEngine`. `attach` creates it."""
+
+    def __init__(self, engine: AsyncEngine, names: aio.NameStore, claims: Claims) -> None:
+        self._engine, self._names, self._claims = engine, names, claims
+
+    async def sweep(self) -> Swept:
+        """See `Database.sweep`."""
+        async with self._engine.connect() as connection:
+            return await connection.run_sync(lambda own: self._claims.sweep(_Connection(own)))
+
+    async def reconcile(
+        self, metadata: sa.MetaData, *, fix: bool = False, release: bool = False
+    ) -> dict[str, Report]:
+        """See `Database.reconcile`. The comparison runs in a thread."""
+        loop, names = asyncio.get_running_loop(), NameStore._wrapping(self._names)
+
+        async def read(fields: Sequence[_Field]) -> list[tuple[str, str]]:
+            async with self._engine.connect() as connection:
+                return await connection.run_sync(_rows, fields)
+
+        def rows(fields: Sequence[_Field]) -> Iterator[tuple[str, str]]:
+            yield from asyncio.run_coroutine_threadsafe(read(fields), loop).result()
+
+        return {
+            namespace: await asyncio.to_thread(
+                reconcile, names, namespace, rows(fields), fix=fix, release=release
+            )
+            for namespace, fields in _by_namespace(metadata).items()
+        }
+
+
+def _by_namespace(metadata: sa.MetaData) -> dict[str, list[_Field]]:
+    found: dict[str, list[_Field]] = {}
+    for table in metadata.tables.values():
+        for column, own in table.info.get(_KEY, {}).items():
+            if column.table is table:
+                found.setdefault(own.options.namespace, []).append(own)
+    return found
+
+
+def _rows(connection: sa.Connection, fields: Sequence[_Field]) -> list[tuple[str, str]]:
+    return [
+        (own.label(value, scope), str(owner))
+        for own in fields
+        for value, owner, *scope in connection.execute(own.select())
+        if value is not None
+    ]
+
+
+@overload
+def attach(engine: sa.Engine, names: NameStore, *, database: str) -> Database: ...
+
+
+@overload
+def attach(engine: AsyncEngine, names: aio.NameStore, *, database: str) -> AsyncDatabase: ...
+
+
+def attach(
+    engine: sa.Engine | AsyncEngine, names: NameStore | aio.NameStore, *, database: str
+) -> Database | AsyncDatabase:
+    """Makes all sessions of an engine keep their unique columns in the registry.
+
+    Call it before the engine is used. It makes no call, so the registry may be down.
+
+    Args:
+        engine: For the primary of a PostgreSQL or SQLite database.
+        names: A `namestore.NameStore` for an `Engine`, a `namestore.aio.NameStore` for an
+            `AsyncEngine`.
+        database: A name for this database, such as "eu". No other database of the registry may
+            have it, not even a copy.
+
+    Raises:
+        ConfigError: An argument is not as described.
+    """
+    check_vendor(engine.dialect.name)
+    attached: Database | AsyncDatabase
+    if isinstance(engine, AsyncEngine) and isinstance(names, aio.NameStore):
+        claims = Claims(names, database, wait=await_only)
+        attached, engine = AsyncDatabase(engine, names, claims), engine.sync_engine
+    elif isinstance(engine, sa.Engine) and isinstance(names, NameStore):
+        claims = Claims(names, database)
+        attached = Database(engine, names, claims)
+    else:
+        raise ConfigError(
+            "use namestore.NameStore with an Engine, and namestore.aio.NameStore with an "
+            "AsyncEngine"
+        )
+    engine.update_execution_options(**{_KEY: claims})
+    if not event.contains(engine, "before_cursor_execute", _refuse_bulk):
+        event.listen(engine, "before_cursor_execute", _refuse_bulk)
+    return attached

@@ -1,0 +1,316 @@
+"""Faults at every step of a sign-up, a rename and a deletion, for any layer over claims.
+
+Two instances of an application have separate databases, PostgreSQL and SQLite. A worker of one
+instance makes a change, and is killed or paused at a step, loses an answer, or rolls back.
+Meanwhile, both instances sweep and compete for its names. The faults are injected below the layer,
+so a framework only provides an `Application`; see `test_sqlalchemy_faults.py`.
+"""
+
+from __future__ import annotations
+
+import logging
+import multiprocessing
+import os
+import signal
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import product
+from multiprocessing.connection import Connection, wait
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+from uuid import UUID, uuid4
+
+from namestore import NameStore, aio, claims
+from namestore.errors import OutcomeUnknown
+from tests.support.postgres import Postgres
+
+# Long enough for slow machines.
+TIMEOUT_SECONDS = 60
+# For SQLite's busy timeout: a paused worker locks the whole database.
+BUSY_SECONDS = 0.02
+
+_WRITERS = "SELECT 1 FROM pg_stat_activity WHERE backend_xid IS NOT NULL"
+
+
+class Settings(NamedTuple):
+    """`url` is in SQLAlchemy's form. `database` is the database's name in the registry."""
+
+    url: str
+    endpoints: str
+    database: str
+
+
+class Application(Protocol):
+    """Users whose names are in the namespace `user`, owned by their ids. One for each process."""
+
+    def __init__(self, settings: Settings) -> None: ...
+
+    def create_tables(self) -> None: ...
+
+    def save(self, user: UUID, name: str | None, before_commit: Callable[[], None]) -> None:
+        """Creates or renames a user in one transaction. None deletes the user."""
+
+    def sweep(self) -> None: ...
+
+    def rows(self) -> dict[UUID, str]: ...
+
+
+class Scenario(NamedTuple):
+    """`vendor` is that of the worker's database."""
+
+    vendor: str
+    change: str
+    fault: str
+    step: str
+
+    def __str__(self) -> str:
+        return " ".join(self).strip().replace(" ", "_")
+
+    @property
+    def commits(self) -> bool:
+        if self.fault in ("pause", "lose the answer to settle", "lose settle"):
+            return True
+        return self.step in STEPS[STEPS.index("after commit") :]
+
+
+# The moment after one step is the moment before the next.
+STEPS = (
+    "before insert",
+    "after insert",
+    "after claim",
+    "after write",
+    "after commit",
+    "after settle",
+    "after delete",
+)
+_FAULTS = (
+    *product(("kill", "pause"), STEPS),
+    *product(("pause and kill",), ("after claim", "after write")),
+    ("roll back", ""),
+    ("lose the answer to claim", ""),
+    ("delay claim", ""),
+    ("lose the answer to settle", ""),
+    ("lose settle", ""),
+)
+SCENARIOS = [
+    Scenario(vendor, change, *fault)
+    for vendor in ("postgresql", "sqlite")
+    for change in ("sign-up", "rename", "delete")
+    for fault in _FAULTS
+]
+
+# Changes `namestore.claims` in every process, to drop a rule of the protocol.
+Patch = Callable[[Settings], None]
+
+
+class World:
+    """Two instances, each in its own process, and a client of their registry."""
+
+    def __init__(
+        self,
+        application: type[Application],
+        settings: dict[str, Settings],
+        postgres: Postgres,
+        patch: Patch | None,
+        stack: ExitStack,
+    ) -> None:
+        self._context = multiprocessing.get_context("forkserver")
+        # Workers then start in milliseconds. Only the first call has an effect.
+        self._context.set_forkserver_preload([application.__module__, "psycopg"])
+        self._starts = {vendor: (application, each, patch) for vendor, each in settings.items()}
+        self._postgres = postgres
+        self._instances = {
+            vendor: stack.enter_context(ProcessPoolExecutor(1, self._context, _start, start))
+            for vendor, start in self._starts.items()
+        }
+        endpoints = settings["sqlite"].endpoints
+        self._names = stack.enter_context(NameStore(endpoints, timeout=TIMEOUT_SECONDS))
+        self._everywhere("create_tables")
+
+    def run(self, scenario: Scenario) -> None:
+        """Runs a scenario. Raises `AssertionError` if a promise is broken."""
+        prefix, user = uuid4().hex[:12], uuid4()
+        old = None if scenario.change == "sign-up" else f"{prefix}-old"
+        new = None if scenario.change == "delete" else f"{prefix}-new"
+        contested = [name for name in (old, new) if name]
+        if old:
+            assert self._sign_up(scenario.vendor, user, old)
+        ours, theirs = self._context.Pipe()
+        arguments = (self._starts[scenario.vendor], scenario, user, new, theirs)
+        worker = self._context.Process(target=_work, args=arguments)
+        worker.start()
+        try:
+            wait([ours, worker.sentinel], TIMEOUT_SECONDS)
+            is_paused = ours.poll()
+            assert is_paused == (scenario.fault in ("pause", "pause and kill", "delay claim"))
+            if scenario.fault == "pause" and scenario.step in STEPS[:2]:
+                contested = contested[:-1] if new else contested  # it has not claimed it yet
+            if scenario.fault == "delay claim":
+                contested = []  # so that the late claim finds the name free
+            self._compete(scenario.vendor, prefix, contested)
+            if scenario.fault == "pause and kill":
+                worker.kill()
+            elif is_paused:
+                ours.send("continue")
+            worker.join(TIMEOUT_SECONDS)
+            assert worker.exitcode == (-signal.SIGKILL if "kill" in scenario.fault else 0)
+        finally:
+            worker.kill()
+            worker.join()
+            ours.close()
+            theirs.close()
+        self._sweep_once(prefix)
+        assert self._rows(prefix).get(user) == (new if scenario.commits else old)
+        for name in filter(None, (old, new)):
+            is_free = name not in self._rows(prefix).values()
+            assert self._sign_up(scenario.vendor, uuid4(), name) == is_free
+
+    def _compete(self, vendor: str, prefix: str, names: list[str]) -> None:
+        """Both instances try to take the names, before and after they sweep."""
+        for is_swept in (False, True):
+            if is_swept:
+                self._everywhere("sweep")
+            self._rows(prefix)
+            # The worker's instance comes first, because only it can settle the worker's claim.
+            for where, name in product(sorted(self._instances, key=vendor.__ne__), names):
+                self._sign_up(where, uuid4(), name)
+                self._rows(prefix)
+
+    def _sweep_once(self, prefix: str) -> None:
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while self._postgres.execute(_WRITERS):
+            assert time.monotonic() < deadline  # for PostgreSQL to notice a killed worker
+            time.sleep(0.01)
+        self._everywhere("sweep")
+        records = self._names.list(f"user:{prefix}")
+        held = {(each.owner, each.name, each.pending) for each in records}
+        rows = {(str(user), f"user:{name}", False) for user, name in self._rows(prefix).items()}
+        assert held == rows, "after a sweep, the registry differs from the rows"
+
+    def _rows(self, prefix: str) -> dict[UUID, str]:
+        """Returns the rows of both databases, and checks that their names differ."""
+        rows = {
+            user: name
+            for found in self._everywhere("rows")
+            for user, name in found.items()
+            if name.startswith(prefix)
+        }
+        assert len(set(rows.values())) == len(rows), "two rows have one name"
+        return rows
+
+    def _sign_up(self, vendor: str, user: UUID, name: str) -> bool:
+        return self._instances[vendor].submit(_sign_up, user, name).result(TIMEOUT_SECONDS)
+
+    def _everywhere(self, method: str) -> list[Any]:
+        calls = [instance.submit(_call, method) for instance in self._instances.values()]
+        return [call.result(TIMEOUT_SECONDS) for call in calls]
+
+
+@contextmanager
+def world(
+    application: type[Application],
+    postgres: Postgres,
+    folder: Path,
+    endpoints: str,
+    patch: Patch | None = None,
+) -> Iterator[World]:
+    """Provides two instances with new databases."""
+    server = postgres.new_database().replace("postgresql:", "postgresql+psycopg:")
+    urls = {"postgresql": server, "sqlite": f"sqlite:///{folder}/users.db"}
+    label = uuid4().hex[:8]
+    settings = {each: Settings(url, endpoints, f"{label}-{each}") for each, url in urls.items()}
+    with ExitStack() as stack:
+        yield World(application, settings, postgres, patch, stack)
+
+
+# -- in the processes of the application ----------------------------------------------------------
+
+_application: Application
+
+
+def _start(application: type[Application], settings: Settings, patch: Patch | None) -> None:
+    global _application
+    logging.getLogger("namestore.claims").disabled = True
+    if patch is not None:
+        patch(settings)
+    _application = application(settings)
+
+
+def _call(method: str) -> Any:
+    try:
+        return getattr(_application, method)()
+    except Exception as error:
+        if method != "sweep" or "database is locked" not in str(error):
+            raise
+
+
+def _sign_up(user: UUID, name: str) -> bool:
+    try:
+        _application.save(user, name, lambda: None)
+    except Exception as error:
+        is_refused = any(kind.__name__ == "IntegrityError" for kind in type(error).__mro__)
+        if not is_refused and "database is locked" not in str(error):
+            raise
+        return False
+    return True
+
+
+class _RollBack(Exception):
+    pass
+
+
+def _work(start: Any, scenario: Scenario, user: UUID, name: str | None, pipe: Connection) -> None:
+    """Makes one change, with the scenario's fault."""
+    _start(*start)
+    fault, late = scenario.fault, []
+
+    def pause() -> None:
+        pipe.send("paused")
+        pipe.recv()
+
+    def reach(step: str) -> None:
+        if step == scenario.step and fault == "kill":
+            os.kill(os.getpid(), signal.SIGKILL)
+        if step == scenario.step:
+            pause()
+        if step == "after write" and fault == "roll back":
+            raise _RollBack
+
+    def watch(owner: Any, attribute: str, before: str, after: str) -> None:
+        original = getattr(owner, attribute)
+
+        def watched(*args: Any) -> None:
+            reach(before)
+            original(*args)
+            reach(after)
+
+        setattr(owner, attribute, watched)
+
+    def disturb(call: str) -> None:
+        original = getattr(aio.NameStore, call)
+
+        async def disturbed(self: Any, *args: Any, **options: Any) -> Any:
+            if fault in (f"delay {call}", f"lose {call}"):
+                late.append((args, options))
+                setattr(aio.NameStore, call, original)
+                raise OutcomeUnknown("no answer")
+            result = await original(self, *args, **options)
+            if fault == f"lose the answer to {call}":
+                raise OutcomeUnknown("no answer")
+            reach(f"after {call}")
+            return result
+
+        setattr(aio.NameStore, call, disturbed)
+
+    watch(claims, "_insert", "before insert", "after insert")
+    watch(claims.Claims, "finish", "after commit", "after delete")
+    disturb("claim")
+    disturb("settle")
+    with suppress(_RollBack, OutcomeUnknown):
+        _application.save(user, name, lambda: reach("after write"))
+    if fault == "delay claim":
+        pause()
+        ((args, options),) = late
+        NameStore(start[1].endpoints, timeout=TIMEOUT_SECONDS).claim(*args, **options)

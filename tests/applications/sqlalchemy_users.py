@@ -1,0 +1,115 @@
+"""The application of `scenarios.py` with SQLAlchemy, and ways to drop a rule of the protocol."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+from uuid import UUID
+
+from sqlalchemy import NullPool, create_engine, select, text
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+
+from namestore import NameStore, claims
+from namestore.contrib.sqlalchemy import attach, unique_name
+from tests.applications.scenarios import BUSY_SECONDS, TIMEOUT_SECONDS, Settings
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class User(Base):
+    __tablename__ = "users"
+    id: Mapped[UUID] = mapped_column(primary_key=True)
+    username: Mapped[str] = unique_name("user")
+
+
+class Users:
+    def __init__(self, settings: Settings) -> None:
+        options = {"timeout": BUSY_SECONDS} if settings.url.startswith("sqlite") else {}
+        self._engine = create_engine(settings.url, connect_args=options)
+        names = NameStore(settings.endpoints, timeout=TIMEOUT_SECONDS)
+        self._database = attach(self._engine, names, database=settings.database)
+
+    def create_tables(self) -> None:
+        Base.metadata.create_all(self._engine)
+
+    def save(self, user: UUID, name: str | None, before_commit: Callable[[], None]) -> None:
+        with Session(self._engine) as session, session.begin():
+            row = session.get(User, user) or User(id=user)
+            if name is None:
+                session.delete(row)
+            else:
+                row.username = name
+                session.add(row)
+            session.flush()
+            before_commit()
+
+    def sweep(self) -> None:
+        self._database.sweep()
+
+    def rows(self) -> dict[UUID, str]:
+        with Session(self._engine) as session:
+            return dict(session.execute(select(User.id, User.username)).all())
+
+
+# -- dropped rules ------------------------------------------------------------------------------
+
+
+def insert_the_id_after_claiming(_: Settings) -> None:
+    def claim(self: Any, connection: Any, owner: str, old: Any, new: Any, _follows: Any) -> Any:
+        claim_id = UUID(owner).hex + (new[0][-3:] if new else "")
+        self._names.claim(claim_id, self._database, owner, names=new, old_name=old)
+        claims._insert(connection, claim_id)
+        return claims.Change(claim_id, new[0] if new else None)
+
+    claims.Claims._claim = claim
+
+
+def commit_the_id_without_the_row(settings: Settings) -> None:
+    engine, original = create_engine(settings.url, poolclass=NullPool), claims.Claims.change
+
+    class Separate:
+        vendor = "postgresql"
+
+        def execute(self, sql: str, parameters: Any) -> Sequence[str]:
+            with engine.begin() as connection:
+                connection.execute(text(sql), parameters)
+            return ()
+
+    if settings.url.startswith("postgresql"):
+        claims.Claims.change = lambda self, _, *args, **options: original(
+            self, Separate(), *args, **options
+        )
+
+
+def roll_open_claims_back(_: Settings) -> None:
+    claims._MEANINGS["55P03"] = claims._Transaction.ROLLED_BACK
+
+
+def follow_open_claims(_: Settings) -> None:
+    original = claims.Claims._clear
+
+    def clear(*args: Any) -> Any:
+        ids = original(*args)
+        ids[claims._Transaction.COMMITTED] += ids[claims._Transaction.OPEN]
+        return ids
+
+    claims.Claims._clear = clear
+
+
+def settle_the_claims_of_other_databases(settings: Settings) -> None:
+    original, shared = claims.Claims.__init__, settings.database.partition("-")[0]
+    claims.Claims.__init__ = lambda self, names, _: original(self, names, shared)
+
+
+def delete_the_id_before_settling(_: Settings) -> None:
+    original = claims.Claims._resolve
+
+    def resolve(self: Any, connection: Any, claim_ids: Any, committed: Any) -> Any:
+        if committed:
+            with connection.atomic():
+                claims._delete(connection, committed)
+        return original(self, connection, claim_ids, committed)
+
+    claims.Claims._resolve = resolve

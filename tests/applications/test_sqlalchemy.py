@@ -1,0 +1,398 @@
+"""`namestore.contrib.sqlalchemy`, on SQLite and PostgreSQL."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+from uuid import UUID, uuid4
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.exc import IntegrityError, InvalidRequestError
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
+
+from namestore import Refusal, testing
+from namestore.claims import TABLE, Swept
+from namestore.contrib.sqlalchemy import Database, NameRefused, attach, unique_name, unique_slug
+from namestore.errors import ConfigError, NoQuorum, OutcomeUnknown
+from namestore.policy import Policy, Profile
+from namestore.testing import MemoryStore
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class User(Base):
+    __tablename__ = "users"
+    id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
+    username: Mapped[str | None] = unique_name("user", sa.String(30))
+    email: Mapped[str | None] = mapped_column(unique=True)
+    posts: Mapped[list[Post]] = relationship(cascade="all, delete-orphan")
+
+
+class Admin(User):
+    __tablename__ = "admins"
+    id: Mapped[UUID] = mapped_column(sa.ForeignKey(User.id, ondelete="CASCADE"), primary_key=True)
+
+
+class Post(Base):
+    __tablename__ = "posts"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    uid: Mapped[UUID] = mapped_column(default=uuid4)
+    author_id: Mapped[UUID] = mapped_column(sa.ForeignKey(User.id))
+    title: Mapped[str]
+    slug: Mapped[str] = unique_slug("post", populate_from="title", owner="uid", scope="author_id")
+
+
+@pytest.fixture
+def names() -> Iterator[MemoryStore]:
+    with testing.registry() as made:
+        policy = Policy(profile=Profile.USERNAME, reserved=("admin",), names_per_owner_max=1)
+        made.put_namespace("user", policy)
+        yield made
+
+
+@pytest.fixture
+def engine(database_url: str) -> Iterator[sa.Engine]:
+    made = sa.create_engine(database_url)
+    Base.metadata.create_all(made)
+    yield made
+    made.dispose()
+
+
+@pytest.fixture
+def database(engine: sa.Engine, names: MemoryStore) -> Database:
+    return attach(engine, names, database="eu")
+
+
+@pytest.fixture
+def session(engine: sa.Engine, database: Database) -> Iterator[Session]:
+    with Session(engine) as opened:
+        yield opened
+
+
+def saved(session: Session, row: Any) -> Any:
+    session.add(row)
+    session.commit()
+    return row
+
+
+def settled(session: Session, names: MemoryStore) -> list[str]:
+    """Checks that the registry equals the rows and no claim is left. Returns the usernames."""
+    users = list(session.scalars(sa.select(User).where(User.username.is_not(None))))
+    rows = {(f"user:{user.username}", str(user.id)) for user in users} | {
+        (f"post:{post.author_id}/{post.slug}", str(post.uid))
+        for post in session.scalars(sa.select(Post))
+    }
+    assert {(each.display_name, each.owner) for each in names.list()} == rows
+    assert names.list_claims() == []
+    assert session.scalar(sa.select(sa.func.count()).select_from(sa.table(TABLE))) == 0
+    return sorted(user.username or "" for user in users)
+
+
+def test_the_registry_follows_a_row_through_its_life(session: Session, names: MemoryStore) -> None:
+    user = saved(session, Admin(username="ann"))
+    for username in ("ann", "Ann", "anna", None, "ann"):
+        user.username = username
+        session.commit()
+        assert settled(session, names) == ([username] if username else [])
+    session.delete(user)
+    session.commit()
+    assert settled(session, names) == []
+
+
+@pytest.mark.parametrize(
+    ("username", "refusal"),
+    (("ANN", Refusal.TAKEN), ("admin", Refusal.RESERVED_WORD), ("a\tb", None), ("", None)),
+)
+def test_a_refused_name_is_an_integrity_error_with_a_message(
+    session: Session, names: MemoryStore, username: str, refusal: Refusal | None
+) -> None:
+    saved(session, User(username="ann"))
+    with pytest.raises(IntegrityError) as raised:
+        saved(session, User(username=username))
+    assert isinstance(error := raised.value, NameRefused)
+    assert (error.attribute, error.refusal) == ("username", refusal)
+    assert re.fullmatch(r"[^\[]+\.", error.message)
+    session.rollback()
+    assert settled(session, names) == ["ann"]
+
+
+def test_a_rollback_frees_the_name_at_once(session: Session, names: MemoryStore) -> None:
+    user = saved(session, User(username="ann", email="a@example.org"))
+    with pytest.raises(IntegrityError):
+        saved(session, User(username="bob", email="a@example.org"))
+    session.rollback()
+    user.username = "anna"
+    session.flush()
+    session.close()
+    assert settled(session, names) == ["ann"]
+
+
+def test_several_changes_in_savepoints_leave_the_last_one(
+    session: Session, names: MemoryStore
+) -> None:
+    user = saved(session, User(username="ann"))
+    for username, is_kept in (("bob", True), ("ann", True), ("cem", False), ("cem", True)):
+        savepoint = session.begin_nested()
+        user.username = username
+        session.flush()
+        savepoint.commit() if is_kept else savepoint.rollback()
+    with pytest.raises(NameRefused), session.begin_nested():
+        session.add(User(username="cem"))
+    session.add(User(username="ann"))
+    session.commit()
+    assert settled(session, names) == ["ann", "cem"]
+
+
+def test_a_row_can_replace_one_with_its_primary_key(session: Session, names: MemoryStore) -> None:
+    user = saved(session, User(username="ann"))
+    session.delete(user)
+    with session.no_autoflush:
+        saved(session, User(id=user.id, username="bob"))
+    assert settled(session, names) == ["bob"]
+
+
+def test_a_change_starts_from_the_row_and_not_from_a_stale_object(
+    session: Session, engine: sa.Engine, names: MemoryStore
+) -> None:
+    """On PostgreSQL, the second rename waits for the first."""
+    identity = saved(session, User(username="ann")).id
+    session.close()
+    with Session(engine) as other, ThreadPoolExecutor() as threads:
+        first, second = session.get_one(User, identity), other.get_one(User, identity)
+        first.username, second.username = "bob", "cem"
+        session.flush()
+        waiting = threads.submit(other.commit)
+        with pytest.raises(TimeoutError):
+            waiting.result(0.3)
+        session.commit()
+        waiting.result()
+    assert settled(session, names) == ["cem"]
+
+
+def test_slugs_come_from_titles_and_are_unique_for_each_author(
+    session: Session, names: MemoryStore
+) -> None:
+    posts = [Post(title=title) for title in ("Hello, World!", "Hello world", "?")]
+    posts.append(Post(title="Hello", slug="chosen"))
+    ann = saved(session, User(username="ann", posts=posts))
+    bob = saved(session, User(username="bob", posts=[Post(title="Hello, World!")]))
+    assert [len(posts[2].slug), bob.posts[0].slug] == [40, "hello-world"]
+    assert [posts[n].slug for n in (0, 1, 3)] == ["hello-world", "hello-world-2", "chosen"]
+    posts[0].title = posts[1].title = "Grüße"
+    posts[1].slug = ""
+    bob.posts.append(posts[3])
+    session.commit()
+    assert [posts[0].slug, posts[1].slug] == ["hello-world", "grusse"]
+    with pytest.raises(NameRefused), session.begin_nested():
+        bob.posts.append(posts[0])
+    assert settled(session, names) == ["ann", "bob"]
+    bob.posts.pop()
+    session.delete(ann)
+    session.commit()
+    assert settled(session, names) == ["bob"]
+
+
+def test_a_flush_that_changes_no_name_makes_no_call(session: Session, names: MemoryStore) -> None:
+    user = saved(session, User(username="ann"))
+    names.fail_next("unavailable")
+    user.username, user.email = "ann", "a@example.org"
+    saved(session, User())
+    with pytest.raises(NoQuorum):
+        saved(session, User(username="bob"))
+    session.rollback()
+    assert settled(session, names) == ["ann"]
+
+
+@pytest.mark.parametrize("again", ("bob", "cem"))
+def test_a_lost_answer_does_not_block_the_next_attempt(
+    session: Session, names: MemoryStore, database: Database, again: str
+) -> None:
+    """The lost claim holds the name, and the only one that its owner may have."""
+    user = saved(session, User())
+    names.fail_next("unknown", applied=True)
+    user.username = "bob"
+    with pytest.raises(OutcomeUnknown):
+        session.commit()
+    session.rollback()
+    user.username = again
+    session.commit()
+    assert settled(session, names) == [again]
+
+
+def test_a_commit_succeeds_if_settling_fails_and_a_sweep_completes_it(
+    session: Session, names: MemoryStore, database: Database, caplog: pytest.LogCaptureFixture
+) -> None:
+    session.add(User(username="ann"))
+    session.flush()
+    names.fail_next("unavailable")
+    session.commit()
+    assert "until the next sweep" in caplog.text
+    names.claim("crashed", "eu", "bob", names=["user:bob"])
+    assert database.sweep() == Swept(committed=1, rolled_back=1, open=0)
+    assert settled(session, names) == ["ann"]
+
+
+def test_claims_of_an_outer_transaction_wait_for_a_sweep(
+    engine: sa.Engine, session: Session, names: MemoryStore, database: Database
+) -> None:
+    with engine.connect() as connection, connection.begin() as outer:
+        with Session(connection) as inner:
+            saved(inner, User(username="ann"))
+        assert len(names.list_claims()) == 1
+        outer.rollback()
+    database.sweep()
+    assert settled(session, names) == []
+
+
+def test_bulk_statements_are_refused_unless_they_leave_names_alone(
+    session: Session, names: MemoryStore
+) -> None:
+    identity = saved(session, User(username="ann")).id
+    session.add(User(username="bob"))
+    session.flush()
+    for statement in (
+        lambda: session.execute(sa.insert(User), [{"username": "cem"}]),
+        lambda: session.execute(sa.update(User), [{"id": identity, "username": "cem"}]),
+        lambda: session.execute(sa.update(User).values(email="", username=User.username + "x")),
+        lambda: session.execute(sa.update(Base.metadata.tables["posts"]).values(uid=uuid4())),
+        lambda: session.execute(sa.delete(User)),
+        lambda: session.query(User).delete(),
+        lambda: session.bulk_save_objects([User(username="cem")]),
+    ):
+        with pytest.raises(InvalidRequestError, match="without the registry"):
+            with session.begin_nested():
+                statement()
+    session.execute(sa.update(User).where(User.username == "ann").values(email="a@example.org"))
+    session.commit()
+    assert settled(session, names) == ["ann", "bob"]
+
+
+def test_an_existing_table_is_imported_and_its_rows_can_change_before(
+    database_url: str, session: Session, names: MemoryStore, database: Database
+) -> None:
+    plain = sa.create_engine(database_url, poolclass=sa.NullPool)
+    with plain.begin() as connection:
+        rows = [{"username": each} for each in ("ann", "bob", "a\tb", "c\td")]
+        connection.execute(sa.insert(User), rows)
+    users = {user.username: user for user in session.scalars(sa.select(User))}
+    users["bob"].username, users["a\tb"].username = "bobby", "cem"
+    session.delete(users["c\td"])
+    session.commit()
+    report = database.reconcile(Base.metadata, fix=True)["user"]
+    assert [(each.name, each.fixed) for each in report.differences] == [("user:ann", True)]
+    assert settled(session, names) == ["ann", "bobby", "cem"]
+
+
+def test_a_flush_that_could_bypass_the_protocol_is_refused(
+    engine: sa.Engine, names: MemoryStore
+) -> None:
+    with Session(engine) as session, pytest.raises(ConfigError, match="attach"):
+        saved(session, User(username="ann"))
+    attach(engine, names, database="eu")
+    with Session(engine.execution_options(isolation_level="AUTOCOMMIT")) as session:
+        with pytest.raises(ConfigError, match="AUTOCOMMIT"):
+            saved(session, User(username="ann"))
+    with Session(engine) as session:
+        with pytest.raises(ValueError, match="Python values"), session.begin_nested():
+            session.add(User(username=sa.func.lower("Ann")))
+        saved(session, User(username="ann")).id = uuid4()
+        with pytest.raises(ValueError, match="cannot change"):
+            session.commit()
+
+
+def test_a_sweep_in_autocommit_never_keeps_the_id_of_a_probe(
+    database_url: str, session: Session, names: MemoryStore, database: Database
+) -> None:
+    names.claim("crashed", "eu", "bob", names=["user:bob"])
+    wrong = sa.create_engine(database_url, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool)
+    try:
+        attach(wrong, names, database="eu").sweep()
+    except sa.exc.InternalError:  # PostgreSQL has no savepoints there
+        database.sweep()
+    assert settled(session, names) == []
+
+
+@pytest.mark.parametrize(
+    ("columns", "finding"),
+    (
+        ({"name": lambda: unique_name("user", sa.String)}, "unique across databases"),
+        ({"name": lambda: unique_name("User", owner="uid")}, "not a namespace"),
+        ({"name": lambda: unique_name("user", sa.String, owner="x")}, "no column 'x'"),
+        (
+            {"name": lambda: unique_slug("post", sa.String, owner="uid", populate_from="x")},
+            "no attribute",
+        ),
+        (
+            {"name": lambda: unique_name("user", sa.String, owner="uid", server_default="a")},
+            "server_default",
+        ),
+        (
+            {
+                "name": lambda: unique_name("user", sa.String, owner="uid"),
+                "parent": lambda: mapped_column(sa.ForeignKey("wrong.id", ondelete="cascade")),
+            },
+            "ON DELETE CASCADE",
+        ),
+    ),
+)
+def test_mistakes_in_a_class_are_refused_when_it_is_mapped(
+    columns: dict[str, Any], finding: str
+) -> None:
+    class Own(DeclarativeBase):
+        pass
+
+    usual = {"id": mapped_column(sa.Integer, primary_key=True), "uid": mapped_column(sa.Uuid)}
+    with pytest.raises(ConfigError, match=finding):
+        type(
+            "Wrong",
+            (Own,),
+            {"__tablename__": "wrong", **usual, **{k: v() for k, v in columns.items()}},
+        )
+    Own.registry.dispose()
+
+
+def test_mistakes_in_attaching_are_refused(names: MemoryStore) -> None:
+    engine: Any = sa.create_engine("sqlite://")
+    with pytest.raises(ConfigError, match="AsyncEngine"):
+        attach(engine, names.aio, database="eu")
+    with pytest.raises(ConfigError, match="database is called"):
+        attach(engine, names, database="e u")
+    with pytest.raises(ConfigError, match="not tested on mysql"):
+        attach(sa.create_mock_engine("mysql://", print), names, database="eu")
+
+
+async def test_an_async_session_behaves_the_same(database_url: str) -> None:
+    engine = create_async_engine(database_url.replace("sqlite:", "sqlite+aiosqlite:"))
+    async with engine.begin() as connection:
+        await connection.run_sync(Base.metadata.create_all)
+        await connection.execute(sa.insert(User), [{"username": "old"}])
+    with testing.registry() as registry:
+        names = registry.aio
+        database = attach(engine, names, database="eu")
+        await names.claim("crashed", "eu", "x", names=["user:ann"])
+        await names.claim("crashed-too", "eu", "y", names=["user:bob"])
+        async with AsyncSession(engine) as session:
+            user = User(username="ann", posts=[Post(title="Hello")])
+            session.add(user)
+            await session.commit()
+            with pytest.raises(NameRefused):
+                async with session.begin_nested():
+                    session.add(User(username="ann"))
+            with pytest.raises(InvalidRequestError):
+                await session.execute(sa.delete(User))
+            user.username = "anna"
+            await session.commit()
+            user.username = "never"
+            await session.flush()
+        assert await database.sweep() == Swept(committed=0, rolled_back=1, open=0)
+        reports = await database.reconcile(Base.metadata, fix=True)
+        assert [(each.rows, each.matching) for each in reports.values()] == [(2, 1), (1, 1)]
+        held = [(each.name, each.pending) async for each in names.list("user:")]
+        assert held == [("user:anna", False), ("user:old", False)]
+    await engine.dispose()

@@ -1,0 +1,137 @@
+"""A real PostgreSQL server on loopback, with standbys that can be promoted."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import signal
+import subprocess
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Self
+
+import psycopg
+import pytest
+
+from namestore.localcluster.process import HOST, free_ports
+from tests.support.eventually import eventually
+
+# Debian keeps the server's programs outside the PATH.
+_PATH = os.pathsep.join([*map(str, Path("/usr/lib/postgresql").glob("*/bin")), *os.get_exec_path()])
+# PostgreSQL refuses to run as root.
+USER = "postgres" if os.geteuid() == 0 else None
+
+
+def own_directory() -> Path:
+    """Creates a temporary directory for `USER`, who may have no access to pytest's."""
+    directory = Path(tempfile.mkdtemp(prefix="namestore-test-"))
+    if USER is not None:
+        shutil.chown(directory, USER)
+    return directory
+
+
+class Postgres:
+    """A running server. Its superuser `postgres` needs no password; other roles do.
+
+    Skips the test if PostgreSQL is not installed.
+
+    Args:
+        primary: Makes this server an asynchronous standby of that one.
+    """
+
+    def __init__(self, primary: Postgres | None = None) -> None:
+        if shutil.which("initdb", path=_PATH) is None:
+            pytest.skip("PostgreSQL is not installed; install the package postgresql")
+        self.directory = own_directory()
+        (self.port,) = free_ports(1)
+        self._process: subprocess.Popen[bytes] | None = None
+        if primary is None:
+            self._run("initdb", "--no-sync", "--username=postgres", "--encoding=UTF8", "-D", "data")
+            (self.directory / "data/pg_hba.conf").write_text(
+                f"host all,replication postgres {HOST}/32 trust\n"
+                f"host all all {HOST}/32 scram-sha-256\n"
+            )
+        else:
+            self._run("pg_basebackup", "-d", primary.url(), "-RN", "-c", "fast", "-D", "data")
+        self.start()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+        shutil.rmtree(self.directory)
+
+    def url(self, database: str = "postgres") -> str:
+        """Returns the superuser's URL of a database."""
+        return f"postgresql://postgres@{HOST}:{self.port}/{database}"
+
+    def new_database(self) -> str:
+        """Creates an empty database, and returns its URL."""
+        name = f"test_{secrets.token_hex(6)}"
+        self.execute(f"CREATE DATABASE {name}")
+        return self.url(name)
+
+    def execute(self, statement: str) -> list[tuple[Any, ...]]:
+        """Runs a statement as the superuser, and returns its rows."""
+        with psycopg.connect(self.url(), autocommit=True, connect_timeout=30) as connection:
+            cursor = connection.execute(statement)
+            return cursor.fetchall() if cursor.description else []
+
+    def set(self, setting: str, value: str) -> None:
+        """Changes a setting, and waits until it is in force."""
+        self.execute(f"ALTER SYSTEM SET {setting} = '{value}'")
+        self.execute("SELECT pg_reload_conf()")
+        eventually(lambda: self.execute(f"SHOW {setting}") == [(value,)], f"the new {setting}")
+
+    def start(self) -> None:
+        """Starts the server, and waits until it answers."""
+        options = ["-h", HOST, "-p", str(self.port), "-k", "", "-D", "data"]
+        with (self.directory / "log").open("ab") as log:
+            self._process = subprocess.Popen(
+                [str(shutil.which("postgres", path=_PATH)), *options],
+                cwd=self.directory,
+                user=USER,
+                stdout=log,
+                stderr=log,
+            )
+        eventually(self._answers, "PostgreSQL answers", 60)
+
+    def kill(self) -> None:
+        """Ends the server without a checkpoint, like a crash."""
+        if self._process is not None:
+            self.resume()
+            self._process.send_signal(signal.SIGQUIT)
+            self._process.wait()
+            self._process = None
+
+    def pause(self) -> None:
+        """Pauses all processes of the server. Connections stay open, but get no answers."""
+        self._signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Ends a pause."""
+        self._signal(signal.SIGCONT)
+
+    def promote(self) -> None:
+        """Makes this standby a primary."""
+        assert self.execute("SELECT pg_promote()") == [(True,)]
+
+    def _signal(self, number: int) -> None:
+        assert self._process is not None
+        pid = self._process.pid
+        os.kill(pid, number)
+        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+            with suppress(ProcessLookupError):
+                os.kill(int(child), number)
+
+    def _answers(self) -> bool:
+        with suppress(psycopg.OperationalError):
+            return bool(self.execute("SELECT 1"))
+        return False
+
+    def _run(self, program: str, *arguments: str) -> None:
+        command = [str(shutil.which(program, path=_PATH)), *arguments]
+        subprocess.run(command, cwd=self.directory, user=USER, check=True, capture_output=True)
