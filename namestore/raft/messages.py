@@ -234,9 +234,13 @@ class ForwardResult(_Message, frozen=True, tag=22):
 
 
 class ReadRequest(_Message, frozen=True, tag=23):
-    """Asks the leader for the index that a linearizable read must wait for (thesis, 6.4)."""
+    """Asks the leader for the index that a linearizable read must wait for (thesis, 6.4).
+
+    `term` is the sender's term after its reads arrived.
+    """
 
     request: _Uint
+    term: _Uint
 
 
 class ReadResult(_Message, frozen=True, tag=24):

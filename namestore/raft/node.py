@@ -420,7 +420,7 @@ class RaftNode(pysyncobj.SyncObj):
             return 0.0
         if raft.is_leader and raft.more_to_send:
             return 0.0
-        due_at = raft.heartbeat_at if raft.is_leader else raft.early_election_at
+        due_at = raft.replicate_at if raft.is_leader else raft.early_election_at
         return min(_TURN_S, max(0.0, due_at - self._clock()))
 
     def _has_work(self) -> bool:

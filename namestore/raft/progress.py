@@ -6,6 +6,7 @@ an answer shows where the logs agree.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from enum import Enum
 
@@ -26,6 +27,8 @@ class Progress:
             Invariant: `match < next_index`; it never decreases unless the follower lost entries.
         next_index: The index of the next entry to send.
         read_round: The latest read round that the follower has answered.
+        announce_at: When to send the commit index in a heartbeat, unless entries carry it first.
+            Infinite: it was sent.
         answered_at: The time of the follower's last answer in this term, in `clock` seconds.
     """
 
@@ -34,6 +37,7 @@ class Progress:
         "_in_flight_bytes",
         "_probed_at",
         "_probes",
+        "announce_at",
         "answered_at",
         "match",
         "next_index",
@@ -50,6 +54,7 @@ class Progress:
         self._probed_at = now
         self._probes = 0
         self.read_round = 0
+        self.announce_at = math.inf
         self.answered_at = now
         self._in_flight: deque[tuple[int, int]] = deque()
         self._in_flight_bytes = 0

@@ -67,6 +67,9 @@ _EARLY_ELECTION_SPREAD = 0.1
 # The leader keeps sending the log to a removed member for at most this long, so that it learns of
 # its removal.
 _FAREWELL_S = 10.0
+# Followers learn of a commit after this time at the latest. Under load, the next entries carry the
+# commit index before then, and no extra message is needed.
+_ANNOUNCE_S = 0.002
 
 _log = get_logger(__name__)
 
@@ -569,7 +572,7 @@ class Raft:
         return index
 
     def replicate(self, now: float, *, ask: bool = False) -> None:
-        """Sends missing entries to the followers, and heartbeats if due or if `ask` is set."""
+        """Sends missing entries and due heartbeats. With `ask`, every voter gets a message."""
         self.now = now
         is_due = now >= self.heartbeat_at
         if is_due:
@@ -581,12 +584,19 @@ class Raft:
             progress = self.progress.get(peer)
             if progress is None:
                 progress = self.progress[peer] = Progress(self.log.last_index + 1, now)
-            beat = is_due or ask
+            beat = is_due or now >= progress.announce_at or (ask and peer in self.membership.voters)
+            if beat:
+                progress.announce_at = math.inf
             lacks = progress.next_index <= self.log.last_index
             if (beat or lacks) and self.connections.is_connected(peer):
                 self._send_news(peer, progress, beat=beat)
         if self.transfer_to is not None:
             self._advance_transfer()
+
+    @property
+    def replicate_at(self) -> float:
+        """When this leader must send its next heartbeat to a follower."""
+        return min([self.heartbeat_at, *(each.announce_at for each in self.progress.values())])
 
     def lag(self, peer: str) -> float:
         """How many entries of this leader's log a peer lacks.
@@ -633,6 +643,7 @@ class Raft:
         append = self._append(progress.next_index - 1, prev_term, last_index)
         self.send(peer, append.message)
         progress.sent(append.last_index, append.size, self.now)
+        progress.announce_at = math.inf
         return True
 
     def _send_heartbeat(self, peer: str, progress: Progress) -> None:
@@ -721,8 +732,12 @@ class Raft:
         match = {peer: progress.match for peer, progress in self.progress.items()}
         match[self.node_id] = self.log.synced_index
         index = self.membership.quorum_index(match)
-        if index >= self.first_of_term:  # older terms' entries commit only with one of this term
+        # Entries of older terms commit only with one of this term.
+        if index >= self.first_of_term and index > self.commit_index:
             self.set_commit(index)
+            for progress in self.progress.values():
+                if progress.phase is Phase.REPLICATE:
+                    progress.announce_at = min(progress.announce_at, self.now + _ANNOUNCE_S)
 
     def peer_disconnected(self, peer: str) -> None:
         """Assumes that messages in flight to the peer are lost."""

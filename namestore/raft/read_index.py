@@ -2,10 +2,11 @@
 
 A read needs the commit index at its arrival, a confirmation that the leader still was the leader
 after that, and a state that has applied all entries up to that index. One round of heartbeats
-confirms the leadership for all reads that arrived before the round. A follower asks the leader for
-the index and then reads from its own state.
+confirms the leadership for all reads that arrived before the round. Rounds may overlap. A follower
+asks the leader for the index and then reads from its own state. If the two are a majority, its
+request replaces the round: see docs/decisions/reads-in-one-round-trip.md.
 
-Invariant: a read is answered only after a round that began after its arrival.
+Invariant: a read is answered only if a majority was in the leader's term after the read's arrival.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class ReadIndex:
         self.incoming: deque[Read] = deque()
         # Reads without a round; on a follower, reads that the leader has not been asked about.
         self._waiting: deque[Read] = deque()
-        # On the leader: the reads of the current round.
+        # On the leader: the reads of the rounds in progress, oldest first.
         self._confirming: deque[Read] = deque()
         # On a follower: the reads of each request to the leader, by its number, with the time sent.
         self._asked: dict[int, tuple[float, list[Read]]] = {}
@@ -98,7 +99,7 @@ class ReadIndex:
             if self._waiting:
                 self._begin_round(now)
             if self._confirming:
-                self._finish_round(now)
+                self._finish_rounds()
         elif self._waiting:
             self._ask_leader(now)
         if self._applying:
@@ -111,7 +112,7 @@ class ReadIndex:
         leader_id = self._raft.leader_id
         if leader_id is not None and self._raft.connections.is_connected(leader_id):
             number = self._numbers.next()
-            self._raft.send(leader_id, ReadRequest(request=number))
+            self._raft.send(leader_id, ReadRequest(request=number, term=self._raft.term))
             self._asked[number] = (now, list(self._waiting))
             self._waiting.clear()
 
@@ -135,21 +136,22 @@ class ReadIndex:
     # -- on the leader ----------------------------------------------------------------------
 
     def _begin_round(self, now: float) -> None:
-        """Starts a round for all waiting reads, unless one is in progress.
+        """Starts a round for all waiting reads. The server limits how often reads arrive.
 
         Before the first entry of its term is committed, a leader does not know which entries its
         predecessors have committed, so the reads must wait.
         """
         raft = self._raft
-        if self._confirming or raft.commit_index < raft.first_of_term:
+        if raft.commit_index < raft.first_of_term:
             return
         raft.read_round += 1
         for read in self._waiting:
             read.round, read.index = raft.read_round, raft.commit_index
-        self._confirming, self._waiting = self._waiting, self._confirming
+        self._confirming.extend(self._waiting)
+        self._waiting.clear()
         raft.replicate(now, ask=True)
 
-    def _finish_round(self, now: float) -> None:
+    def _finish_rounds(self) -> None:
         raft = self._raft
         answered = {peer: progress.read_round for peer, progress in raft.progress.items()}
         answered[raft.node_id] = raft.read_round
@@ -160,17 +162,29 @@ class ReadIndex:
                 self._applying.append(read)
             else:
                 self._send_result(*read.origin, Status.DECIDED, read.index)
-        if self._waiting and not self._confirming:
-            self._begin_round(now)
 
     def on_read_index(self, peer: str, message: ReadRequest) -> None:
         """Handles a follower's request for the index that its reads must wait for."""
         origin = (peer, message.request)
         if not self._raft.is_leader:
             self._send_result(*origin, Status.NOT_LEADING, 0)
-            return
-        patience = 2 * self._raft.settings.timing.election_max
-        self._waiting.append(Read(self._clock() + patience, origin=origin))
+        elif self._confirms_leadership(peer, message.term):
+            self._send_result(*origin, Status.DECIDED, self._raft.commit_index)
+        else:
+            patience = 2 * self._raft.settings.timing.election_max
+            self._waiting.append(Read(self._clock() + patience, origin=origin))
+
+    def _confirms_leadership(self, peer: str, term: int) -> bool:
+        """Whether a follower's request proves that no later leader existed when its reads arrived.
+
+        The proof holds only for the reads of that request, not for those of any other node.
+        """
+        raft = self._raft
+        return (
+            term == raft.term
+            and raft.membership.majority_of((peer, raft.node_id))
+            and raft.commit_index >= max(raft.first_of_term, raft.memberships.newest_index)
+        )
 
     def _send_result(self, peer: str, number: int, status: Status, index: int) -> None:
         message = ReadResult(request=number, term=self._raft.term, status=status, index=index)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from namestore.errors import NoLeader
-from namestore.raft.messages import ReadResult
-from tests.raft.cluster import UNJOINED, add, led_by_a
+from namestore.raft.messages import AppendEntries, ReadRequest, ReadResult, encode
+from tests.raft.cluster import UNJOINED, Answer, Cluster, add, led_by_a
 from tests.support.messages import decode
 
 
@@ -83,6 +83,7 @@ def test_a_repeated_request_and_late_answers_confirm_no_later_read() -> None:
     cluster.read("b")
     cluster.turn("b")
     request = cluster.in_flight("b", "a")
+    cluster.read("a")
     cluster.deliver("b", "a")
     for peer in "bc":
         cluster.deliver("a", peer)
@@ -156,3 +157,95 @@ def test_a_read_index_commits_only_verified_entries() -> None:
     cluster.put("b", "a", [m for m in cluster.take("b", "a") if isinstance(decode(m), ReadResult)])
     assert cluster.deliver("b", "a") == 1
     assert cluster.owner("a", "n:x") is None
+
+
+def asks_a(cluster: Cluster, node: str) -> Answer:
+    """Reads at a node, which exchanges one request and one answer with a."""
+    read = cluster.read(node)
+    cluster.turn(node)
+    cluster.talk(node, "a")
+    return read
+
+
+def test_a_read_at_one_of_three_voters_takes_one_round_trip() -> None:
+    cluster = led_by_a()
+    cluster.flush()
+    assert asks_a(cluster, "b").granted
+    assert not cluster.in_flight("a", "c")
+
+
+def test_two_of_five_voters_confirm_no_read() -> None:
+    """The other three may have elected a new leader."""
+    cluster = led_by_a("abcde")
+    read = asks_a(cluster, "b")
+    cluster.flush("ab")
+    assert not read.heard
+    cluster.flush("abc")
+    assert read.granted
+
+
+def test_a_learner_does_not_confirm_its_own_read_and_is_not_asked() -> None:
+    cluster = led_by_a("abcd", members="abc")
+    cluster.order("a", add("d"), timeout=0.5)
+    cluster.settle("abc")
+    cluster.settle()
+    cluster.flush()
+    read = asks_a(cluster, "d")
+    assert not cluster.in_flight("d", "a")
+    assert not read.heard
+    cluster.flush("abd")
+    assert read.granted
+
+
+def test_a_request_from_another_term_confirms_no_read() -> None:
+    cluster = led_by_a()
+    cluster.flush()
+    cluster.put("b", "a", [encode(ReadRequest(1, cluster.raft("a").term + 1))])
+    cluster.deliver("b", "a")
+    assert [type(decode(each)) for each in cluster.take("a", "b")] == [AppendEntries]
+
+
+def test_a_new_leader_gives_no_read_index_before_its_first_commit() -> None:
+    """It does not know yet that its predecessor has committed the name."""
+    cluster = led_by_a()
+    answer = cluster.write("a", "n:x", "ann")
+    cluster.turn("a")
+    cluster.talk("a", "b")
+    cluster.crash("a")
+    assert answer.granted
+    cluster.win("b", "c")
+    cluster.deliver("b", "c")
+    cluster.take("c", "b")
+    read = cluster.read("c")
+    cluster.turn("c")
+    cluster.talk("c", "b")
+    assert not read.heard
+    cluster.until(lambda: read.heard)
+    assert cluster.owner("c", "n:x") == "ann"
+
+
+def test_an_answer_confirms_only_the_rounds_before_it() -> None:
+    cluster = led_by_a()
+    cluster.flush()
+    first = cluster.read("a")
+    cluster.turn("a")
+    second = cluster.read("a")
+    cluster.turn("a")
+    assert cluster.deliver("a", "b") == 2
+    cluster.deliver("b", "a", 1)
+    assert (first.heard, second.heard) == ([True], [])
+    cluster.deliver("b", "a", 1)
+    assert second.granted
+
+
+def test_followers_learn_of_a_commit_before_the_next_heartbeat() -> None:
+    cluster = led_by_a()
+    cluster.write("a", "n:x", "ann")
+    cluster.turn("a")
+    cluster.flush()
+    assert 0 < cluster.engines["a"].nap_s() <= 0.005
+    cluster.pass_time(0.005)
+    cluster.turn("a")
+    cluster.flush()
+    assert [cluster.owner(node, "n:x") for node in "bc"] == ["ann", "ann"]
+    assert cluster.engines["a"].nap_s() > 0.005

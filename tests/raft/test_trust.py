@@ -19,7 +19,7 @@ FORGED = encode_command(register("id", "n:forged", "mallory"))
 ATTACKS: tuple[m.Message, ...] = (
     m.Forward(1, 5000, [FORGED], False),
     m.AdminForward(1, 5000, 99, encode_value(Add("x", "x:1", "x:2"))),
-    m.ReadRequest(1),
+    m.ReadRequest(1, 1),
     m.RequestVote(99, 99, 99, pre_vote=False, transfer=True),
     m.VoteResult(99, granted=False, pre_vote=False),
     m.AppendEntries(99, 0, 0, 0, 0, []),

@@ -50,9 +50,9 @@ from namestore.server.service import (
     write_path,
 )
 from namestore.server.service import read_path as pages
+from namestore.server.service.barriers import ReadBarriers
 from namestore.server.service.callbacks import PendingFuture, set_result
 from namestore.server.service.node import Node
-from namestore.server.service.read_path import ReadBarriers
 from namestore.storage import wal, wal_format, wal_recovery
 from namestore.storage.interfaces import LogEntry
 from namestore.storage.wal_format import ENTRY_HEAD_BYTES, entry_bytes
@@ -105,19 +105,13 @@ class ReadsWithoutBarrier(Planted):
 
 
 class _LateJoiners(ReadBarriers):
-    _issued: Any = None
-
     async def wait(self, timeout: float) -> None:
         if not self._under_way or self._next is not None:
             await super().wait(timeout)
             return
         reply: PendingFuture[None] = PendingFuture(self._callbacks, timeout, self._late)
-        self._issued.replies.append(reply)
+        self._under_way[-1].replies.append(reply)
         await reply.future
-
-    def _issue(self) -> None:
-        self._issued = self._next
-        super()._issue()
 
 
 class JoinsIssuedBarrier(Planted):
@@ -785,6 +779,18 @@ FAULTS: dict[str, type[Any]] = {
     for name, fault in (vars(mutants_engine) | globals()).items()
     if isinstance(fault, type) and fault.__module__ in (__name__, mutants_engine.__name__)
     if fault is not Planted and not name.startswith("_")
+}
+# Faults in reads show only while leaders change and all nodes have readers. A hunt for one of these
+# changes the plan of each seed accordingly.
+_READERS = {"scene": "deposed", "homes": 3, "clients": 8, "official": 0.0, "lives.callers": 0}
+_REORDERED = {"size": 3, "wired": False, "links.reorder": True, "every.transfer": 0.3}
+HUNTED_WITH: dict[str, dict[str, Any]] = {
+    "AnswersFollowerTooEarly": _READERS | _REORDERED | {"links.delay_max": 0.06},
+    "OneRoundConfirmsAll": _READERS
+    | _REORDERED
+    | {"registers": 0.1, "releases": 0.0, "links.slow_chance": 0.4, "links.slow_max": 0.5},
+    "ReadsTooEarly": _READERS | _REORDERED | {"links.delay_max": 0.06},
+    "TwoAreAMajority": _READERS | {"size": 5, "registers": 0.1, "releases": 0.0},
 }
 # The usual 400 seeds do not find these, because several rare events must coincide.
 RARE = frozenset(

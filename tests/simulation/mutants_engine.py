@@ -360,10 +360,45 @@ class _Forgetful:
 class ReadsUnconfirmed(ReadIndex):
     """A leader answers reads without confirming that it still leads."""
 
-    def _finish_round(self, now: float) -> None:
+    def _finish_rounds(self) -> None:
         for progress in self._raft.progress.values():
             progress.read_round = self._raft.read_round
-        super()._finish_round(now)
+        super()._finish_rounds()
+
+
+class OneRoundConfirmsAll(ReadIndex):
+    """The answers to a round also confirm the reads of later rounds that overlap it."""
+
+    def _finish_rounds(self) -> None:
+        for read in self._confirming:
+            read.round = self._confirming[0].round
+        super()._finish_rounds()
+
+
+class TwoAreAMajority(ReadIndex):
+    """A leader answers any member's request for a read index at once, even among five voters."""
+
+    def _confirms_leadership(self, peer: str, term: int) -> bool:
+        return term == self._raft.term and self._raft.commit_index >= self._raft.first_of_term
+
+
+class AnswersFollowerTooEarly(ReadIndex):
+    """A new leader answers a voter's request at once, before its first entry is committed."""
+
+    def _confirms_leadership(self, peer: str, term: int) -> bool:
+        raft = self._raft
+        return term == raft.term and raft.membership.majority_of((peer, raft.node_id))
+
+
+class JoinsSentRequest(ReadIndex):
+    """A follower adds new reads to a request that it sent before they arrived."""
+
+    def _ask_leader(self, now: float) -> None:
+        if not self._asked:
+            super()._ask_leader(now)
+            return
+        next(iter(self._asked.values()))[1].extend(self._waiting)
+        self._waiting.clear()
 
 
 class ReadsTooEarly(ReadIndex):

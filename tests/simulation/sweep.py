@@ -15,6 +15,7 @@ from typing import Any
 
 from namestore.raft.settings import Bounds
 from tests.simulation.attempt import Ending, attempt
+from tests.simulation.mutants import HUNTED_WITH
 from tests.simulation.plan import DiskFaults, LineFaults, LinkFaults, Lives, Plan
 from tests.simulation.run import Result
 
@@ -127,7 +128,7 @@ def _run(subject: str, settings: Mapping[str, Any] | None, seed: int) -> Ending:
 
 def hunt(subject: str, first: int, seeds_max: int, jobs: int) -> Ending | None:
     """Runs seeds with a planted fault until one finds it. Returns None if none does."""
-    found = endings(range(first, first + seeds_max), jobs, subject)
+    found = endings(range(first, first + seeds_max), jobs, subject, HUNTED_WITH.get(subject))
     return next((ending for ending in found if ending.check), None)
 
 

@@ -1,8 +1,7 @@
 """The read path: answers calls from a consistent view of the node's state.
 
-A linearizable read first waits for a read barrier (ReadIndex, Raft thesis 6.4). After a barrier,
-the state reflects every write that was answered before the barrier was *issued*. So a read can only
-join a barrier that is not issued yet: reads that arrive while one is in progress share the next.
+A linearizable read first waits for a read barrier (`barriers.py`). A stale read waits only if the
+state is older than its caller allows.
 
 Reads of many or long names, or of a page, run in a thread. Invariant: once its caller has left or
 its deadline has passed, a thread stops reading after a few more names.
@@ -15,7 +14,6 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice, repeat
 from typing import TypeVar
@@ -25,11 +23,12 @@ from namestore.core.keys import name_keys
 from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.core.values import Record, StateMeta
 from namestore.engine import Engine
-from namestore.errors import NamestoreError, NoLeader, NoQuorum, Overloaded
+from namestore.errors import Overloaded
 from namestore.rpc import responses
 from namestore.rpc.requests import Page, claims_token, write_token
 from namestore.server.service.admission import Admission
-from namestore.server.service.callbacks import CallbackQueue, PendingFuture
+from namestore.server.service.barriers import ReadBarriers
+from namestore.server.service.callbacks import CallbackQueue
 from namestore.server.service.policy_check import (
     NotCompiled,
     Rulebook,
@@ -66,6 +65,9 @@ class ReadPath:
         admission: Limits reads. They are counted separately from writes and do not displace them.
         callbacks: The callback queue of the event loop.
         clock: Returns monotonic seconds.
+
+    Attributes:
+        barriers: The node's read barriers.
     """
 
     def __init__(
@@ -78,7 +80,7 @@ class ReadPath:
         self._engine = engine
         self._admission = admission
         self._clock = clock
-        self._barriers = ReadBarriers(engine, callbacks)
+        self.barriers = ReadBarriers(engine, callbacks, clock)
         self._pages = 0
         # Separate from the loop's own threads, which may all be reading pages, because writes wait
         # for these checks.
@@ -124,7 +126,7 @@ class ReadPath:
         Raises:
             Unavailable: No leader confirmed that in time.
         """
-        await self._barriers.wait(timeout)
+        await self.barriers.wait(timeout)
 
     async def look(
         self, read: Read[T], deadline: float, *, names: Sequence[str], only_records: bool = False
@@ -253,73 +255,6 @@ class _WantedView:
     def _check(self) -> None:
         if self._unwanted.is_set():
             raise Overloaded("the caller has stopped waiting")
-
-
-# -- barriers -------------------------------------------------------------------------------------
-
-
-@dataclass(slots=True)
-class _Batch:
-    """Reads that wait for the same barrier."""
-
-    deadline: float = 0.0
-    replies: list[PendingFuture[None]] = field(default_factory=list)
-
-
-class ReadBarriers:
-    """Issues one barrier at a time, and shares it among the waiting reads."""
-
-    def __init__(self, engine: Engine, callbacks: CallbackQueue) -> None:
-        self._engine = engine
-        self._callbacks = callbacks
-        self._under_way = False
-        self._next: _Batch | None = None
-
-    async def wait(self, timeout: float) -> None:
-        """Waits until the engine's state reflects every write answered before this call.
-
-        Args:
-            timeout: Seconds.
-
-        Raises:
-            Unavailable: No leader confirmed that in time.
-        """
-        loop = self._callbacks.loop
-        batch = self._next
-        if batch is None:
-            batch = self._next = _Batch()
-            if not self._under_way:
-                # Issue it after the callbacks that are due now, so that reads that arrived together
-                # share it.
-                loop.call_soon(self._issue)
-        reply: PendingFuture[None] = PendingFuture(self._callbacks, timeout, self._late)
-        batch.replies.append(reply)
-        batch.deadline = max(batch.deadline, loop.time() + timeout)
-        await reply.future
-
-    def _issue(self) -> None:
-        batch, self._next = self._next, None
-        if batch is None or self._under_way:
-            return
-        timeout = batch.deadline - self._callbacks.loop.time()
-        self._under_way = True
-        barrier: PendingFuture[None] = PendingFuture(self._callbacks, timeout, self._late)
-        barrier.future.add_done_callback(lambda future: self._passed(future, batch))
-        # The engine gets a little less time, so that its more precise error arrives first.
-        self._engine.read_barrier(max(0.0, timeout * 0.9), barrier.post)
-
-    def _passed(self, future: asyncio.Future[None], batch: _Batch) -> None:
-        self._under_way = False
-        error = future.exception()
-        for reply in batch.replies:
-            reply.settle(error if isinstance(error, NamestoreError) else None)
-        if self._next is not None:
-            self._issue()
-
-    def _late(self) -> NamestoreError:
-        if not self._engine.status().has_quorum:
-            return NoQuorum("this node is not connected to a majority of the cluster")
-        return NoLeader("no leader confirmed its leadership in time")
 
 
 # -- queries --------------------------------------------------------------------------------------

@@ -34,7 +34,7 @@ GOLDEN: list[tuple[m.Message, str]] = [
         m.ForwardResult(1, m.Status.DECIDED, [b"z"], 9, [("sync", 3, 7)]),
         "9616010091c4017a099193a473796e630307",
     ),
-    (m.ReadRequest(2), "921702"),
+    (m.ReadRequest(2, 3), "93170203"),
     (m.ReadResult(2, 7, m.Status.NOT_LEADING, 8), "951802070108"),
     (
         m.SnapshotOffer(7, b"s", 9, 6, [("a.sst", 10, SHA)]),

@@ -199,9 +199,9 @@ def test_a_read_is_confirmed_by_a_round_that_began_after_it() -> None:
             -> c append_entries prev=1@1 term=2 commit_index=2 read_round=1
         b append_result term=2 index=2
         read
-        b append_result term=2 index=2 read_round=1
             -> b append_entries prev=2@2 term=2 commit_index=2 read_round=2
             -> c append_entries prev=1@1 term=2 commit_index=2 read_round=2
+        b append_result term=2 index=2 read_round=1
             1 read
         c append_result term=2 index=2 read_round=1
         c append_result term=2 index=2 read_round=2

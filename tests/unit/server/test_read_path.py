@@ -14,11 +14,12 @@ from namestore.core.commands import PutNamespace
 from namestore.core.policy import Policy
 from namestore.core.queries import history
 from namestore.core.values import EventKind, Holding, encode, encode_policy
+from namestore.engine import BarrierDone
 from namestore.rpc import responses
 from namestore.server.service import policy_check, read_path
+from namestore.server.service.barriers import ReadBarriers
 from namestore.server.service.callbacks import CallbackQueue
 from namestore.server.service.node import Node
-from namestore.server.service.read_path import ReadBarriers
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import turns
@@ -162,8 +163,8 @@ async def test_an_abandoned_read_stops(
 
 
 @pytest.fixture
-async def barriers(replica: FakeReplica) -> ReadBarriers:
-    return ReadBarriers(replica, CallbackQueue())
+async def barriers(replica: FakeReplica, clock: Clock) -> ReadBarriers:
+    return ReadBarriers(replica, CallbackQueue(), clock)
 
 
 async def test_simultaneous_reads_share_a_barrier(
@@ -178,22 +179,41 @@ async def test_a_read_joins_no_earlier_barrier(
     replica: FakeReplica, barriers: ReadBarriers
 ) -> None:
     """A write may have been answered after it was issued and before the read arrived."""
-    replica.switches.hold = True
+    issued: list[BarrierDone] = []
+    replica.read_barrier = lambda timeout, done: issued.append(done)
     first = asyncio.create_task(barriers.wait(30))
     await turns()
-    assert replica.calls.barriers == 1
     later = [asyncio.create_task(barriers.wait(30)) for _ in range(5)]
     await turns()
-    assert replica.calls.barriers == 1
-    replica.let_go()
-    replica.switches.hold = True
+    issued[0](None)
     await first
     await turns()
-    assert replica.calls.barriers == 2
+    assert len(issued) == 2
     assert not any(task.done() for task in later)
-    replica.let_go()
+    issued[1](None)
     await asyncio.gather(*later)
-    assert replica.calls.barriers == 2
+    assert len(issued) == 2
+
+
+async def test_a_read_does_not_wait_for_a_slow_barrier_to_end(
+    replica: FakeReplica, barriers: ReadBarriers, clock: Clock
+) -> None:
+    """Barriers overlap, up to a limit."""
+    issued: list[BarrierDone] = []
+    replica.read_barrier = lambda timeout, done: issued.append(done)
+    reads = []
+    for _ in range(70):
+        reads.append(asyncio.create_task(barriers.wait(30)))
+        clock.now += 0.02
+        await turns()
+    assert len(issued) == 64
+    issued[1](None)
+    await reads[1]
+    await turns()
+    assert len(issued) == 65
+    for done in issued:
+        done(None)
+    await asyncio.gather(*reads)
 
 
 async def test_a_refused_barrier_fails_its_reads(
