@@ -582,7 +582,7 @@ def _own_id(owner: str, request_id: bytes) -> bytes:
 def _writes_in(call: str, request: Any, names: int) -> int:
     """Returns how much a request with this many names counts against the caller's rate limit."""
     if call == "claim" or getattr(request, "mode", None) == pb.RegisterManyRequest.FIRST:
-        return ceil(names / _CANDIDATES_PER_WRITE)
+        return max(1, ceil(names / _CANDIDATES_PER_WRITE))  # a claim may only give up a name
     return 1 if call == "rename" else names
 
 
