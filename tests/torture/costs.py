@@ -62,7 +62,7 @@ _STRICT: Any = {"look_alikes": True, "squeeze": True}
 _POLICIES = {
     "user": Policy(Profile.USERNAME, reserved_shipped=True, **_STRICT),
     "email": Policy(Profile.EMAIL, look_alikes=True),
-    "post": Policy(Profile.SLUG),
+    "post": Policy(Profile.USERNAME, scoped=True, **_STRICT),
     "exact": Policy(reserved_shipped=True, **_STRICT),
     "words": Policy(reserved=(*(f"*a{'?' * 120}{n}#*" for n in range(15)), "*a*#?*"), **_STRICT),
 }

@@ -77,10 +77,12 @@ def _run(piece: str, repeats: int) -> str:
 
 
 def random_text(rng: Random, namespace: str) -> Text:
-    """Returns a text. In the namespace `email`, it is an address."""
+    """Returns a text. In the namespace `email`, it is an address; in `post`, it has a scope."""
     runs = [_random_run(rng) for _ in range(rng.randint(1, 2))]
     if namespace == "email":
         runs = [("@", 1), *(each for run in runs for each in (run, (".", 1))), ("org", 1)]
+    elif namespace == "post":
+        runs.insert(1, ("/a", 1))
     return Text(namespace, rng.choice(_DIGITS), tuple(runs))
 
 

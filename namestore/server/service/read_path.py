@@ -46,8 +46,8 @@ Read = Callable[[StateView], T]
 # Up to this many names are read on the event loop, because a thread would cost more. Most batches
 # have fewer.
 _NAMES_ON_LOOP_MAX = 128
-# Their size counts too: a policy can take 8 µs for a byte of ASCII, and 30 µs for other bytes.
-_ASCII_BYTES_ON_LOOP_MAX, _OTHER_BYTES_ON_LOOP_MAX = 4096, 1024
+# Their size counts too: a policy can take 8 µs for a byte of ASCII, and 60 µs for other bytes.
+_ASCII_BYTES_ON_LOOP_MAX, _OTHER_BYTES_ON_LOOP_MAX = 4096, 600
 # Maximum number of waiting page reads. Each takes as much work as many look-ups.
 _PAGES_MAX = 64
 # A page ends at about this size, to stay below the 4 MiB that stock gRPC clients accept.
