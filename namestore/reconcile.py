@@ -25,6 +25,9 @@ __all__ = ["Difference", "Kind", "Report", "reconcile"]
 
 T = TypeVar("T")
 
+# Lost machines may never answer.
+_STATUS_SECONDS = 5.0
+
 
 class Kind(Enum):
     """How the rows and the registry differ.
@@ -144,8 +147,7 @@ def reconcile(
     prefix = f"{namespace}:"
     with names.export(prefix) as export:  # before the rows, so that each name is older than them
         records = {record.name: record for record in export}
-    closures = (each.node.closure for each in names.status() if each.node is not None)
-    comparison = _Comparison(names, records, as_of, next(filter(None, closures), None))
+    comparison = _Comparison(names, records, as_of, _closure(names))
     report = comparison.run(_Row(prefix + label, owner) for label, owner in rows)
     if databases is not None:
         _leave_to_others(report, databases, shared=shared)
@@ -168,6 +170,12 @@ def reconcile(
 
 
 # -- comparing ------------------------------------------------------------------------------------
+
+
+def _closure(names: NameStore) -> Closure | None:
+    """Returns what the cluster may lack after a restore, or None if it is open."""
+    nodes = (answer.node for answer in names.status(timeout=_STATUS_SECONDS))
+    return next((node.closure for node in nodes if node and node.closure), None)
 
 
 class _Row(NamedTuple):

@@ -10,6 +10,7 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -133,7 +134,10 @@ class Operator:
 
 @pytest.mark.parametrize("disaster", ("Most nodes are lost", "All nodes are lost"))
 def test_no_name_gets_two_rows_if_the_guide_is_followed(tmp_path: Path, disaster: str) -> None:
-    """The survivor lacks more than the backup, and the backup lacks the last names."""
+    """The survivor lacks more than the backup, and the backup lacks the last names.
+
+    A feed that runs all the time ends with an error.
+    """
     backups, archived = tmp_path / "backups", tmp_path / "archived"
     backups.mkdir()
     url = backups.as_uri()
@@ -142,7 +146,12 @@ def test_no_name_gets_two_rows_if_the_guide_is_followed(tmp_path: Path, disaster
         file.write_text(f'{file.read_text()}\n[backup]\nto = "{url}"\n')
         cluster.start()
         cluster.wait_until_serving(timeout=SERVE_SECONDS)
-        with NameStore(cluster.endpoints, timeout=1) as names:
+        with (
+            ThreadPoolExecutor(1) as thread,
+            NameStore(cluster.endpoints, timeout=1) as names,
+            names.watch(timeout=SERVE_SECONDS) as feed,
+        ):
+            following = thread.submit(list, feed)
             application = Application(names)
             with application.running():
                 application.wait_for_rows(5)
@@ -164,7 +173,8 @@ def test_no_name_gets_two_rows_if_the_guide_is_followed(tmp_path: Path, disaster
                 for heading in (disaster, "Bring the nodes back", "Open the cluster"):
                     operator.follow(heading)
                 application.wait_for_rows(20)
-            assert len(names.members()) == 3
+            assert isinstance(following.exception(SERVE_SECONDS), errors.RevisionCompacted)
+            assert len(names.members(timeout=SERVE_SECONDS)) == 3
             held = {each.name: each.owner for each in names.list(timeout=SERVE_SECONDS)}
     assert max(Counter(label for label, _ in application.rows).values()) == 1
     assert all(held[f"user:{label}"] == owner for label, owner in application.rows)

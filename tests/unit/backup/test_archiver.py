@@ -23,6 +23,7 @@ from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST, Until, load, rebuild, verify
 from namestore.cli.backup import found
 from namestore.config import BackupConfig, ClusterConfig
+from namestore.core.commands import Close, encode_command
 from namestore.errors import ConfigError, DiskDamaged
 from namestore.raft.raft import KIND_NOTHING
 from namestore.v1.registry_pb2 import RegisterManyRequest
@@ -457,3 +458,21 @@ async def test_a_signed_archive_refuses_every_change(registry: Registry, tmp_pat
     (moved,) = await archives(registry.url, key)
     with pytest.raises(DiskDamaged, match="is wrong"):
         await verify(moved, tmp_path / "moved")
+
+
+async def test_the_archive_of_a_closed_registry_is_restored_up_to_any_repair(
+    registry: Registry, tmp_path: Path
+) -> None:
+    archiver = await registry.begun()
+    await registry.node.decide([encode_command(Close())], 1, 30)
+    await registry.node.catch_up(30)
+    request = RegisterManyRequest(
+        names=["lost:a", "lost:b", "lost:c"], request_id=b"r", repair=True
+    )
+    await registry.node.register_many(request, 30)
+    await registry.node.catch_up(30)
+    await archiver.round()
+    archive = await registry.archive()
+    newest = await verify(archive, tmp_path / "verify")
+    found, _ = await restored(archive, Until(newest.revision - 1), tmp_path / "part")
+    assert (newest.closure is not None, found.revision) == (True, newest.revision - 1)
