@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
+from random import Random
+
 from hypothesis import given
 from hypothesis import strategies as st
 
 from namestore.core import backup, integrity
 from namestore.core.commands import (
+    Candidate,
     Change,
+    Claim,
+    Close,
     Command,
     Confirm,
     Open,
     Register,
     Release,
     Repair,
+    Settle,
     Update,
 )
+from namestore.core.policy import HoldBack, Policy
 from tests.properties.registry_model import RegistryModel, as_answers
 from tests.properties.strategies import Ask, Made, asks, resolve
+from tests.support.lives import Life
 from tests.support.registry_driver import RegistryDriver
 
 _ASKS = st.lists(asks, max_size=15)
@@ -54,3 +62,39 @@ def test_a_closed_registry_decides_only_repairs(
         assert as_answers(registry.decide(command)) == model.decide(command)
     assert (registry.names(), registry.meta.revision) == (model.held.keys(), model.revision)
     integrity.check(registry.state, registry.meta)
+
+
+_NAMES = "user:lo", "user:10", "user:a", "user:b"
+_POLICY = Policy(
+    look_alikes=True,
+    hold_back=HoldBack.fixed(5),
+    redirect_after_rename=True,
+    names_per_owner_max=3,
+)
+
+
+@given(st.randoms(use_true_random=True))
+def test_claims_and_closing_never_lead_to_a_state_that_a_restore_refuses(random: Random) -> None:
+    life = Life(_POLICY)
+    registry, version = life.registry, life.registry.meta.revision
+    for number in range(60):
+        name, old_name = random.choice(_NAMES), random.choice((*_NAMES, ""))
+        owner, earlier = random.choice(("ann", "bob")), f"c{random.randint(0, number)}"
+        registry.clock_ms += random.choice((0, 1, 3000))
+        match random.randrange(12):
+            case 0:
+                registry.apply(Close(), Open())
+            case 1:
+                life.take(name, owner)
+            case 2:
+                life.let_go(name, owner)
+            case 3 | 4 | 5 | 6 | 7:
+                new = (Candidate(name, "", life.judged(name)),)
+                if old_name and random.random() < 0.3:
+                    new = ()
+                registry.decide(
+                    Claim(f"c{number}", "eu", owner, new, old_name, (earlier,), "", version)
+                )
+            case _:
+                registry.decide(Settle(((earlier, random.random() < 0.7),), "eu"))
+        integrity.check(registry.state, registry.meta)
