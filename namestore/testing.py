@@ -89,17 +89,24 @@ class MemoryStore(NameStore):
         self._names.planned.append((ending, applied))
 
 
+# The registries whose blocks have not ended, oldest first. The fields for Django use the last one.
+OPEN_REGISTRIES: list[MemoryStore] = []
+
+
 @contextmanager
 def registry() -> Iterator[MemoryStore]:
-    """Provides an empty registry for a `with` block.
+    """Provides an empty registry for a `with` block. The fields for Django use it meanwhile.
 
     With unittest: `self.names = self.enterContext(namestore.testing.registry())`.
     """
     node = NodeConfig(id=_NODE_ID, grpc="127.0.0.1:0", raft="127.0.0.1:0", data_dir=Path("/"))
     network = network_to(_MemoryEngine(), ClusterConfig(name=_NODE_ID, nodes=(node,)))
+    store = MemoryStore._wrapping(_Client._over(network, (_NODE_ID,), 5.0, Random()))
+    OPEN_REGISTRIES.append(store)
     try:
-        yield MemoryStore._wrapping(_Client._over(network, (_NODE_ID,), 5.0, Random()))
+        yield store
     finally:
+        OPEN_REGISTRIES.remove(store)
         network.stop()
 
 

@@ -878,7 +878,7 @@ def refused(result: NotGranted) -> NameTaken | InvalidName:
     refusal = result.refusal.name if result.refusal else "OTHER"
     if result.refusal is Refusal.INVALID_BY_POLICY:
         return InvalidName(
-            f"{result.name!a} is invalid. {result.message}",
+            result.message.removesuffix("."),  # like the message for a name without a policy
             field="name",
             name=result.name,
             policy_reason=result.policy_reason or "",

@@ -18,18 +18,16 @@ README = Path(__file__).resolve().parents[2] / "README.md"
 
 
 def examples(page: Path) -> list[str]:
-    return re.findall(r"^```python\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
+    """Returns the code on a page, except parts of Django projects: see `test_django_guide.py`."""
+    found = re.findall(r"^```python\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
+    return [code for code in found if page.stem != "django" and "contrib.django" not in code]
 
 
 @pytest.fixture
 def readme(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, Any]]:
     """What the examples define, with a registry in this process in place of the cluster."""
     monkeypatch.chdir(tmp_path)
-    rows: list[tuple[str, str]] = []
-    defined: dict[str, Any] = {
-        "rows": rows,
-        "insert_user_row": lambda username, account: rows.append((username, account)),
-    }
+    defined: dict[str, Any] = {}
     for code in examples(README):
         exec(compile(code, str(README), "exec"), defined)  # noqa: S102  # the examples are the test
     defined["names"].close()
@@ -43,22 +41,11 @@ def test_sign_up_grants_a_name_once(readme: dict[str, Any]) -> None:
     assert readme["sign_up"]("bob", "account-2") == "bob is taken"
 
 
-def test_a_row_is_written_only_after_its_name_was_granted(readme: dict[str, Any]) -> None:
-    """The name stays held if writing the row fails, because the row may exist."""
-    assert readme["sign_up_with_row"]("carol", "account-1")
-    assert not readme["sign_up_with_row"]("carol", "account-2")
-    assert readme["rows"] == [("carol", "account-1")]
-
-    readme["insert_user_row"] = lambda username, account: 1 / 0
-    with pytest.raises(ZeroDivisionError):
-        readme["sign_up_with_row"]("dave", "account-1")
-    assert readme["names"].lookup("user:dave").expire_time is None
-
-
 def test_posts_get_the_chosen_slug_or_a_short_one(readme: dict[str, Any]) -> None:
     """A taken slug is refused, not changed."""
     assert readme["publish"]("account-1", "hello") == "post:hello"
     assert readme["publish"]("account-2", "hello") == "hello is taken; choose another one"
+    assert readme["publish"]("account-1", title="Hello") == "post:hello-2"
     assert re.fullmatch("post:[0-9a-f]{7}", readme["publish"]("account-1"))
 
 

@@ -1,0 +1,11 @@
+"""A Django app that keeps model fields unique across databases: see docs/guides/django.md.
+
+The fields are in `fields`, and their exceptions in `errors`.
+"""
+
+from __future__ import annotations
+
+from namestore.contrib.django.connections import client
+from namestore.contrib.django.writes import bypass
+
+__all__ = ["bypass", "client"]

@@ -1,0 +1,24 @@
+"""The configuration of the app."""
+
+from __future__ import annotations
+
+from django.apps import AppConfig
+from django.core import checks
+from django.core.signals import request_finished
+from django.db.models.signals import post_migrate
+
+from namestore.contrib.django import connections
+
+
+class NamestoreConfig(AppConfig):
+    """Adds the table of claims, the commands and the system check of the settings."""
+
+    name = "namestore.contrib.django"
+    label = "namestore"
+
+    def ready(self) -> None:
+        """Connects the signals. It makes no call to the registry or a database."""
+        connections.note_real_databases()
+        checks.register(connections.check_settings)
+        request_finished.connect(connections.finish_request)
+        post_migrate.connect(connections.empty_test_registry, sender=self)

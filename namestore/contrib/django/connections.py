@@ -1,0 +1,251 @@
+"""The settings, the process's client, and the claims of each database connection.
+
+Invariant: a test database never meets the real registry. It would release the pending names of the
+real database, because it lacks their claims.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import cache
+from typing import Any, cast
+from weakref import WeakKeyDictionary
+
+from django.conf import settings
+from django.core import checks, mail
+from django.core.exceptions import ImproperlyConfigured
+from django.core.signals import setting_changed
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.dispatch import receiver
+
+from namestore.claims import TABLE, VENDORS, Claims, Swept, check_database
+from namestore.client.sync_client import NameStore
+from namestore.client.values import CheckResult, Refusal
+from namestore.errors import NamestoreError
+
+_CLIENT_KEYS = ("ENDPOINTS", "TIMEOUT", "TLS", "CERTIFICATE", "TOKEN")
+_FIND_CLAIM = f"SELECT id FROM {TABLE} WHERE id = :id"  # noqa: S608  # a constant
+
+
+# -- settings -------------------------------------------------------------------------------------
+
+
+def _settings() -> Mapping[str, Any]:
+    given = getattr(settings, "NAMESTORE", None)
+    if not isinstance(given, Mapping) or not {"ENDPOINTS", "DATABASE"} <= given.keys():
+        raise ImproperlyConfigured(
+            'settings.NAMESTORE needs ENDPOINTS and DATABASE, as in {"ENDPOINTS": '
+            '"127.0.0.1:7101", "DATABASE": "eu"}'
+        )
+    if unknown := sorted(given.keys() - {"DATABASE", *_CLIENT_KEYS}):
+        raise ImproperlyConfigured(
+            f"settings.NAMESTORE has the unknown key {unknown[0]!r}; the keys are DATABASE, "
+            f"{', '.join(_CLIENT_KEYS)}"
+        )
+    return given
+
+
+@cache
+def database_names() -> Mapping[str, str]:
+    """Returns the registry's name for each database alias that stores names.
+
+    Raises:
+        ImproperlyConfigured: The settings are invalid, or a database is not supported.
+    """
+    given = _settings()["DATABASE"]
+    names = dict(given) if isinstance(given, Mapping) else {DEFAULT_DB_ALIAS: given}
+    for alias, name in names.items():
+        with _in_settings():
+            check_database(name)
+        if alias not in connections:
+            raise ImproperlyConfigured(f"settings.NAMESTORE: {alias!r} is not in DATABASES")
+        if connections[alias].vendor not in VENDORS:
+            raise ImproperlyConfigured(
+                f"the database {alias!r} uses {connections[alias].vendor}, on which namestore is "
+                "not tested; use PostgreSQL or SQLite"
+            )
+    if len(set(names.values())) < len(names):
+        raise ImproperlyConfigured(
+            "settings.NAMESTORE: two databases have the same name; give each its own, and leave "
+            "read replicas out"
+        )
+    return names
+
+
+@cache
+def _real_client() -> NameStore:
+    arguments = {key.lower(): value for key, value in _settings().items() if key in _CLIENT_KEYS}
+    with _in_settings():
+        return NameStore(**arguments)
+
+
+@contextmanager
+def _in_settings() -> Iterator[None]:
+    try:
+        yield
+    except NamestoreError as error:
+        raise ImproperlyConfigured(f"settings.NAMESTORE: {error.message}") from error
+
+
+@receiver(setting_changed)
+def _forget_settings(setting: str, **_: Any) -> None:
+    if setting == "NAMESTORE":
+        database_names.cache_clear()
+        _real_client.cache_clear()
+
+
+def check_settings(**_: Any) -> list[checks.CheckMessage]:
+    """The system check of `settings.NAMESTORE`. It connects to nothing."""
+    try:
+        database_names()
+        _real_client()
+    except ImproperlyConfigured as error:
+        return [checks.Error(str(error), id="namestore.E001")]
+    return []
+
+
+# -- the client, also in tests --------------------------------------------------------------------
+
+# The NAME of each alias at the start. Django's test runner replaces it with that of the test.
+_real_databases: dict[str, object] = {}
+# The registry of tests that have none of their own. It is created when a test first needs it.
+_shared_in_tests: list[NameStore] = []
+_shared_in_tests_closer = ExitStack()
+_lock = threading.Lock()
+
+
+def client() -> NameStore:
+    """Returns the client that the fields use. Threads can share it; do not close it.
+
+    In tests, it is a registry in memory: the newest open `namestore.testing.registry()`, or else
+    one that the tests share.
+
+    Raises:
+        ImproperlyConfigured: `settings.NAMESTORE` is invalid.
+    """
+    testing = sys.modules.get("namestore.testing")  # which needs namestore[server]
+    with _lock:
+        if testing is not None and testing.OPEN_REGISTRIES:
+            return cast("NameStore", testing.OPEN_REGISTRIES[-1])
+        if not _is_test():
+            return _real_client()
+        from namestore.testing import registry
+
+        _shared_in_tests.append(_shared_in_tests_closer.enter_context(registry()))
+        return _shared_in_tests[0]
+
+
+def _is_test() -> bool:
+    """Returns True while Django has set up both its test environment and a test database."""
+    return hasattr(mail, "outbox") and any(
+        connections[alias].settings_dict["NAME"] != name for alias, name in _real_databases.items()
+    )
+
+
+def note_real_databases() -> None:
+    """Remembers the databases in the settings, before a test runner replaces them."""
+    for alias in connections:
+        _real_databases.setdefault(alias, connections.settings[alias]["NAME"])
+
+
+def empty_test_registry(**_: Any) -> None:
+    """Closes the registry that tests share. `TransactionTestCase` signals this with its flush."""
+    with _lock:
+        _shared_in_tests.clear()
+        _shared_in_tests_closer.close()
+
+
+# -- claims ---------------------------------------------------------------------------------------
+
+# The claims that each connection has made and not finished yet, oldest first. Tests have several
+# registries.
+_unfinished: WeakKeyDictionary[BaseDatabaseWrapper, WeakKeyDictionary[NameStore, list[str]]]
+_unfinished = WeakKeyDictionary()
+
+
+class Database:
+    """The claims of this thread's connection to a database. It is a `claims.Connection`.
+
+    Raises:
+        ImproperlyConfigured: The alias has no name in `settings.NAMESTORE`.
+    """
+
+    def __init__(self, alias: str) -> None:
+        name = database_names().get(alias)
+        if name is None:
+            raise ImproperlyConfigured(
+                f"the database {alias!r} has no name in settings.NAMESTORE; set DATABASE to a "
+                f'name for each alias, as in {{"default": "eu", "{alias}": "us"}}'
+            )
+        self._connection = connections[alias]
+        self._names = client()
+        self._claims = Claims(self._names, name)
+        by_registry = _unfinished.setdefault(self._connection, WeakKeyDictionary())
+        self._claim_ids = by_registry.setdefault(self._names, [])
+        self.vendor = self._connection.vendor
+
+    def execute(self, sql: str, parameters: Mapping[str, str]) -> Sequence[str]:
+        """See `claims.Connection`."""
+        with self._connection.cursor() as cursor:
+            cursor.execute(re.sub(r":(\w+)", r"%(\1)s", sql), dict(parameters) or None)
+            return [row[0] for row in cursor.fetchall()] if cursor.description else ()
+
+    def atomic(self) -> AbstractContextManager[object]:
+        """See `claims.Connection`."""
+        return transaction.atomic(self._connection.alias)
+
+    def change(self, owner: str, old: str | None, new: Sequence[str]) -> str | None:
+        """Claims names inside `atomic`, and settles them after the commit. See `Claims.change`."""
+        self._finish_rolled_back()
+        claim_id, name = self._claims.change(self, owner, old=old, new=new)
+        self._claim_ids.append(claim_id)
+        self._connection.on_commit(self.finish)
+        return name
+
+    def _finish_rolled_back(self) -> None:
+        """Frees the names of this connection's rollbacks, so that a retry gets the same slug."""
+        rolled_back = []
+        # A rollback undoes the newest claims first.
+        while self._claim_ids and not self.execute(_FIND_CLAIM, {"id": self._claim_ids[-1]}):
+            rolled_back.append(self._claim_ids.pop())
+        if rolled_back:
+            self._claims.finish(self, rolled_back)
+
+    def finish(self) -> None:
+        """Settles the connection's claims. Call it only after their transactions have ended."""
+        # A TestCase only pretends to commit. Names must stay pending to follow its rollback.
+        is_pretended = self._connection.in_atomic_block and self._names in _shared_in_tests
+        if self._claim_ids and not is_pretended:
+            self._claims.finish(self, self._claim_ids)
+            self._claim_ids.clear()
+
+    def finish_if_ended(self) -> None:
+        """Settles the connection's claims if it is outside a transaction, as after a rollback."""
+        if self._connection.connection is None or self._connection.get_autocommit():
+            self.finish()
+
+    def check(self, names: Sequence[str], owner: str) -> list[CheckResult]:
+        """Checks names. A rolled-back claim of this database does not prevent the first one."""
+        results = self._names.check_many(names, owner)
+        answer = results[0]
+        is_held = answer.refusal in (Refusal.TAKEN, Refusal.CONFUSABLE, Refusal.EXCLUDED)
+        if is_held and answer.in_way and self._claims.unblock(self, answer.in_way):
+            results = self._names.check_many(names, owner)
+        return results
+
+    def sweep(self) -> Swept:
+        """See `Claims.sweep`."""
+        return self._claims.sweep(self)
+
+
+def finish_request(**_: Any) -> None:
+    """Frees the names of transactions that rolled back. Django has no signal for a rollback."""
+    for connection in connections.all(initialized_only=True):
+        if any(_unfinished.get(connection, {}).values()) and not connection.in_atomic_block:
+            Database(connection.alias).finish_if_ended()
+            connection.close_if_unusable_or_obsolete()  # as Django did before this receiver

@@ -1,0 +1,431 @@
+"""The model fields: which name a row has in the registry, and how forms check it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, ClassVar, NamedTuple
+from urllib.parse import quote
+
+from django.apps import apps
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured, ValidationError
+from django.db import NotSupportedError, models, router
+from django.db.models.fields import AutoFieldMixin
+from django.db.models.signals import class_prepared
+from django.dispatch import receiver
+from django.utils.translation import gettext_lazy
+
+from namestore.client.slugs import slug_candidates
+from namestore.contrib.django import writes
+from namestore.contrib.django.connections import Database
+from namestore.contrib.django.errors import NameRefused, RegistryUnavailable
+from namestore.core.names import NAMESPACE
+from namestore.errors import InvalidName, NameTaken, OutcomeUnknown, Unavailable
+from namestore.rpc.refusals import Refusal, sentence
+
+__all__ = ["UniqueNameField", "UniqueSlugField"]
+
+_SLUG_CHARS_MIN = 16
+_ROWS_AT_ONCE = 5000
+
+
+class Row(NamedTuple):
+    """The values of a row that determine its name, as its columns have them."""
+
+    label: str | None
+    owner: Any
+    scope: Any = None
+
+
+class UniqueNameField(models.CharField):
+    """A `CharField` that is unique across all databases that share a registry.
+
+    `save()` raises `errors.NameRefused` or `errors.RegistryUnavailable`, and then writes no row.
+    Validation reports both at the field. An empty or null value is not registered.
+
+    Args:
+        namespace: The namespace of the names, such as "user".
+        owner_field: The field that identifies the owner in all databases, such as a UUID.
+        scope: A field within whose values the names are unique, such as "author". None: the names
+            are unique in the whole namespace, and the column has a unique index by default.
+    """
+
+    non_db_attrs = (*models.CharField.non_db_attrs, "namespace", "owner_field", "scope")
+    default_error_messages: ClassVar[dict[str, Any]] = {
+        "unavailable": gettext_lazy("This name cannot be checked now. Please try again later.")
+    }
+
+    def __init__(
+        self,
+        *args: Any,
+        namespace: str,
+        owner_field: str = "pk",
+        scope: str | None = None,
+        **kwargs: Any,
+    ) -> None:
+        self.namespace, self.owner_field, self.scope = namespace, owner_field, scope
+        kwargs.setdefault("unique", scope is None)
+        super().__init__(*args, **kwargs)
+
+    def contribute_to_class(self, *args: Any, **kwargs: Any) -> None:
+        """Adds the validator. A field from an abstract model is a copy, which needs its own."""
+        super().contribute_to_class(*args, **kwargs)
+        self.validators = [*self._plain_validators(), self._validate_without_instance]
+
+    def deconstruct(self) -> Any:
+        """Returns the arguments for migrations."""
+        name, path, args, kwargs = super().deconstruct()
+        kwargs |= {"namespace": self.namespace, "unique": self.unique}
+        if self.owner_field != "pk":
+            kwargs["owner_field"] = self.owner_field
+        if self.scope is not None:
+            kwargs["scope"] = self.scope
+        return name, path, args, kwargs
+
+    # -- rows and their names -----------------------------------------------------------------
+
+    @property
+    def _own_fields(self) -> dict[str, Any]:
+        meta = self.model._meta
+        return {field.name: field for field in meta.local_concrete_fields} | {"pk": meta.pk}
+
+    @property
+    def columns(self) -> list[Any]:
+        """The fields with the values of a `Row`. It omits those that the system check reports."""
+        own = self._own_fields
+        return [self, *(own[name] for name in (self.owner_field, self.scope) if name in own)]
+
+    def require_valid_columns(self) -> None:
+        """Raises `ImproperlyConfigured` for a mistake. Servers do not run the system checks."""
+        for problem in self._check_columns():
+            raise ImproperlyConfigured(str(problem))
+
+    def is_written(self, update_fields: Collection[str] | None) -> bool:
+        """Returns True if a save with these `update_fields` can change the name."""
+        return any(_is_among(column, update_fields) for column in self.columns)
+
+    def stored(self, instance: models.Model, using: str, *, lock: bool = False) -> Row | None:
+        """Reads the instance's row. Returns None if there is none."""
+        key = getattr(instance, self.model._meta.pk.attname)
+        if key is None or hasattr(key, "resolve_expression"):  # the database will choose it
+            return None
+        rows = self.model._base_manager.using(using).filter(pk=key).order_by()
+        if lock:  # the lock of an UPDATE, which does not block rows that refer to this one
+            rows = rows.select_for_update(no_key=True)
+        found = list(rows.values_list(*(column.attname for column in self.columns)))
+        return Row(*found[0]) if found else None
+
+    def stored_names(self, using: str) -> Iterator[tuple[str, str]]:
+        """Yields the label in the registry and the owner of each row that has a name."""
+        paths = [self.attname, *map(_identity_path, self.columns[1:])]
+        rows = self.model._base_manager.using(using).order_by("pk").values_list(*paths)
+        for label, owner, *scope in rows.iterator(_ROWS_AT_ONCE):
+            if label:
+                yield "".join(map(_scope_prefix, scope)) + label, str(owner)
+
+    def _wanted(
+        self, instance: models.Model, old: Row | None, update_fields: Collection[str] | None
+    ) -> Row:
+        """Returns the row as it will be after a save."""
+        values = []
+        for place, column in enumerate(self.columns):
+            if old is not None and not _is_among(column, update_fields):
+                values.append(old[place])
+                continue
+            value = getattr(instance, column.attname)
+            if hasattr(value, "resolve_expression"):
+                raise NotSupportedError(
+                    f"{column} is an expression, so namestore cannot know the name; assign a value."
+                )
+            values.append(column.to_python(value))
+        return Row(*values)
+
+    def _prefix(self, row: Row, using: str) -> str:
+        """Returns what precedes the row's label in its name."""
+        if self.scope is None:
+            return f"{self.namespace}:"
+        return f"{self.namespace}:{_scope_prefix(_identity(self.columns[2], row.scope, using))}"
+
+    def _name(self, row: Row | None, using: str) -> str | None:
+        return self._prefix(row, using) + row.label if row is not None and row.label else None
+
+    def _owner(self, row: Row, using: str) -> str:
+        owner = _identity(self.columns[1], row.owner, using)
+        return "" if owner is None else str(owner)
+
+    # -- writing ------------------------------------------------------------------------------
+
+    def _candidates(self, instance: models.Model, label: str | None) -> Sequence[str]:
+        """Returns the labels to try for a value that is new or empty."""
+        del instance
+        return [label] if label else []
+
+    def claim(
+        self,
+        database: Database,
+        instance: models.Model,
+        old: Row | None,
+        using: str,
+        update_fields: Collection[str] | None,
+        *,
+        generates: bool,
+    ) -> None:
+        """Claims the instance's name, if it differs from that of its locked row `old`."""
+        new = self._wanted(instance, old, update_fields)
+        if old is not None and old.label and old.owner != new.owner:
+            raise NotSupportedError(
+                f"{self.columns[1]} is the owner of the name in {self}, so it cannot change."
+            )
+        if new.label and new == old:
+            return
+        labels: Sequence[str] = [new.label] if new.label else []
+        if generates and _is_among(self, update_fields):
+            labels = self._candidates(instance, new.label)
+        old_name = self._name(old, using)
+        if not labels and old_name is None:
+            return
+        prefix = self._prefix(new, using)
+        with self._translated_errors(prefix):
+            names = [prefix + label for label in labels]
+            granted = database.change(self._owner(new, using), old_name, names)
+        if granted is not None and _is_among(self, update_fields):
+            setattr(instance, self.attname, granted.removeprefix(prefix))
+
+    def release(self, database: Database, old: Row | None, using: str) -> None:
+        """Gives up the name of a locked row that is about to be deleted."""
+        if old is not None and old.label:
+            with self._translated_errors(""):
+                database.change(self._owner(old, using), self._name(old, using), ())
+
+    def pre_save(self, model_instance: models.Model, add: bool) -> Any:
+        """Refuses `bulk_create`, which calls this method without `save`."""
+        writes.refuse_unless_bypassed(self, "bulk_create()")
+        return super().pre_save(model_instance, add)
+
+    @contextmanager
+    def _translated_errors(self, prefix: str) -> Iterator[None]:
+        try:
+            yield
+        except NameTaken as error:
+            refusal = error.result.refusal
+            message = self._message(refusal, error.result.message, prefix)
+            raise NameRefused(
+                message, error.record, error.result, field=self.name, refusal=refusal.name
+            ) from error
+        except InvalidName as error:
+            refusal = Refusal.INVALID_BY_POLICY
+            finding = error.message.removeprefix(f"{error.metadata.get('field')}: ")
+            message = self._message(refusal, sentence(finding), prefix)
+            raise NameRefused(message, field=self.name, refusal=refusal.name) from error
+        except (Unavailable, OutcomeUnknown) as error:
+            raise RegistryUnavailable(
+                f"{self} was not changed, because namestore is unavailable: {error.message}"
+            ) from error
+
+    def _message(self, refusal: Refusal, message: str, prefix: str) -> str:
+        """Returns the application's own message for a refusal, or else the registry's."""
+        without_scope = message.replace(prefix.partition(":")[2], "")
+        return str(self.error_messages.get(refusal.name.lower(), without_scope))
+
+    # -- validating ---------------------------------------------------------------------------
+
+    def clean(self, value: Any, model_instance: models.Model | None) -> Any:
+        """Validates the value, and then asks the registry, unless the row has this name already."""
+        value = super().clean(value, model_instance)
+        if model_instance is None:
+            self._validate_without_instance(value)
+        elif value:
+            using = router.db_for_write(self.model, instance=model_instance)
+            old = self.stored(model_instance, using)
+            others = [getattr(model_instance, column.attname) for column in self.columns[1:]]
+            new = Row(value, *others)
+            # A view may set the scope only after its form was validated.
+            knows_scope = self.scope is None or new.scope is not None
+            if knows_scope and (old is None or (old.label, old.scope) != (value, new.scope)):
+                self._validate(model_instance, new, old, using)
+        return value
+
+    def run_validators(self, value: Any) -> None:
+        """Runs the validators that do not ask the registry; `clean` does that."""
+        plain = models.Field(error_messages=self.error_messages)
+        plain.validators = self._plain_validators()
+        plain.run_validators(value)
+
+    def _plain_validators(self) -> list[Any]:
+        own = UniqueNameField._validate_without_instance
+        return [each for each in self.validators if getattr(each, "__func__", None) is not own]
+
+    def _validate_without_instance(self, value: str) -> None:
+        """The validator for libraries that copy `validators`, such as django-allauth.
+
+        It accepts a name of this database, which may be that of the row being edited. Such
+        libraries check the column's uniqueness themselves.
+        """
+        using = router.db_for_write(self.model)
+        rows = self.model._base_manager.using(using).filter(**{self.attname: value})
+        # PostgreSQL cannot compare a text with NUL.
+        if value and self.scope is None and ("\0" in value or not rows.exists()):
+            self._validate(None, Row(value, None), None, using)
+
+    def _validate(
+        self, instance: models.Model | None, new: Row, old: Row | None, using: str
+    ) -> None:
+        if instance is not None and len(self._candidates(instance, new.label)) > 1:
+            return  # a taken SHA is replaced
+        prefix, old_name = self._prefix(new, using), self._name(old, using)
+        names = [f"{prefix}{new.label}", *([old_name] if old_name else [])]
+        try:
+            answer, *own = Database(using).check(names, self._owner(new, using))
+        except (Unavailable, OutcomeUnknown) as error:
+            raise ValidationError(self.error_messages["unavailable"], "unavailable") from error
+        if answer.refusal is None:
+            return
+        # A rename frees the old name, so that name is not in the way, and no limit applies.
+        if own and (answer.in_way == own[0].canonical or not answer.refusal.another_name_helps):
+            return
+        message = self._message(answer.refusal, answer.message or "", prefix)
+        raise ValidationError(message, answer.refusal.name.lower())
+
+    # -- system checks ------------------------------------------------------------------------
+
+    def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
+        """Returns the mistakes in the field's arguments."""
+        found = [*super().check(**kwargs), *self._check_columns()]
+        if not apps.is_installed("namestore.contrib.django"):
+            found.append(self._error(2, "Add 'namestore.contrib.django' to INSTALLED_APPS."))
+        if not NAMESPACE.fullmatch(str(self.namespace)):
+            text = "namespace must be 1 to 32 of a-z, 0-9 and -, beginning with a letter."
+            found.append(self._error(3, text))
+        for other in self.model._meta.get_fields():
+            action = getattr(getattr(other, "remote_field", None), "on_delete", None)
+            if getattr(action, "__name__", "") == "DB_CASCADE":
+                text = f"DB_CASCADE of {other} would not release names. Use CASCADE."
+                found.append(self._error(7, text))
+        return found
+
+    def _check_columns(self) -> list[checks.CheckMessage]:
+        found = []
+        for argument, name in (("owner_field", self.owner_field), ("scope", self.scope)):
+            if name is None:
+                continue
+            column = self._own_fields.get(name)
+            if column is None or not column.concrete:
+                text = f"{argument} must be a field in this model's table; {name!r} is not."
+                found.append(self._error(4, text))
+            elif not _identity_path(column):
+                text = (
+                    f"{argument} {name!r} is chosen by the database, so rows in two databases "
+                    f"can have the same value. Add a UUIDField(default=uuid.uuid4), and give its "
+                    f"name as {argument}."
+                )
+                found.append(self._error(5, text))
+            elif argument == "owner_field" and column.null:
+                found.append(self._error(6, f"owner_field {name!r} must not allow null."))
+            elif column.is_relation and column.remote_field.on_delete not in _KEEP_THE_KEY:
+                text = f"on_delete of {name!r} would change names. Use CASCADE or PROTECT."
+                found.append(self._error(7, text))
+        return found
+
+    def _error(self, number: int, text: str) -> checks.CheckMessage:
+        return checks.Error(text, obj=self, id=f"namestore.E{number:03}")
+
+
+class UniqueSlugField(UniqueNameField, models.SlugField):
+    """A `SlugField` that is unique across all databases, and is generated if it is empty.
+
+    Args:
+        populate_from: The attribute with the title. None: an empty slug becomes a short SHA.
+        **kwargs: As for `UniqueNameField`. `blank` is True by default.
+    """
+
+    non_db_attrs = (*UniqueNameField.non_db_attrs, "populate_from")
+
+    def __init__(self, *args: Any, populate_from: str | None = None, **kwargs: Any) -> None:
+        self.populate_from = populate_from
+        kwargs.setdefault("blank", True)
+        super().__init__(*args, **kwargs)
+
+    def deconstruct(self) -> Any:
+        """Returns the arguments for migrations."""
+        name, path, args, kwargs = super().deconstruct()
+        kwargs["blank"] = self.blank
+        if self.populate_from is not None:
+            kwargs["populate_from"] = self.populate_from
+        return name, path, args, kwargs
+
+    def _candidates(self, instance: models.Model, label: str | None) -> Sequence[str]:
+        title = getattr(instance, self.populate_from) if self.populate_from else None
+        return slug_candidates(
+            label,
+            title=str(title or ""),
+            seed=os.urandom(16),
+            short=True,
+            length_max=self.max_length or _SLUG_CHARS_MIN,
+        )
+
+    def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
+        """Returns the mistakes in the field's arguments."""
+        found = super().check(**kwargs)
+        if self.populate_from is not None and not hasattr(self.model, self.populate_from):
+            text = (
+                f"populate_from must be an attribute of the model; {self.populate_from!r} is not."
+            )
+            found.append(self._error(8, text))
+        if not isinstance(self.max_length, int) or self.max_length < _SLUG_CHARS_MIN:
+            found.append(self._error(9, f"max_length must be at least {_SLUG_CHARS_MIN}."))
+        return found
+
+
+_KEEP_THE_KEY = (models.CASCADE, models.PROTECT, models.RESTRICT, models.DO_NOTHING)
+
+
+def name_fields(model: type[models.Model]) -> list[UniqueNameField]:
+    """Returns the fields with unique names in the model's own table."""
+    fields = (model._meta.concrete_model or model)._meta.local_fields
+    return [field for field in fields if isinstance(field, UniqueNameField)]
+
+
+@receiver(class_prepared)
+def _connect(sender: type[models.Model], **_: Any) -> None:
+    """Runs for every model class, including proxies and the historical models of migrations."""
+    if fields := name_fields(sender):
+        writes.connect(sender, fields)
+
+
+def _is_among(column: Any, update_fields: Collection[str] | None) -> bool:
+    return update_fields is None or column.name in update_fields or column.attname in update_fields
+
+
+def _identity_path(column: Any) -> str:
+    """Returns the lookup of a value that means the same in all databases; "" if there is none.
+
+    For a foreign key to an automatic number, it is the owner of the other row's own unique name.
+    """
+    target = column
+    while target.is_relation and not isinstance(target.remote_field.model, str):
+        target = target.target_field
+    if not isinstance(target, AutoFieldMixin) and not (
+        (target.has_db_default() and not target.has_default()) or target.generated
+    ):
+        return str(column.attname)
+    if column.is_relation:
+        for field in column.related_model._meta.fields:
+            if isinstance(field, UniqueNameField) and not field.columns[1].is_relation:
+                return (path := _identity_path(field.columns[1])) and f"{column.name}__{path}"
+    return ""
+
+
+def _identity(column: Any, value: Any, using: str) -> Any:
+    """Returns the value of `_identity_path` for a row that has `value` in the column."""
+    _, is_related, path = _identity_path(column).partition("__")
+    if not is_related or value is None:
+        return value
+    rows = column.related_model._base_manager.using(using)
+    return rows.filter(**{column.target_field.attname: value}).values_list(path, flat=True).first()
+
+
+def _scope_prefix(scope: object) -> str:
+    """Returns the part of a label for a scope, as policies with `scoped` expect it."""
+    return quote(str(scope), safe="") + "/"

@@ -1,0 +1,143 @@
+"""Connects the writes of a model to the registry, and refuses those that would bypass it.
+
+Invariants: a claim and the write of its row share one savepoint. The old name is read from the row
+under its lock, because an instance can be out of date.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any
+
+from django.db import NotSupportedError, connections
+from django.db.models import Field, Model
+from django.db.models.signals import pre_delete
+from django.db.models.sql import UpdateQuery
+
+from namestore.claims import TABLE
+from namestore.contrib.django.connections import Database
+
+if TYPE_CHECKING:
+    from namestore.contrib.django.fields import Row, UniqueNameField
+
+_is_bypassed = ContextVar("namestore_is_bypassed", default=False)
+
+
+@contextmanager
+def bypass() -> Iterator[None]:
+    """Allows bulk operations in a `with` block. Saves and deletions skip the registry there, too.
+
+    The names of such rows are not protected until you run `manage.py namestore_reconcile --fix`.
+    The block applies only to this thread or task.
+    """
+    token = _is_bypassed.set(True)
+    try:
+        yield
+    finally:
+        _is_bypassed.reset(token)
+
+
+def refuse_unless_bypassed(field: Field[Any, Any], operation: str) -> None:
+    """Raises `NotSupportedError`, unless `save()` or `bypass()` allows the write."""
+    if not _is_bypassed.get():
+        raise NotSupportedError(
+            f"{operation} would write {field} without namestore. Call save() for each row, or use "
+            "namestore.contrib.django.bypass() and then run manage.py namestore_reconcile --fix."
+        )
+
+
+def connect(model: type[Model], fields: Sequence[UniqueNameField]) -> None:
+    """Makes a model's writes go through the registry. `fields` are those in its own table."""
+
+    def delete(instance: Model, using: str, **_: Any) -> None:
+        if not _is_bypassed.get():  # Django sends the signal inside its transaction
+            database = Database(using)
+            for field, old in zip(fields, _locked_rows(instance, fields, using), strict=True):
+                field.release(database, old, using)
+
+    # With a receiver, Django also loads the rows of cascades and of `QuerySet.delete`.
+    pre_delete.connect(delete, sender=model, weak=False)
+    if not model._meta.proxy:
+        _wrap_save(model, fields)
+        for column in {column for field in fields for column in field.columns}:
+            _refuse_updates(column)
+
+
+def _wrap_save(model: type[Model], fields: Sequence[UniqueNameField]) -> None:
+    """Wraps `Model._save_table`, the only method that every save passes, including `loaddata`.
+
+    It runs between the signals `pre_save` and `post_save`, once for each table of the instance.
+    """
+    own = vars(model).get("_save_table")
+
+    def _save_table(
+        self: Model,
+        raw: bool = False,
+        cls: type[Model] | None = None,
+        force_insert: bool = False,
+        force_update: bool = False,
+        using: str = "",
+        update_fields: frozenset[str] | None = None,
+    ) -> Any:
+        inherited: Any = super(model, self)
+        write = own.__get__(self) if own else inherited._save_table
+        changing = [field for field in fields if field.is_written(update_fields)]
+        if cls is not model or not changing or _is_bypassed.get():
+            return write(raw, cls, force_insert, force_update, using, update_fields)
+        for field in changing:
+            field.require_valid_columns()
+        database = Database(using)
+        before = {field: field.value_from_object(self) for field in changing}
+        try:
+            with database.atomic():
+                rows = (
+                    [None] * len(changing) if force_insert else _locked_rows(self, changing, using)
+                )
+                for field, old in zip(changing, rows, strict=True):
+                    field.claim(database, self, old, using, update_fields, generates=not raw)
+                # If another transaction creates the row meanwhile, do not overwrite its name.
+                inserts = rows[0] is None and not (force_update or update_fields)
+                with bypass():
+                    return write(raw, cls, inserts, force_update, using, update_fields)
+        except Exception:
+            for field, value in before.items():  # a generated slug was not the author's choice
+                setattr(self, field.attname, value)
+            database.finish_if_ended()
+            raise
+
+    model._save_table = _save_table  # type: ignore[attr-defined]
+
+
+def _locked_rows(
+    instance: Model, fields: Sequence[UniqueNameField], using: str
+) -> Sequence[Row | None]:
+    """Locks the instance's row until the transaction ends. Returns its values for each field."""
+    if connections[using].vendor == "sqlite":
+        # SQLite locks only for writing, and does not wait for that lock after a read.
+        with connections[using].cursor() as cursor:
+            cursor.execute(f"DELETE FROM {TABLE} WHERE 0")  # noqa: S608  # a constant
+    return [field.stored(instance, using, lock=True) for field in fields]
+
+
+def _refuse_updates(column: Any) -> None:
+    """Refuses an UPDATE of a column from any manager, at the moment when Django compiles it."""
+
+    def guarded(hook: str, default: Any) -> None:
+        original = getattr(column, hook, default)
+
+        def placeholder(value: Any, compiler: Any, connection: Any) -> Any:
+            if isinstance(compiler.query, UpdateQuery):
+                refuse_unless_bypassed(column, "update() or bulk_update()")
+            return original(value, compiler, connection)
+
+        setattr(column, hook, placeholder)
+
+    guarded("get_placeholder", lambda *_: "%s")  # until Django 6.0
+    guarded(
+        "get_placeholder_sql",
+        lambda value, compiler, _: (
+            compiler.compile(value) if hasattr(value, "as_sql") else ("%s", [value])
+        ),
+    )

@@ -1,0 +1,45 @@
+"""The application of `scenarios.py` with Django."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from io import StringIO
+from uuid import UUID
+
+from django.core.management import call_command
+from django.db import transaction
+from django.test import override_settings
+
+from namestore.contrib.django.errors import RegistryUnavailable
+from tests.applications import django_site
+from tests.applications.django_site.models import User
+from tests.applications.scenarios import BUSY_SECONDS, TIMEOUT_SECONDS, Settings
+
+
+class Users:
+    def __init__(self, settings: Settings) -> None:
+        django_site.connect("default", settings.url, timeout=BUSY_SECONDS)
+        given = {"ENDPOINTS": settings.endpoints, "DATABASE": settings.database}
+        override_settings(NAMESTORE=given | {"TIMEOUT": TIMEOUT_SECONDS}).enable()
+
+    def create_tables(self) -> None:
+        django_site.create_tables("default")
+
+    def save(self, user: UUID, name: str | None, before_commit: Callable[[], None]) -> None:
+        row = User.objects.filter(uid=user).first() or User(uid=user)
+        try:
+            with transaction.atomic():
+                if name is None:
+                    row.delete()
+                else:
+                    row.username = name
+                    row.save()
+                before_commit()
+        except RegistryUnavailable as error:
+            raise error.__cause__ or error from None
+
+    def sweep(self) -> None:
+        call_command("namestore_sweep", stdout=StringIO())
+
+    def rows(self) -> dict[UUID, str]:
+        return dict(User.objects.values_list("uid", "username"))

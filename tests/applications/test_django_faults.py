@@ -1,0 +1,28 @@
+"""Django under the faults of `scenarios.py`, with real databases and a real cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.applications.django_users import Users
+from tests.applications.scenarios import SCENARIOS, Scenario, World, world
+from tests.support.postgres import Postgres
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture(scope="module")
+def instances(
+    postgres: Postgres, tmp_path_factory: pytest.TempPathFactory, endpoints: str
+) -> Iterator[World]:
+    with world(Users, postgres, tmp_path_factory.mktemp("users"), endpoints) as made:
+        yield made
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=str)
+def test_no_name_has_two_rows_and_one_sweep_repairs_the_registry(
+    instances: World, scenario: Scenario
+) -> None:
+    instances.run(scenario)

@@ -1,0 +1,168 @@
+"""A new project with django-allauth, made from the code in the guide alone."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from namestore import NameStore
+from tests.support.programs import run_program
+
+pytestmark = pytest.mark.cluster
+
+ROOT = Path(__file__).parents[2]
+GUIDE = (ROOT / "docs/guides/django.md").read_text()
+SET_UP = GUIDE.partition("## Slugs")[0]
+
+# What a visitor and an administrator do, through Django's whole stack.
+VISITS = """
+from unittest.mock import patch
+from django.conf import settings
+from django.contrib import admin
+from django.db import connection
+from django.test import Client
+from django.urls import reverse
+from accounts.models import Post, User
+
+settings.ALLOWED_HOSTS = ["testserver"]
+settings.EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"  # as in tests
+settings.PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
+connection.settings_dict["ATOMIC_REQUESTS"] = True
+
+def post(client, path, **data):
+    page = client.post(path, {"password1": "6 long words", "password2": "6 long words", **data})
+    return page.status_code, page.content.decode()
+
+def sign_up(username):
+    client = Client(raise_request_exception=False)
+    return post(client, "/accounts/signup/", username=username, email=f"{username}@example.org")
+
+for username, message in (("PayPal", "taken"), ("paypa1", "too similar"), ("admin", "reserved")):
+    status, page = sign_up(username)
+    assert (status, message in page) == (200, True), page
+with patch("django.core.mail.EmailMessage.send", side_effect=OSError("the mail server is down")):
+    assert sign_up("alice")[0] == 500
+assert not User.objects.exists()
+assert sign_up("alice")[0] == 302
+
+staff = Client()
+staff.force_login(User.objects.create_superuser("the-boss"))
+status, page = post(staff, reverse("admin:accounts_user_add"), username="paypa1")
+assert (status, "too similar" in page) == (200, True), page
+assert post(staff, reverse("admin:accounts_user_add"), username="bobby")[0] == 302
+bobby = User.objects.get(username="bobby")
+for author in (bobby, User.objects.get(username="alice")):
+    Post.objects.create(author=author, title="Hello, World!")
+assert post(staff, reverse("admin:accounts_user_delete", args=[bobby.pk]), post="yes")[0] == 302
+"""
+ADMIN = """
+from django.contrib import admin
+from django.contrib.auth.admin import UserAdmin
+from accounts.models import User
+
+admin.site.register(User, UserAdmin)
+"""
+# The application's other tests, which know nothing of the registry.
+OTHER_TESTS = """
+from django.test import TestCase, TransactionTestCase
+from accounts.models import User
+
+class Tests:
+    def test_first(self):
+        user = User.objects.create_user("paypal")
+        self.assertEqual(user.post_set.create(title="Hello").slug, "hello")
+
+    test_second = test_first
+
+class Flushed(Tests, TransactionTestCase):
+    pass
+
+class RolledBack(Tests, TestCase):
+    @classmethod
+    def setUpTestData(cls):
+        cls.user = User.objects.create_user("alice")
+
+    def test_a_commit(self):
+        with self.captureOnCommitCallbacks(execute=True):
+            self.test_first()
+            self.user.delete()
+        User.objects.create_user("alice")
+
+    test_another_commit = test_a_commit
+"""
+
+
+def blocks(text: str, language: str) -> list[str]:
+    return re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+
+
+def shell(project: Path, commands: str, endpoints: str) -> str:
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    added = {"PATH": path, "PYTHONPATH": str(ROOT), "NAMESTORE_ENDPOINTS": endpoints}
+    result = run_program("bash", "-ec", commands, cwd=project, env=os.environ | added, timeout=250)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return str(result.stdout + result.stderr)
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory: pytest.TempPathFactory, endpoints: str) -> Path:
+    folder = tmp_path_factory.mktemp("project")
+    start = "python -m django startproject mysite . && python -m django startapp accounts"
+    shell(folder, start, endpoints)
+    for code in blocks(GUIDE, "python"):
+        if place := re.match(r"# (\S+\.py)\n", code):
+            with (folder / place[1]).open("a") as file:
+                file.write(code.replace("127.0.0.1:7101", endpoints))
+    with (folder / "mysite/settings.py").open("a") as file:
+        file.write('NAMESTORE["TIMEOUT"] = 60  # for slow machines\n')
+    (folder / "accounts/admin.py").write_text(ADMIN)
+    shell(folder, "".join(blocks(SET_UP, "sh")), endpoints)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def names(project: Path, endpoints: str) -> Iterator[NameStore]:
+    with NameStore(endpoints, timeout=60) as store:
+        assert store.register("user:paypal", owner="in another region")
+        yield store
+
+
+def test_the_set_up_has_at_most_ten_lines_that_mention_namestore() -> None:
+    code = [*blocks(SET_UP, "python"), *blocks(SET_UP, "sh")]
+    lines = {*"".join(code).splitlines(), *re.findall("^    .*", SET_UP, re.MULTILINE)}
+    assert len([line for line in lines if re.search("namestore|Unique", line, re.IGNORECASE)]) <= 10
+
+
+def test_the_readme_shows_the_models_of_the_guide() -> None:
+    (shown,) = (
+        code for code in blocks((ROOT / "README.md").read_text(), "python") if "Unique" in code
+    )
+    assert [line for line in shown.splitlines() if line not in SET_UP] == []
+
+
+def test_sign_ups_and_the_admin_use_the_registry(
+    project: Path, names: NameStore, endpoints: str
+) -> None:
+    (project / "visits.py").write_text(VISITS)
+    commands = """
+        python manage.py shell -c 'import visits'
+        python manage.py makemigrations --check
+        python manage.py namestore_reconcile --shared
+    """
+    shell(project, commands, endpoints)
+    held = [record.name for record in names.list() if not record.pending]
+    assert held == ["post:hello-world-2", "user:alice", "user:paypal", "user:the-boss"]
+
+
+def test_the_tests_of_the_project_never_reach_the_real_registry(
+    project: Path, names: NameStore, endpoints: str
+) -> None:
+    (project / "accounts/test_others.py").write_text(OTHER_TESTS)
+    before = names.resolve("user:alice").revision
+    assert "Ran 8 tests" in shell(project, "python manage.py test", endpoints)
+    assert names.resolve("user:alice").revision == before
