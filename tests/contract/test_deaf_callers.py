@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
+from collections.abc import Iterator
 from contextlib import suppress
 from math import inf
 from pathlib import Path
@@ -183,6 +185,15 @@ async def test_unfinished_requests_are_bounded(
 _LOOKUP = pb.SessionRequest.Lookups(ids=[1], names=["user:a"], consistency=pb.STALE)
 
 
+@pytest.fixture
+def quick_collections() -> Iterator[None]:
+    """Keeps garbage collections as short as in a node. Those of pytest's process take seconds."""
+    gc.freeze()
+    yield
+    gc.unfreeze()
+
+
+@pytest.mark.usefixtures("quick_collections")
 @pytest.mark.parametrize(
     ("path", "request_", "more"),
     (
