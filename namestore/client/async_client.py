@@ -907,9 +907,10 @@ def _batch_request(
     The same part and `request_id` always give the same request.
     """
     wanted = [_filled_in(name, owner, payload, ttl) for name in names]
-    texts = [_checked_name(each[0]) for each in wanted]
+    written, *others = zip(*wanted, strict=True)
+    texts = list(map(_checked_name, written))
     _, its_owner, its_payload, its_ttl = wanted[0]
-    if its_ttl is None and all(each[1:] == wanted[0][1:] for each in wanted):
+    if its_ttl is None and all(column.count(column[0]) == len(column) for column in others):
         return registry.RegisterManyRequest(
             names=texts,
             owner=_checked_text(its_owner),

@@ -26,6 +26,7 @@ from namestore.core.commands import (
     Claim,
     Command,
     Judgement,
+    Keys,
     Mode,
     Register,
     Rename,
@@ -35,7 +36,7 @@ from namestore.core.keys import count_by_namespace, namespace_of
 from namestore.core.queries import namespace_state
 from namestore.core.values import NamespaceState, Outcome, Verdict, decode_policy
 from namestore.errors import InvalidName, InvalidRequest
-from namestore.policy.judge import Judge, Judged, Refusal
+from namestore.policy.judge import Judge, Refusal
 from namestore.policy.profiles import Reason
 from namestore.rpc.requests import check_distinct
 from namestore.rpc.responses import RefusedByPolicy, Result
@@ -125,18 +126,23 @@ def _evict_for(policy: bytes) -> None:
 # -- the rules of a namespace -------------------------------------------------------------------
 
 
-def check_label(judge: Judge, label: str, *, exists: bool = False) -> Judged | Refusal:
-    """Like `judge.judge`, but also refuses a label whose unique keys are too long to store."""
+def check_label(judge: Judge, label: str, *, exists: bool = False) -> tuple[str, Keys] | Refusal:
+    """Returns the canonical form and the unique keys of a label, or why it is refused.
+
+    Unlike `judge.judge`, it also refuses a label whose keys are too long to store.
+    """
     judged = judge.judge(label, exists=exists)
-    if isinstance(judged, Judged) and any(
-        len(key) > UNIQUE_KEY_CHARS_MAX for _, key in judged.keys
-    ):
-        return Refusal(
-            Reason.TOO_LONG,
-            f"the label's key for comparisons has more than {UNIQUE_KEY_CHARS_MAX} characters; "
-            "write a shorter label",
-        )
-    return judged
+    if isinstance(judged, Refusal):
+        return judged
+    keys = judged.keys
+    for _, key in keys:
+        if len(key) > UNIQUE_KEY_CHARS_MAX:
+            return Refusal(
+                Reason.TOO_LONG,
+                f"the label's key for comparisons has more than {UNIQUE_KEY_CHARS_MAX} characters; "
+                "write a shorter label",
+            )
+    return judged.canonical, keys
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,19 +189,20 @@ class Rules:
             judged = check_label(self.in_force, original, exists=exists)
             if isinstance(judged, Refusal):
                 return judged
-            canonical = judged.canonical
-            judgements.append(Judgement(self.version, judged.keys))
+            canonical, keys = judged
+            judgements.append(Judgement(self.version, keys))
         if self.pending is not None:
             judged = check_label(self.pending, original, exists=exists)
             if isinstance(judged, Refusal):
                 return judged
-            if judged.canonical != canonical:
+            spelling, keys = judged
+            if spelling != canonical:
                 return Refusal(
                     Reason.BAD_FORM,
                     "a new policy is being applied, which spells this name "
-                    f"{judged.canonical!a}; use that spelling",
+                    f"{spelling!a}; use that spelling",
                 )
-            judgements.append(Judgement(self.pending_version, judged.keys))
+            judgements.append(Judgement(self.pending_version, keys))
         return canonical, tuple(judgements)
 
     def _check_wanted(self) -> None:

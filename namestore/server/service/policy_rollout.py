@@ -197,10 +197,11 @@ def _keys(judge: Judge, record: Record) -> tuple[tuple[int, str], ...] | Finding
     judged = check_label(judge, record.display_name.partition(":")[2])
     if isinstance(judged, Refusal):
         return Finding(Conflict.INVALID, label, "", judged.message)
-    if judged.canonical != label:
-        message = f"{label!a} would be stored as {judged.canonical!a}"
-        return Finding(Conflict.MOVED, label, judged.canonical, message)
-    return tuple((int(kind), key) for kind, key in judged.keys)
+    canonical, keys = judged
+    if canonical != label:
+        message = f"{label!a} would be stored as {canonical!a}"
+        return Finding(Conflict.MOVED, label, canonical, message)
+    return tuple((int(kind), key) for kind, key in keys)
 
 
 # -- the calls of Namespaces --------------------------------------------------------------------
