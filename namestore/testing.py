@@ -121,7 +121,7 @@ class _Client(async_client.NameStore):
         self.planned: deque[tuple[Ending, bool]] = deque()
 
     def _new_channel(self) -> Channel:
-        return _Channel(self.planned, self._addresses, self._network, self._random)
+        return _Channel(self.planned, self._addresses, self._network, self._random, self._seen)
 
     async def close(self) -> None:
         """Does nothing; see `MemoryStore`."""

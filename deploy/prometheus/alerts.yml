@@ -62,6 +62,14 @@ groups:
           summary: "{{ $labels.peer }} is {{ $value | humanize }} entries behind the leader"
           description: Its disk or network is slow.
 
+      - alert: NamestoreReplicationDelay
+        expr: namestore_replication_delay_seconds > 2
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} is {{ $value | humanizeDuration }} behind the cluster"
+          description: Its stale reads and feeds are out of date. It is cut off from the leader, or its network or disk is slow.
+
       - alert: NamestoreDiskFull
         expr: namestore_disk_free_bytes < 1024 * 1024 * 1024
         for: 5m

@@ -16,6 +16,7 @@ tests:
       - {series: 'namestore_calls_total{job="namestore", instance="n1", method="Register", code="UNAVAILABLE"}', values: 0+1x120}
       - {series: 'namestore_raft_leader_changes_total{job="namestore", instance="n1"}', values: 1x60 3x60}
       - {series: 'namestore_raft_peer_lag_entries{job="namestore", instance="n1", peer="n2"}', values: 50x120}
+      - {series: 'namestore_replication_delay_seconds{job="namestore", instance="n1"}', values: 0.3x118 3 0.3}
       - {series: 'namestore_disk_free_bytes{job="namestore", instance="n1"}', values: 5000000000x120}
       - {series: 'namestore_certificate_expiry_timestamp_seconds{job="namestore", instance="n1", file="node.pem"}', values: 9000000x120}
       - {series: 'namestore_backup_last_success_timestamp_seconds{job="namestore", instance="n1"}', values: 0+60x120}
@@ -37,6 +38,7 @@ tests:
       - {series: 'namestore_calls_total{job="namestore", instance="n1", method="Register", code="UNAVAILABLE"}', values: 0+10x120}
       - {series: 'namestore_raft_leader_changes_total{job="namestore", instance="n1"}', values: 0+1x120}
       - {series: 'namestore_raft_peer_lag_entries{job="namestore", instance="n1", peer="n2"}', values: 20000x120}
+      - {series: 'namestore_replication_delay_seconds{job="namestore", instance="n1"}', values: 0+60x120}
       - {series: 'namestore_disk_free_bytes{job="namestore", instance="n1"}', values: 500000000x120}
       - {series: 'namestore_certificate_expiry_timestamp_seconds{job="namestore", instance="n1", file="node.pem"}', values: 600000x120}
       - {series: 'namestore_backup_last_success_timestamp_seconds{job="namestore", instance="n1"}', values: 60x120}
@@ -55,6 +57,7 @@ tests:
           - {labels: '{alertname="NamestoreCallsFail", severity="page"}', value: 1}
           - {labels: '{alertname="NamestoreLeaderChanges", severity="ticket"}', value: 1}
           - {labels: '{alertname="NamestoreNodeLags", severity="ticket"}', value: 1}
+          - {labels: '{alertname="NamestoreReplicationDelay", severity="ticket"}', value: 1}
           - {labels: '{alertname="NamestoreDiskFull", severity="page"}', value: 1}
           - {labels: '{alertname="NamestoreCertificateExpires", severity="page"}', value: 1}
 

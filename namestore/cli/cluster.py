@@ -50,11 +50,14 @@ _COLUMNS: Final = {
     "revision": "{revision}",
     "names": "{name_count}",
     "lag": "{lag_entries}",
+    "delay ms": "{replication_delay_ms:.0f}",
     "mean ms": "{response_time_ms_mean:.1f}",
     "errors": "{error_rate:.1%}",
     "health": "{health}",
 }
-_NUMBERS: Final = frozenset(("term", "applied", "revision", "names", "lag", "mean ms", "errors"))
+_NUMBERS: Final = frozenset(
+    ("term", "applied", "revision", "names", "lag", "delay ms", "mean ms", "errors")
+)
 # Under load, followers always lack some entries. They receive this many in a moment.
 LACKING_ENTRIES_MAX: Final = 1000
 # The smallest cluster that tolerates a failure.
@@ -175,6 +178,7 @@ def _as_json(answer: EndpointStatus, answers: Sequence[EndpointStatus]) -> dict[
         "claim_count": node.claim_count,
         "oldest_claim_age_seconds": (node.oldest_claim_age or timedelta()).total_seconds(),
         "lag_entries": _lag(node, answers),
+        "replication_delay_ms": node.replication_delay_ms,
         "response_time_ms_mean": node.response_time_ms_mean,
         "error_rate": node.error_rate,
         "region": node.region,

@@ -49,9 +49,35 @@ from namestore.terminal import tell
 # Collects the commands of this module. The help of the program lists them in this order.
 group = click.Group()
 
-_stale_option = click.option(
-    "--stale", is_flag=True, help="Accept an answer that may be out of date, from any node."
+_FRESHNESS_OPTIONS = (
+    click.option(
+        "--stale", is_flag=True, help="Accept an answer that may be out of date, from any node."
+    ),
+    click.option(
+        "--max-staleness",
+        type=duration,
+        metavar="TIME",
+        help="Like --stale, but out of date by at most this time, such as 2s.",
+    ),
+    click.option(
+        "--min-revision",
+        type=click.IntRange(min=0),
+        metavar="REVISION",
+        help="Like --stale, but at least as new as this revision.",
+    ),
 )
+
+
+def _freshness_options(function: Callable[..., int]) -> Callable[..., int]:
+    for option in reversed(_FRESHNESS_OPTIONS):
+        function = option(function)
+    return function
+
+
+def _reading(freshness: dict[str, Any]) -> dict[str, Any]:
+    """Converts these options to the arguments of a read. Each bound implies --stale."""
+    is_bounded = freshness["max_staleness"] is not None or freshness["min_revision"] is not None
+    return freshness | {"stale": freshness["stale"] or is_bounded}
 
 
 def _each_name(session: Session, names: Sequence[str], act: Callable[[str], int]) -> int:
@@ -166,15 +192,15 @@ def _granted_line(record: NameRecord) -> str:
 
 @command("check", group=group, reads=True)
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
-@_stale_option
+@_freshness_options
 @owner_option
-def check_command(session: Session, names: tuple[str, ...], stale: bool) -> int:
+def check_command(session: Session, names: tuple[str, ...], **freshness: Any) -> int:
     """Say whether each NAME would be granted, and register nothing.
 
     The exit code is 1 if a name would be refused, also if it is invalid.
     """
     with session.store() as store:
-        results = store.check_many(names, session.owner or "", stale=stale)
+        results = store.check_many(names, session.owner or "", **_reading(freshness))
     for result in results:
         value = {"name": result.name, "available": result.available} | fields_of(result)
         session.result(_check_line(result), value)
@@ -207,8 +233,8 @@ def suggest_command(session: Session, name: str, count: int) -> int:
 
 @command("lookup", group=group, reads=True)
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
-@_stale_option
-def lookup_command(session: Session, names: tuple[str, ...], stale: bool) -> int:
+@_freshness_options
+def lookup_command(session: Session, names: tuple[str, ...], **freshness: Any) -> int:
     """Show who holds each NAME.
 
     If the holder renamed it, the new name is shown if the namespace's policy allows that. For other
@@ -217,11 +243,11 @@ def lookup_command(session: Session, names: tuple[str, ...], stale: bool) -> int
 
     def look_up(name: str) -> int:
         canonical = normalized_name(name)
-        found = store.resolve(name, stale=stale)
+        found = store.resolve(name, **_reading(freshness))
         if found.record is not None:
             line, available = f"held  {record_line(found.record)}", False
         else:
-            check = store.check(canonical, stale=stale)
+            check = store.check(canonical, **_reading(freshness))
             line, available = _check_line(check), check.available
             if found.redirect is not None:
                 line = f"renamed  {shown(canonical)}  now {record_line(found.redirect)}"
@@ -417,29 +443,29 @@ def slug_command(
 
 @command("list", group=group, reads=True)
 @click.argument("prefix", default="")
-@_stale_option
-def list_command(session: Session, prefix: str, stale: bool) -> int:
+@_freshness_options
+def list_command(session: Session, prefix: str, **freshness: Any) -> int:
     """List the names that start with PREFIX.
 
     PREFIX includes the namespace: user: or user:al. Without it, all names are listed.
     """
     with session.store() as store:
-        for record in store.list(prefix, stale=stale):
+        for record in store.list(prefix, **_reading(freshness)):
             session.result(record_line(record), record)
     return DONE
 
 
 @command("history", group=group, reads=True)
 @click.argument("name")
-@_stale_option
-def history_command(session: Session, name: str, stale: bool) -> int:
+@_freshness_options
+def history_command(session: Session, name: str, **freshness: Any) -> int:
     """Show who held NAME and when, oldest first.
 
     The exit code is 1 if nothing is known.
     """
     canonical = normalized_name(name)
     with session.store() as store:
-        history = store.history(name, stale=stale)
+        history = store.history(name, **_reading(freshness))
     for holding in history.holdings:
         value = {"name": canonical, **fields_of(holding)}
         session.result(_holding_line(holding), value)

@@ -31,6 +31,7 @@ from namestore.client.batcher import PERMANENT, Lookup, Register
 from namestore.client.channel import Channel
 from namestore.client.connection import Http2Network, Network, NoAnswer, Path, Tls, Token
 from namestore.client.endpoints import parse_endpoints
+from namestore.client.freshness import Seen
 from namestore.client.slugs import ATTEMPTS, is_chosen, slug_candidates
 from namestore.client.streams import (
     AsyncBackup,
@@ -155,6 +156,7 @@ class NameStore:
         self._network = network
         self._timeout = checked_timeout(timeout)
         self._random = random
+        self._seen = Seen()
         self._channels: dict[asyncio.AbstractEventLoop, Channel] = {}
         self._latest: Channel | None = None
         self._closed = False
@@ -315,10 +317,26 @@ class NameStore:
         raise SlugsExhausted(f"all {tried} slugs that were tried are taken", attempts=tried)
 
     async def check(
-        self, name: str, owner: str = "", *, stale: bool = False, timeout: float | None = None
+        self,
+        name: str,
+        owner: str = "",
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> CheckResult:
         """Says whether a name would be granted; see `namestore.NameStore.check`."""
-        return (await self.check_many([name], owner, stale=stale, timeout=timeout))[0]
+        return (
+            await self.check_many(
+                [name],
+                owner,
+                stale=stale,
+                max_staleness=max_staleness,
+                min_revision=min_revision,
+                timeout=timeout,
+            )
+        )[0]
 
     async def check_many(
         self,
@@ -326,18 +344,19 @@ class NameStore:
         owner: str = "",
         *,
         stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
         timeout: float | None = None,
     ) -> builtins.list[CheckResult]:
         """Checks many names; see `namestore.NameStore.check_many`."""
+        freshness = _freshness(stale, max_staleness, min_revision)
         wanted, owner, channel = several(names), _checked_text(owner), self._channel()
         deadline = channel.loop.time() + self._seconds(timeout)
         results = {each.name: each for each in map(_unsendable, wanted) if each is not None}
         asked = [name for name in wanted if name not in results]
         for start in range(0, len(asked), BATCH_REQUESTS_MAX):
             part = asked[start : start + BATCH_REQUESTS_MAX]
-            request = registry.CheckRequest(
-                names=part, owner=owner, consistency=_consistency(stale)
-            )
+            request = registry.CheckRequest(names=part, owner=owner, **freshness)
             response = await self._call(request, max(deadline - channel.loop.time(), 0.001))
             results.update(zip(part, map(check_result_from, part, response.results), strict=True))
         return [results[name] for name in wanted]
@@ -352,37 +371,71 @@ class NameStore:
         return [result.name for result in results if result][:count]
 
     async def lookup(
-        self, name: str, *, stale: bool = False, timeout: float | None = None
+        self,
+        name: str,
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> NameRecord | None:
         """Looks a name up; see `namestore.NameStore.lookup`."""
-        return (await self._resolve(name, stale, timeout)).record
+        return (await self._resolve(name, stale, max_staleness, min_revision, timeout)).record
 
     async def resolve(
-        self, name: str, *, stale: bool = False, timeout: float | None = None
+        self,
+        name: str,
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> LookupResult:
         """Looks a name up and follows a rename; see `namestore.NameStore.resolve`."""
-        return await self._resolve(name, stale, timeout)
+        return await self._resolve(name, stale, max_staleness, min_revision, timeout)
 
     async def contains(
-        self, name: str, *, stale: bool = False, timeout: float | None = None
+        self,
+        name: str,
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> bool:
         """Returns True if a name is held; see `namestore.NameStore.contains`."""
-        return bool(await self._resolve(name, stale, timeout))
+        return bool(await self._resolve(name, stale, max_staleness, min_revision, timeout))
 
-    def _resolve(self, name: str, stale: bool, timeout: float | None) -> Awaitable[LookupResult]:
-        request = Lookup(_checked_name(name), stale)
+    def _resolve(
+        self,
+        name: str,
+        stale: bool,
+        max_staleness: float | None,
+        min_revision: int | None,
+        timeout: float | None,
+    ) -> Awaitable[LookupResult]:
+        if max_staleness is not None or min_revision is not None:
+            max_staleness, min_revision = _checked_bounds(stale, max_staleness, min_revision)
+        request = Lookup(_checked_name(name), stale, max_staleness, min_revision)
         return self._channel().call(methods.LOOKUP, request, self._seconds(timeout))
 
     async def lookup_many(
-        self, names: Iterable[str], *, stale: bool = False, timeout: float | None = None
+        self,
+        names: Iterable[str],
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> builtins.list[NameRecord | None]:
         """Looks many names up; see `namestore.NameStore.lookup_many`."""
+        freshness = _freshness(stale, max_staleness, min_revision)
         wanted, channel = several(names), self._channel()
         deadline = channel.loop.time() + self._seconds(timeout)
         records: list[NameRecord | None] = []
         for start in range(0, len(wanted), BATCH_REQUESTS_MAX):
             part = map(_checked_name, wanted[start : start + BATCH_REQUESTS_MAX])
-            request = registry.LookupManyRequest(names=part, consistency=_consistency(stale))
+            request = registry.LookupManyRequest(names=part, **freshness)
             left = max(deadline - channel.loop.time(), 0.001)
             response = await channel.call(methods.LOOKUP_MANY, request, left)
             records += [
@@ -496,10 +549,17 @@ class NameStore:
         return ReservedBlock(self, register, owner, timeout)
 
     async def history(
-        self, name: str, *, stale: bool = False, timeout: float | None = None
+        self,
+        name: str,
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> NameHistory:
         """Returns the owners of a name; see `namestore.NameStore.history`."""
-        request = registry.HistoryRequest(name=_checked_name(name), consistency=_consistency(stale))
+        freshness = _freshness(stale, max_staleness, min_revision)
+        request = registry.HistoryRequest(name=_checked_name(name), **freshness)
         response = await self._call(request, self._seconds(timeout))
         return history_from(response)
 
@@ -563,17 +623,24 @@ class NameStore:
     # -- many names, and their changes --------------------------------------------------------
 
     def list(
-        self, prefix: str = "", *, stale: bool = False, timeout: float | None = None
+        self,
+        prefix: str = "",
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> AsyncItems[NameRecord]:
         """Iterates the records whose names start with `prefix`; see `namestore.NameStore.list`."""
         prefix, seconds = _checked_text(prefix, "prefix"), self._seconds(timeout)
+        freshness = _freshness(stale, max_staleness, min_revision)
 
         async def read(token: str) -> tuple[list[NameRecord], str]:
             request = registry.ListRequest(
                 prefix=prefix,
                 page_size=PAGE_SIZE_MAX,
                 page_token=token,
-                consistency=_consistency(stale),
+                **freshness,
             )
             response = await self._call(request, seconds)
             return [record_from(record) for record in response.records], response.next_page_token
@@ -765,7 +832,7 @@ class NameStore:
         return channel
 
     def _new_channel(self) -> Channel:
-        return Channel(self._addresses, self._network, self._random)
+        return Channel(self._addresses, self._network, self._random, self._seen)
 
     def _seconds(self, timeout: float | None, usual: float | None = None) -> float:
         """Returns `timeout` in seconds, or a default if it is None."""
@@ -1119,5 +1186,33 @@ def _milliseconds(ttl: float | timedelta) -> int:
     return ceil(seconds * 1000)
 
 
-def _consistency(stale: bool) -> registry.Consistency.ValueType:
-    return registry.STALE if stale else registry.LINEARIZABLE
+def _checked_bounds(
+    stale: bool, max_staleness: object, min_revision: object
+) -> tuple[float | None, int | None]:
+    """Returns `max_staleness` and `min_revision` of a read."""
+    if not stale and (max_staleness is not None or min_revision is not None):
+        field = "min_revision" if max_staleness is None else "max_staleness"
+        raise InvalidRequest(f"{field} applies only to stale reads; add stale=True", field=field)
+    revision = None if min_revision is None else _checked_revision(min_revision, "min_revision")
+    if max_staleness is None:
+        return None, revision
+    if not isinstance(max_staleness, (int, float)) or not max_staleness >= 0:
+        raise InvalidRequest(
+            f"max_staleness is {max_staleness!r}; it must be 0 or more seconds",
+            field="max_staleness",
+        )
+    return float(min(max_staleness, _TTL_SECONDS_MAX)), revision
+
+
+def _freshness(stale: bool, max_staleness: object, min_revision: object) -> dict[str, Any]:
+    """Returns the fields of a request that say how old its answer may be."""
+    seconds, revision = _checked_bounds(stale, max_staleness, min_revision)
+    limit = None
+    if seconds is not None:
+        limit = Duration()
+        limit.FromNanoseconds(int(seconds * 1e9))
+    return {
+        "consistency": registry.STALE if stale else registry.LINEARIZABLE,
+        "max_staleness": limit,
+        "min_revision": revision,
+    }

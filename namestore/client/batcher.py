@@ -2,7 +2,7 @@
 
 A single call is sent at once. While batches are in progress, new calls wait for the next batch, so
 batches grow with the load. Writes, linearizable reads and stale reads have separate queues, because
-stale reads are answered even without a majority.
+stale reads may be answered even without a majority.
 
 Invariant: every call ends exactly once: with its answer, at its deadline, or with the stream. If it
 was not sent, the failure says so (`Silence.UNSENT`).
@@ -28,6 +28,7 @@ from namestore.client.connection import (
     NoAnswer,
     Silence,
 )
+from namestore.client.freshness import Seen
 from namestore.client.values import (
     LookupResult,
     NameRecord,
@@ -84,10 +85,17 @@ class Register:
 
 @value
 class Lookup:
-    """A look-up. The answer is a `LookupResult`."""
+    """A look-up. The answer is a `LookupResult`.
+
+    Attributes:
+        max_staleness: Seconds. None: no limit.
+        min_revision: None: the highest revision that the client has seen when it is sent.
+    """
 
     name: str
     stale: bool
+    max_staleness: float | None = None
+    min_revision: int | None = None
 
 
 # Other requests and their answers are protobuf messages.
@@ -147,10 +155,12 @@ class Batcher:
     Args:
         connection: The connection to the endpoint. Calls open a stream on it if there is none.
         endpoint: For error messages.
+        seen: The highest revision that the client has seen.
     """
 
-    def __init__(self, connection: Connection, endpoint: str) -> None:
+    def __init__(self, connection: Connection, endpoint: str, seen: Seen) -> None:
         self._connection = connection
+        self._seen = seen
         self._endpoint = endpoint
         self._loop = asyncio.get_running_loop()
         self._stream: Call | None = None
@@ -159,10 +169,20 @@ class Batcher:
         self._heard_at = -inf
         # When the first request since the last answer was sent. Infinite: there was none.
         self._silent_since = inf
-        self._writes, self._reads, self._stale_reads = _Queue(), _Queue(), _Queue()
+        self._writes, self._reads = _Queue(), _Queue()
+        # Stale reads with the default bounds, with the caller's, and with none. The last never wait
+        # at the node, so they must not wait here for others that do.
+        self._stale_reads, self._bounded_reads, self._any_reads = _Queue(), _Queue(), _Queue()
         # Only counts traced calls; they are sent at once and never wait here.
         self._traced = _Queue()
-        self._queues = self._writes, self._reads, self._stale_reads, self._traced
+        self._queues = (
+            self._writes,
+            self._reads,
+            self._stale_reads,
+            self._bounded_reads,
+            self._any_reads,
+            self._traced,
+        )
         self._sent: dict[int, _Entry] = {}
         self._number = 0
         self._flushes = False
@@ -186,7 +206,7 @@ class Batcher:
             Overloaded: Too many calls are waiting.
         """
         if type(request) is Lookup:
-            queue = self._stale_reads if request.stale else self._reads
+            queue = self._stale_queue(request) if request.stale else self._reads
         else:
             queue = self._writes
         if len(queue.waiting) >= _WAITING_CALLS_MAX:
@@ -263,6 +283,11 @@ class Batcher:
 
     # -- sending ------------------------------------------------------------------------------
 
+    def _stale_queue(self, request: Lookup) -> _Queue:
+        if request.max_staleness is not None or request.min_revision:
+            return self._bounded_reads
+        return self._stale_reads if request.min_revision is None else self._any_reads
+
     def _flush_soon(self) -> None:
         if not self._flushes:
             self._flushes = True
@@ -285,7 +310,10 @@ class Batcher:
             calls_max = min(calls_max, max(_HALF_CALLS_MIN, half))
         entries = [waiting.popleft() for _ in range(min(len(waiting), calls_max))]
         entries = [entry for entry in entries if not entry.future.done()]  # cancelled
-        if entries:
+        if queue is self._bounded_reads:
+            for alike in _by_bounds(entries):
+                self._send_entries(alike, queue)
+        elif entries:
             self._send_entries(entries, queue)
 
     def _send_entries(
@@ -317,7 +345,7 @@ class Batcher:
         if queue is self._writes:
             message = _writes(entries, first, timeout_ms)
         else:
-            message = _lookups(entries, first, timeout_ms, stale=queue is self._stale_reads)
+            message = _lookups(entries, first, timeout_ms, self._seen.revision)
         if traceparent:
             message.traceparent = traceparent
         self._stream.send(message)
@@ -470,13 +498,28 @@ def _writes(entries: Sequence[_Entry], first: int, timeout_ms: int) -> pb.Sessio
     return message
 
 
+def _by_bounds(entries: Iterable[_Entry]) -> Iterable[list[_Entry]]:
+    """Groups look-ups that can share a message."""
+    groups: dict[object, list[_Entry]] = {}
+    for entry in entries:
+        request: Any = entry.request
+        groups.setdefault((request.max_staleness, request.min_revision), []).append(entry)
+    return groups.values()
+
+
 def _lookups(
-    entries: Sequence[_Entry], first: int, timeout_ms: int, *, stale: bool
+    entries: Sequence[_Entry], first: int, timeout_ms: int, seen_revision: int
 ) -> pb.SessionRequest:
+    """Builds a message with look-ups that differ only in their names."""
     message = pb.SessionRequest()
     columns = message.lookups
     columns.ids.extend(range(first, first + len(entries)))
     columns.timeout_ms = timeout_ms
     columns.names.extend([entry.request.name for entry in entries])  # type: ignore[union-attr]
-    columns.consistency = pb.STALE if stale else pb.LINEARIZABLE
+    like: Any = entries[0].request
+    if like.stale:
+        columns.consistency = pb.STALE
+        columns.min_revision = seen_revision if like.min_revision is None else like.min_revision
+        if like.max_staleness is not None:
+            columns.max_staleness.FromNanoseconds(int(like.max_staleness * 1e9))
     return message

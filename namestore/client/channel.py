@@ -28,6 +28,7 @@ from namestore.client.connection import (
     unary,
 )
 from namestore.client.endpoints import Endpoints
+from namestore.client.freshness import Seen, follows_seen, revision_of, with_min_revision
 from namestore.client.retry import Attempts, blames_endpoint
 from namestore.errors import (
     ClientMisuse,
@@ -62,9 +63,8 @@ class _Link:
 
     __slots__ = ("batcher", "connection", "status")
 
-    def __init__(self, endpoint: str, connection: Connection, status: StatusResponse) -> None:
-        self.connection, self.status = connection, status
-        self.batcher = Batcher(connection, endpoint)
+    def __init__(self, connection: Connection, status: StatusResponse, batcher: Batcher) -> None:
+        self.connection, self.status, self.batcher = connection, status, batcher
 
 
 class Channel:
@@ -74,9 +74,13 @@ class Channel:
         addresses: host:port of each endpoint.
         network: Makes the connections.
         random: Draws waiting times and the first endpoint.
+        seen: The highest revision that the client has seen.
     """
 
-    def __init__(self, addresses: Sequence[str], network: Network, random: Random) -> None:
+    def __init__(
+        self, addresses: Sequence[str], network: Network, random: Random, seen: Seen
+    ) -> None:
+        self.seen = seen
         self.endpoints = Endpoints(addresses, random)
         self.loop = asyncio.get_running_loop()
         self.process = os.getpid()
@@ -128,7 +132,8 @@ class Channel:
         began = loop.time()
         deadline = began + timeout
         attempts: Attempts | None = None
-        has_new_token = False
+        has_new_token = was_reset = False
+        follows = not method.writes and follows_seen(request)
         while True:
             try:
                 endpoint = choose(began, attempts.tried if attempts else ())
@@ -146,13 +151,15 @@ class Channel:
                     self._check_status(endpoint, link.status, method, request, attempts)
                     began = loop.time()
                     patience = min(patience, max(deadline - began, 0.001))
-                was_sent = True
+                was_sent, floor = True, self.seen.revision if follows else 0
                 if opened is not None:
                     answer = await opened(link.connection, endpoint, method, request, patience)
                 elif method.batched:
                     answer = await link.batcher.submit(request, began + patience, traceparent)
                 else:
-                    answer = await unary(link.connection, endpoint, method, request, patience)
+                    sent = with_min_revision(request, floor) if follows else request
+                    answer = await unary(link.connection, endpoint, method, sent, patience)
+                self._note_revision(endpoint, revision_of(request, answer), floor)
             except (NamestoreError, NoAnswer) as failure:
                 if link and not has_new_token and _was_refused(failure):
                     # The application may have replaced the token since the session began. Half of
@@ -160,6 +167,9 @@ class Channel:
                     has_new_token = True
                     await link.connection.renew_token((deadline - loop.time()) / 2)
                     began = loop.time()
+                    continue
+                if follows and not was_reset and self.seen.resets(failure):
+                    was_reset, began = True, loop.time()
                     continue
                 self._note_failure(endpoint, failure, was_sent=was_sent)
                 if attempts is None:
@@ -217,6 +227,15 @@ class Channel:
     def _note_status(self, endpoint: str, status: StatusResponse) -> None:
         connected = [name for name, link in self._links.items() if not link.connection.is_closed]
         self.endpoints.note_status(endpoint, status, connected)
+        if not status.not_serving:
+            self.seen.note_cluster(status.cluster_id)
+
+    def _note_revision(self, endpoint: str, revision: int, floor: int) -> None:
+        """Records the revision of an answer. Raises `NoAnswer` if it is older than requested."""
+        if revision < floor:
+            detail = f"answered from revision {revision}, although min_revision was {floor}"
+            raise NoAnswer(endpoint, Silence.LOST, detail)
+        self.seen.note(revision)
 
     def _note_failure(self, endpoint: str, failure: Failure, *, was_sent: bool) -> None:
         tracing.note_failure(endpoint, failure)
@@ -296,7 +315,7 @@ class Channel:
         except BaseException:
             connection.close()
             raise
-        return _Link(endpoint, connection, status)
+        return _Link(connection, status, Batcher(connection, endpoint, self.seen))
 
     # -- finding the leader -------------------------------------------------------------------
 

@@ -269,7 +269,9 @@ class RecordExport(Download[NameRecord]):
     async def begin(cls, channel: Channel, prefix: str, timeout: float) -> RecordExport:
         """Starts an export at any node."""
         request = pb.ExportRequest(prefix=prefix)
-        return cls(*await channel.call(EXPORT, request, timeout, Incoming.begin))
+        export = cls(*await channel.call(EXPORT, request, timeout, Incoming.begin))
+        channel.seen.note(export.revision)
+        return export
 
     def _accept(self, page: pb.ExportResponse) -> None:
         if page.revision != self.revision:
@@ -346,6 +348,7 @@ class ChangeFeed(Source[NameEvent]):
         """See `Source`."""
         event = self.ready[0]
         self.next_revision = event.revision + 1
+        self._channel.seen.note(event.revision)
         del self.ready[0]
         return event
 

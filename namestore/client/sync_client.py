@@ -258,7 +258,14 @@ class NameStore:
         )
 
     def check(
-        self, name: str, owner: str = "", *, stale: bool = False, timeout: float | None = None
+        self,
+        name: str,
+        owner: str = "",
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> CheckResult:
         """Says whether `register` would grant a name now. The result is falsy if it would not.
 
@@ -269,10 +276,20 @@ class NameStore:
             name: As for `register`.
             owner: The owner who would register it. This matters for names that are held back, and
                 for limits. Empty: an owner who never had a name.
-            stale: See `lookup`.
+            stale: See `lookup`. A form that checks while its user types should set it.
+            max_staleness: See `lookup`.
+            min_revision: See `lookup`.
             timeout: See the class.
         """
-        return _run(self._names.check, name, owner, stale=stale, timeout=timeout)
+        return _run(
+            self._names.check,
+            name,
+            owner,
+            stale=stale,
+            max_staleness=max_staleness,
+            min_revision=min_revision,
+            timeout=timeout,
+        )
 
     def check_many(
         self,
@@ -280,6 +297,8 @@ class NameStore:
         owner: str = "",
         *,
         stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
         timeout: float | None = None,
     ) -> builtins.list[CheckResult]:
         """Like `check`, for many names. Returns one result for each, in order.
@@ -287,7 +306,15 @@ class NameStore:
         Each name is checked by itself: two available names can still exclude each other. The client
         checks at most 1000 names at a time, each batch at one revision.
         """
-        return _run(self._names.check_many, several(names), owner, stale=stale, timeout=timeout)
+        return _run(
+            self._names.check_many,
+            several(names),
+            owner,
+            stale=stale,
+            max_staleness=max_staleness,
+            min_revision=min_revision,
+            timeout=timeout,
+        )
 
     def suggest(
         self, name: str, count: int = 3, *, owner: str = "", timeout: float | None = None
@@ -306,7 +333,13 @@ class NameStore:
         return _run(self._names.suggest, name, count, owner=owner, timeout=timeout)
 
     def lookup(
-        self, name: str, *, stale: bool = False, timeout: float | None = None
+        self,
+        name: str,
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> NameRecord | None:
         """Returns the record of a name, or None if the name is not held.
 
@@ -314,37 +347,96 @@ class NameStore:
 
         Args:
             name: As for `register`.
-            stale: Accept an answer that may be out of date, from any one node. It is available even
-                without a majority of the nodes.
+            stale: Let one node answer without asking the others. The answer may be out of date, but
+                it includes everything that this client has written or read before.
+            max_staleness: With `stale`: the answer includes all writes of any client that completed
+                this many seconds before the call. None: no limit.
+            min_revision: With `stale`: the answer has at least this revision, such as that of
+                another process's write. None: the highest revision that this client has seen. 0:
+                any, so that a node can always answer, even without a majority.
             timeout: See the class.
+
+        Raises:
+            Unavailable: No node could give an answer that is fresh enough.
+            InvalidRequest: The cluster has not reached `min_revision`.
         """
-        return _run(self._names.lookup, name, stale=stale, timeout=timeout)
+        return _run(
+            self._names.lookup,
+            name,
+            stale=stale,
+            max_staleness=max_staleness,
+            min_revision=min_revision,
+            timeout=timeout,
+        )
 
     def resolve(
-        self, name: str, *, stale: bool = False, timeout: float | None = None
+        self,
+        name: str,
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> LookupResult:
         """Like `lookup`, but also follows a rename if the namespace's policy allows it.
 
         The result is falsy if the name is not held. If its last holder renamed it, `redirect` is
         the record under the new name.
         """
-        return _run(self._names.resolve, name, stale=stale, timeout=timeout)
+        return _run(
+            self._names.resolve,
+            name,
+            stale=stale,
+            max_staleness=max_staleness,
+            min_revision=min_revision,
+            timeout=timeout,
+        )
 
-    def contains(self, name: str, *, stale: bool = False, timeout: float | None = None) -> bool:
+    def contains(
+        self,
+        name: str,
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
+    ) -> bool:
         """Returns True if the name is held. See `lookup` for the arguments."""
-        return self.lookup(name, stale=stale, timeout=timeout) is not None
+        return (
+            self.lookup(
+                name,
+                stale=stale,
+                max_staleness=max_staleness,
+                min_revision=min_revision,
+                timeout=timeout,
+            )
+            is not None
+        )
 
     def __contains__(self, name: str) -> bool:
         return self.contains(name)
 
     def lookup_many(
-        self, names: Iterable[str], *, stale: bool = False, timeout: float | None = None
+        self,
+        names: Iterable[str],
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> builtins.list[NameRecord | None]:
         """Returns the record of each name, or None, in order.
 
         The client looks up at most 1000 names at a time, each batch at one revision.
         """
-        return _run(self._names.lookup_many, several(names), stale=stale, timeout=timeout)
+        return _run(
+            self._names.lookup_many,
+            several(names),
+            stale=stale,
+            max_staleness=max_staleness,
+            min_revision=min_revision,
+            timeout=timeout,
+        )
 
     def release(
         self,
@@ -516,10 +608,23 @@ class NameStore:
         )
 
     def history(
-        self, name: str, *, stale: bool = False, timeout: float | None = None
+        self,
+        name: str,
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> NameHistory:
         """Returns who held a name and when, as far back as the registry keeps history."""
-        return _run(self._names.history, name, stale=stale, timeout=timeout)
+        return _run(
+            self._names.history,
+            name,
+            stale=stale,
+            max_staleness=max_staleness,
+            min_revision=min_revision,
+            timeout=timeout,
+        )
 
     # -- claims -------------------------------------------------------------------------------
 
@@ -612,7 +717,13 @@ class NameStore:
     # -- many names, and their changes --------------------------------------------------------
 
     def list(
-        self, prefix: str = "", *, stale: bool = False, timeout: float | None = None
+        self,
+        prefix: str = "",
+        *,
+        stale: bool = False,
+        max_staleness: float | None = None,
+        min_revision: int | None = None,
+        timeout: float | None = None,
     ) -> Iterator[NameRecord]:
         """Iterates over the records whose names start with `prefix`, in byte order.
 
@@ -621,7 +732,13 @@ class NameStore:
         """
 
         async def begin() -> AsyncItems[NameRecord]:
-            return self._names.list(prefix, stale=stale, timeout=timeout)
+            return self._names.list(
+                prefix,
+                stale=stale,
+                max_staleness=max_staleness,
+                min_revision=min_revision,
+                timeout=timeout,
+            )
 
         return Items(_run(begin))
 

@@ -678,6 +678,8 @@ class NodeStatus:
         cluster_id: A restored cluster has a new one. Empty: the node never knew a leader.
         closure: None: the cluster is open.
         claim_count: The number of claims that are not settled.
+        replication_delay_ms: How long the node takes to learn of all acknowledged writes. It keeps
+            growing while the node is cut off.
         oldest_claim_age: For how long the oldest pending name has waited. None: there is none.
     """
 
@@ -706,6 +708,7 @@ class NodeStatus:
     cluster_id: str = ""
     closure: Closure | None = None
     claim_count: int = 0
+    replication_delay_ms: float = 0.0
     oldest_claim_age: timedelta | None = None
 
 
@@ -758,6 +761,7 @@ def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
         serving=not message.not_serving,
         closure=closure if message.HasField("closure") else None,
         claim_count=message.claim_count,
+        replication_delay_ms=message.replication_delay_ms,
         oldest_claim_age=message.oldest_claim_age.ToTimedelta() if message.claim_count else None,
     )
 

@@ -255,7 +255,7 @@ class LocalCluster:
         """
         digest = hashlib.sha256()
         with self.connect(node_id) as store:
-            for record in store.list(stale=True):
+            for record in store.list(stale=True, min_revision=0):
                 digest.update(repr(record).encode())
         return digest.hexdigest()
 

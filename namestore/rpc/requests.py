@@ -15,6 +15,7 @@ import unicodedata
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
+from math import inf
 from typing import Any, NamedTuple
 
 from google.protobuf.duration_pb2 import Duration
@@ -397,20 +398,17 @@ def _checked_label(text: str, field: str) -> str:
 
 def lookup_name(request: pb.LookupRequest) -> str:
     """Returns the name to look up, in NFC. Raises `InvalidRequest`."""
-    check_consistency(request.consistency)
     return checked_name(request.name, "name")
 
 
 def lookup_names(request: pb.LookupManyRequest) -> list[str]:
     """Returns the names to look up, in NFC. Raises `InvalidRequest`."""
-    check_consistency(request.consistency)
     _check_count(len(request.names), "names")
     return [checked_name(name, f"names[{place}]") for place, name in enumerate(request.names)]
 
 
 def check_names(request: pb.CheckRequest) -> list[str]:
     """Returns the names to check, as written. Raises `InvalidRequest` for the other fields."""
-    check_consistency(request.consistency)
     _check_count(len(request.names), "names")
     checked_owner(request.owner, "owner")
     return list(request.names)
@@ -421,26 +419,57 @@ def lookup_columns(lookups: pb.SessionRequest.Lookups) -> tuple[Sequence[str], S
 
     The second result is the positions of the other calls; pass these to `lookup_calls`.
     """
-    if lookups.consistency not in (pb.LINEARIZABLE, pb.STALE):
-        return (), range(len(lookups.names))
     names, invalid = _normalized(list(lookups.names))
     return without(names, invalid), sorted(invalid)
 
 
 def history_name(request: pb.HistoryRequest) -> str:
     """Returns the name whose history is requested, in NFC. Raises `InvalidRequest`."""
-    check_consistency(request.consistency)
     return checked_name(request.name, "name")
 
 
-def check_consistency(consistency: pb.Consistency.ValueType) -> None:
-    """Raises `InvalidRequest` for an unknown consistency."""
-    if consistency not in (pb.LINEARIZABLE, pb.STALE):
+class Freshness(NamedTuple):
+    """How old the state may be that answers a read.
+
+    Attributes:
+        max_staleness_s: It must contain all writes that were answered this long before the read.
+        min_revision: It must have at least this revision.
+    """
+
+    max_staleness_s: float
+    min_revision: int = 0
+
+
+LINEARIZABLE = Freshness(0.0)
+
+
+def freshness(request: Any) -> Freshness:
+    """Returns the freshness that a read with a `consistency` asks for. Raises `InvalidRequest`."""
+    is_bounded = request.HasField("max_staleness")
+    if request.consistency == pb.LINEARIZABLE:
+        if is_bounded or request.min_revision:
+            field = "max_staleness" if is_bounded else "min_revision"
+            raise InvalidRequest(f"{field} applies only to the consistency STALE", field=field)
+        return LINEARIZABLE
+    if request.consistency != pb.STALE:
         raise InvalidRequest(
-            f"consistency {consistency} is not known to this version of namestore; use "
+            f"consistency {request.consistency} is not known to this version of namestore; use "
             "LINEARIZABLE or STALE",
             field="consistency",
         )
+    limit = request.max_staleness
+    if limit.seconds < 0 or not 0 <= limit.nanos <= _DURATION_NANOS_MAX:
+        raise InvalidRequest("max_staleness must be 0 or more seconds", field="max_staleness")
+    return Freshness(limit.seconds + limit.nanos / 1e9 if is_bounded else inf, request.min_revision)
+
+
+def freshness_fields(lookups: pb.SessionRequest.Lookups) -> dict[str, Any]:
+    """Returns the fields that give another request the freshness of these look-ups."""
+    return {
+        "consistency": lookups.consistency,
+        "min_revision": lookups.min_revision,
+        "max_staleness": lookups.max_staleness if lookups.HasField("max_staleness") else None,
+    }
 
 
 @dataclass(frozen=True, slots=True)
@@ -460,7 +489,6 @@ class Page:
 
 def list_page(request: pb.ListRequest) -> Page:
     """Returns the page that a List requests. Raises `InvalidRequest`."""
-    check_consistency(request.consistency)
     if request.page_size > PAGE_SIZE_MAX:
         raise InvalidRequest(
             f"page_size is {request.page_size}; the maximum is {PAGE_SIZE_MAX}",
@@ -585,7 +613,7 @@ def lookup_calls(lookups: pb.SessionRequest.Lookups, places: Iterable[int]) -> l
             lookups.ids[place],
             lookups.timeout_ms,
             "lookup",
-            pb.LookupRequest(name=lookups.names[place], consistency=lookups.consistency),
+            pb.LookupRequest(name=lookups.names[place], **freshness_fields(lookups)),
         )
         for place in places
     ]

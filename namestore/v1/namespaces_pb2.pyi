@@ -363,10 +363,13 @@ class PutNamespaceResponse(_message.Message):
     ACCEPTED_FIELD_NUMBER: _builtins.int
     CONFLICTS_FIELD_NUMBER: _builtins.int
     CONFLICT_COUNT_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
     accepted: _builtins.bool
     """Whether the policy is in force or pending. If not, see `conflicts`."""
     conflict_count: _builtins.int
     """The total number of conflicts."""
+    revision: _builtins.int
+    """A revision that includes the change. See `min_revision` of LookupRequest."""
     @_builtins.property
     def namespace(self) -> Global___Namespace:
         """The namespace after the call."""
@@ -382,10 +385,11 @@ class PutNamespaceResponse(_message.Message):
         accepted: _builtins.bool = ...,
         conflicts: _abc.Iterable[Global___PolicyConflict] | None = ...,
         conflict_count: _builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "conflict_count", b"conflict_count", "conflicts", b"conflicts", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "conflict_count", b"conflict_count", "conflicts", b"conflicts", "namespace", b"namespace", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -43,7 +43,9 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_INVALID_NAME: _ErrorReason.ValueType  # 1
     """INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`."""
     ERROR_REASON_INVALID_ARGUMENT: _ErrorReason.ValueType  # 2
-    """INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`."""
+    """INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`; and `newest_revision` if
+    the cluster has not reached `min_revision`.
+    """
     ERROR_REASON_REQUEST_ID_REUSED: _ErrorReason.ValueType  # 17
     """INVALID_ARGUMENT. Not applied: the request_id was used for a different request. Metadata:
     `field`.
@@ -96,7 +98,9 @@ ERROR_REASON_UNSPECIFIED: ErrorReason.ValueType  # 0
 ERROR_REASON_INVALID_NAME: ErrorReason.ValueType  # 1
 """INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`."""
 ERROR_REASON_INVALID_ARGUMENT: ErrorReason.ValueType  # 2
-"""INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`."""
+"""INVALID_ARGUMENT. Not applied: change the request. Metadata: `field`; and `newest_revision` if
+the cluster has not reached `min_revision`.
+"""
 ERROR_REASON_REQUEST_ID_REUSED: ErrorReason.ValueType  # 17
 """INVALID_ARGUMENT. Not applied: the request_id was used for a different request. Metadata:
 `field`.
@@ -212,14 +216,18 @@ class _ConsistencyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Consisten
     LINEARIZABLE: _Consistency.ValueType  # 0
     """The answer includes every write that completed before the call began."""
     STALE: _Consistency.ValueType  # 1
-    """The answer comes from one node and may be behind; see its `revision`."""
+    """The answer comes from one node and may be behind; see its `revision`. `min_revision` and
+    `max_staleness` of the request limit how far.
+    """
 
 class Consistency(_Consistency, metaclass=_ConsistencyEnumTypeWrapper): ...
 
 LINEARIZABLE: Consistency.ValueType  # 0
 """The answer includes every write that completed before the call began."""
 STALE: Consistency.ValueType  # 1
-"""The answer comes from one node and may be behind; see its `revision`."""
+"""The answer comes from one node and may be behind; see its `revision`. `min_revision` and
+`max_staleness` of the request limit how far.
+"""
 Global___Consistency: _TypeAlias = Consistency  # noqa: Y015
 
 @_typing.final
@@ -559,27 +567,37 @@ class CheckRequest(_message.Message):
     NAMES_FIELD_NUMBER: _builtins.int
     OWNER_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
+    MIN_REVISION_FIELD_NUMBER: _builtins.int
+    MAX_STALENESS_FIELD_NUMBER: _builtins.int
     owner: _builtins.str
     """The owner who would register them, which matters for HELD_BACK and OWNER_LIMIT. Empty: an owner
     who never had a name.
     """
     consistency: Global___Consistency.ValueType
+    min_revision: _builtins.int
+    """See LookupRequest."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 1000. An invalid name is an answer, not an error."""
 
+    @_builtins.property
+    def max_staleness(self) -> _duration_pb2.Duration: ...
     def __init__(
         self,
         *,
         names: _abc.Iterable[_builtins.str] | None = ...,
         owner: _builtins.str = ...,
         consistency: Global___Consistency.ValueType = ...,
+        min_revision: _builtins.int | None = ...,
+        max_staleness: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "max_staleness", b"max_staleness", "min_revision", b"min_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "names", b"names", "owner", b"owner"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "consistency", b"consistency", "max_staleness", b"max_staleness", "min_revision", b"min_revision", "names", b"names", "owner", b"owner"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__min_revision: _TypeAlias = _typing.Literal["min_revision"]  # noqa: Y015
+    _WhichOneofArgType__min_revision: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__min_revision) -> _WhichOneofReturnType__min_revision | None: ...
 
 Global___CheckRequest: _TypeAlias = CheckRequest  # noqa: Y015
 
@@ -659,19 +677,37 @@ class LookupRequest(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
+    MIN_REVISION_FIELD_NUMBER: _builtins.int
+    MAX_STALENESS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     consistency: Global___Consistency.ValueType
+    min_revision: _builtins.int
+    """Only with STALE: the answer has at least this revision. To read your own writes, send the
+    highest revision that you have seen. A node that is behind waits until it has caught up, or
+    fails with NO_LEADER or NO_QUORUM. INVALID_ARGUMENT if the cluster has not reached it.
+    """
+    @_builtins.property
+    def max_staleness(self) -> _duration_pb2.Duration:
+        """Only with STALE: the answer includes every write that completed this long before the call
+        began. A node that cannot be sure of that asks the leader, as for LINEARIZABLE. Nodes ask twice
+        a second anyway, so a read with 1 s or more rarely waits. Absent: no limit.
+        """
+
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         consistency: Global___Consistency.ValueType = ...,
+        min_revision: _builtins.int | None = ...,
+        max_staleness: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "max_staleness", b"max_staleness", "min_revision", b"min_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "consistency", b"consistency", "max_staleness", b"max_staleness", "min_revision", b"min_revision", "name", b"name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__min_revision: _TypeAlias = _typing.Literal["min_revision"]  # noqa: Y015
+    _WhichOneofArgType__min_revision: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__min_revision) -> _WhichOneofReturnType__min_revision | None: ...
 
 Global___LookupRequest: _TypeAlias = LookupRequest  # noqa: Y015
 
@@ -716,22 +752,32 @@ class LookupManyRequest(_message.Message):
 
     NAMES_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
+    MIN_REVISION_FIELD_NUMBER: _builtins.int
+    MAX_STALENESS_FIELD_NUMBER: _builtins.int
     consistency: Global___Consistency.ValueType
+    min_revision: _builtins.int
+    """See LookupRequest."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 1000."""
 
+    @_builtins.property
+    def max_staleness(self) -> _duration_pb2.Duration: ...
     def __init__(
         self,
         *,
         names: _abc.Iterable[_builtins.str] | None = ...,
         consistency: Global___Consistency.ValueType = ...,
+        min_revision: _builtins.int | None = ...,
+        max_staleness: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "max_staleness", b"max_staleness", "min_revision", b"min_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "names", b"names"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "consistency", b"consistency", "max_staleness", b"max_staleness", "min_revision", b"min_revision", "names", b"names"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__min_revision: _TypeAlias = _typing.Literal["min_revision"]  # noqa: Y015
+    _WhichOneofArgType__min_revision: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__min_revision) -> _WhichOneofReturnType__min_revision | None: ...
 
 Global___LookupManyRequest: _TypeAlias = LookupManyRequest  # noqa: Y015
 
@@ -1274,6 +1320,8 @@ class ListRequest(_message.Message):
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
+    MIN_REVISION_FIELD_NUMBER: _builtins.int
+    MAX_STALENESS_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
     """Start of the name, such as "user:" or "user:al". Empty: all names. The namespace's policy folds
     it like a name, so "user:Al" also finds "user:alice".
@@ -1283,6 +1331,10 @@ class ListRequest(_message.Message):
     page_token: _builtins.str
     """From the previous page. Empty: the first page."""
     consistency: Global___Consistency.ValueType
+    min_revision: _builtins.int
+    """See LookupRequest."""
+    @_builtins.property
+    def max_staleness(self) -> _duration_pb2.Duration: ...
     def __init__(
         self,
         *,
@@ -1290,12 +1342,16 @@ class ListRequest(_message.Message):
         page_size: _builtins.int = ...,
         page_token: _builtins.str = ...,
         consistency: Global___Consistency.ValueType = ...,
+        min_revision: _builtins.int | None = ...,
+        max_staleness: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "max_staleness", b"max_staleness", "min_revision", b"min_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "consistency", b"consistency", "max_staleness", b"max_staleness", "min_revision", b"min_revision", "page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__min_revision: _TypeAlias = _typing.Literal["min_revision"]  # noqa: Y015
+    _WhichOneofArgType__min_revision: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__min_revision) -> _WhichOneofReturnType__min_revision | None: ...
 
 Global___ListRequest: _TypeAlias = ListRequest  # noqa: Y015
 
@@ -1560,19 +1616,29 @@ class HistoryRequest(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
+    MIN_REVISION_FIELD_NUMBER: _builtins.int
+    MAX_STALENESS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     consistency: Global___Consistency.ValueType
+    min_revision: _builtins.int
+    """See LookupRequest."""
+    @_builtins.property
+    def max_staleness(self) -> _duration_pb2.Duration: ...
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         consistency: Global___Consistency.ValueType = ...,
+        min_revision: _builtins.int | None = ...,
+        max_staleness: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "max_staleness", b"max_staleness", "min_revision", b"min_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "consistency", b"consistency", "max_staleness", b"max_staleness", "min_revision", b"min_revision", "name", b"name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__min_revision: _TypeAlias = _typing.Literal["min_revision"]  # noqa: Y015
+    _WhichOneofArgType__min_revision: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__min_revision) -> _WhichOneofReturnType__min_revision | None: ...
 
 Global___HistoryRequest: _TypeAlias = HistoryRequest  # noqa: Y015
 
@@ -1765,13 +1831,18 @@ class SessionRequest(_message.Message):
         TIMEOUT_MS_FIELD_NUMBER: _builtins.int
         NAMES_FIELD_NUMBER: _builtins.int
         CONSISTENCY_FIELD_NUMBER: _builtins.int
+        MIN_REVISION_FIELD_NUMBER: _builtins.int
+        MAX_STALENESS_FIELD_NUMBER: _builtins.int
         timeout_ms: _builtins.int
         consistency: Global___Consistency.ValueType
-        """Applies to all calls."""
+        """These apply to all calls. See LookupRequest."""
+        min_revision: _builtins.int
         @_builtins.property
         def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
         @_builtins.property
         def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+        @_builtins.property
+        def max_staleness(self) -> _duration_pb2.Duration: ...
         def __init__(
             self,
             *,
@@ -1779,12 +1850,16 @@ class SessionRequest(_message.Message):
             timeout_ms: _builtins.int = ...,
             names: _abc.Iterable[_builtins.str] | None = ...,
             consistency: Global___Consistency.ValueType = ...,
+            min_revision: _builtins.int | None = ...,
+            max_staleness: _duration_pb2.Duration | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "max_staleness", b"max_staleness", "min_revision", b"min_revision"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "ids", b"ids", "names", b"names", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "consistency", b"consistency", "ids", b"ids", "max_staleness", b"max_staleness", "min_revision", b"min_revision", "names", b"names", "timeout_ms", b"timeout_ms"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
+        _WhichOneofReturnType__min_revision: _TypeAlias = _typing.Literal["min_revision"]  # noqa: Y015
+        _WhichOneofArgType__min_revision: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision"]  # noqa: Y015
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__min_revision) -> _WhichOneofReturnType__min_revision | None: ...
 
     ITEMS_FIELD_NUMBER: _builtins.int
     REGISTERS_FIELD_NUMBER: _builtins.int

@@ -103,10 +103,20 @@ async def called(names: NameStore, method: Method, request: Any, seconds: float)
         asked = request.name, request.owner, request.payload, request.request_id, ttl_ms
         return register_response(await channel.call(REGISTER, Register(*asked), seconds))
     if method is LOOKUP:
-        stale = request.consistency == pb.STALE
-        return lookup_response(await channel.call(LOOKUP, Lookup(request.name, stale), seconds))
+        lookup = Lookup(
+            request.name,
+            request.consistency == pb.STALE,
+            max_staleness_s(request),
+            request.min_revision if request.HasField("min_revision") else None,
+        )
+        return lookup_response(await channel.call(LOOKUP, lookup, seconds))
     answer: Message = await channel.call(method, request, seconds)
     return answer
+
+
+def max_staleness_s(request: Any) -> float | None:
+    """Returns the limit of a read in seconds, or None."""
+    return milliseconds(request.max_staleness) / 1000 if request.HasField("max_staleness") else None
 
 
 async def _exported(
@@ -125,6 +135,7 @@ async def _exported(
             raise Unreachable("the export ended before its last page")
         whole.MergeFrom(page)
     incoming.close()
+    names._seen.note(whole.revision)
     return whole
 
 
@@ -199,6 +210,7 @@ class Wishes:
         # Names that are held, as far as this caller knows, with their owner and create_revision.
         self._known: dict[str, tuple[str, int]] = {}
         self._given_up: list[str] = []
+        self._revision = 0  # of the latest answer that has one
         self._versions: dict[str, int] = dict.fromkeys(NAMESPACES, 0)
         # The current page of a list: prefix, token of the next page, last name.
         self._reached = ("", "", "")
@@ -223,6 +235,7 @@ class Wishes:
 
     def learn(self, request: Any, answer: Any) -> None:
         """Updates the known names and policies from an answer."""
+        self._revision = getattr(answer, "revision", self._revision)
         if isinstance(answer, _WITH_RECORD):
             self._know(answer.record)
         match answer:
@@ -363,19 +376,19 @@ class Wishes:
         name = self._name()
         if self._given_up and self._rng.random() < 0.4:
             name = self._rng.choice(self._given_up[-4:])
-        request = pb.LookupRequest(name=name, consistency=self._consistency())
+        request = pb.LookupRequest(name=name, **self._freshness())
         return Wish(methods.LOOKUP, request)
 
     def _lookup_many(self) -> Wish:
         names = sorted({self._name() for _ in range(3)})
-        request = pb.LookupManyRequest(names=names, consistency=self._consistency())
+        request = pb.LookupManyRequest(names=names, **self._freshness())
         return Wish(methods.LOOKUP_MANY, request)
 
     def _check(self) -> Wish:
         request = pb.CheckRequest(
             names=[self._name() for _ in range(3)],
             owner=self._rng.choice(("", *_OWNERS)),
-            consistency=self._consistency(),
+            **self._freshness(),
         )
         return Wish(methods.METHODS[pb.CheckRequest], request)
 
@@ -383,13 +396,11 @@ class Wishes:
         prefix, token, last = self._reached
         if not token:
             prefix, last = f"{self._rng.choice(NAMESPACES)}:", ""
-        request = pb.ListRequest(
-            prefix=prefix, page_size=2, page_token=token, consistency=self._consistency()
-        )
+        request = pb.ListRequest(prefix=prefix, page_size=2, page_token=token, **self._freshness())
         return Wish(methods.METHODS[pb.ListRequest], request, last)
 
     def _history(self) -> Wish:
-        request = pb.HistoryRequest(name=self._name(), consistency=self._consistency())
+        request = pb.HistoryRequest(name=self._name(), **self._freshness())
         return Wish(methods.METHODS[pb.HistoryRequest], request)
 
     def _namespaces(self) -> Wish:
@@ -401,8 +412,16 @@ class Wishes:
 
     # -- random values ----------------------------------------------------------------------
 
-    def _consistency(self) -> pb.Consistency.ValueType:
-        return pb.STALE if self._rng.random() < 0.3 else pb.LINEARIZABLE
+    def _freshness(self) -> dict[str, Any]:
+        rng = self._rng
+        if rng.random() >= 0.45:
+            return {}
+        limit_ms = rng.choice([None, None, 0, 200, 1000])
+        return {
+            "consistency": pb.STALE,
+            "max_staleness": None if limit_ms is None else timedelta(milliseconds=limit_ms),
+            "min_revision": rng.choice([None, None, 0, self._revision]),
+        }
 
     def _name(self) -> str:
         label = self._rng.choice(_LABELS[: self._lives.labels])

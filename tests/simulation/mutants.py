@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from namestore.client import batcher, retry
 from namestore.client.connection import NoAnswer, Silence
+from namestore.client.freshness import Seen
 from namestore.client.retry import Attempts
 from namestore.client.streams import ChangeFeed
 from namestore.core import batch, keys, lifecycle, queries, register, state_machine
@@ -118,6 +119,34 @@ class JoinsIssuedBarrier(Planted):
     """A read joins a barrier that was issued before the read arrived."""
 
     replaced = ((read_path, "ReadBarriers", _LateJoiners),)
+
+
+class _FreshWhenAsked(ReadBarriers):
+    @property
+    def staleness_s(self) -> float:
+        return self._clock() - self._issued_at
+
+
+class FreshWithoutAnswer(Planted):
+    """A node counts its state as fresh when it issues a barrier, even if the barrier fails."""
+
+    replaced = ((read_path, "ReadBarriers", _FreshWhenAsked),)
+
+
+async def _gives_up(reads: Any, revision: int, deadline: float) -> None:
+    del reads, revision, deadline
+
+
+class IgnoresMinRevision(Planted):
+    """A node answers a stale read although it has not reached `min_revision`."""
+
+    replaced = ((read_path.ReadPath, "_reach", _gives_up),)
+
+
+class ForgetsWhatItSaw(Planted):
+    """The client does not remember the revisions of its answers."""
+
+    replaced = ((Seen, "note", lambda seen, revision: None),)
 
 
 def _heard(way: Any, ticket: Any, decided: Any, answer: Any) -> None:
@@ -784,11 +813,15 @@ FAULTS: dict[str, type[Any]] = {
 # changes the plan of each seed accordingly.
 _READERS = {"scene": "deposed", "homes": 3, "clients": 8, "official": 0.0, "lives.callers": 0}
 _REORDERED = {"size": 3, "wired": False, "links.reorder": True, "every.transfer": 0.3}
+_STALE = {"scene": "deposed", "clients": 1, "lives.callers": 6, "every.isolate": 1.5}
 HUNTED_WITH: dict[str, dict[str, Any]] = {
+    "ForgetsWhatItSaw": _STALE,
+    "FreshWithoutAnswer": _STALE,
+    "IgnoresMinRevision": _STALE,
     "AnswersFollowerTooEarly": _READERS | _REORDERED | {"links.delay_max": 0.06},
     "OneRoundConfirmsAll": _READERS
     | _REORDERED
-    | {"registers": 0.1, "releases": 0.0, "links.slow_chance": 0.4, "links.slow_max": 0.5},
+    | {"registers": 0.1, "releases": 0.0, "links.slow_chance": 0.2, "links.slow_max": 0.3},
     "ReadsTooEarly": _READERS | _REORDERED | {"links.delay_max": 0.06},
     "TwoAreAMajority": _READERS | {"size": 5, "registers": 0.1, "releases": 0.0},
 }

@@ -23,7 +23,7 @@ from namestore.rpc.responses import name_record
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.properties.registry_model import Answer, Holding, RegistryModel, Space, place_of
-from tests.simulation.callers_whole import Followed
+from tests.simulation.callers_whole import Followed, max_staleness_s
 from tests.simulation.names_model import (
     Asked,
     Happened,
@@ -71,6 +71,7 @@ class Judge:
                     raise Violation("as the model says", _told(each, problem))
         self._check_real_time(asked)
         self._check_stale(asked)
+        self._check_freshness(asked)
 
     def _check_asked_for(self, asked: list[Asked], others: set[bytes]) -> None:
         """Checks that the log contains only requests that callers sent, without changes."""
@@ -392,6 +393,29 @@ class Judge:
                         "stale, never backwards", _told(each, f"it showed {shown_before} before")
                     )
                 earlier.append(each)
+
+    def _check_freshness(self, asked: list[Asked]) -> None:
+        """Checks the bounds of stale reads, and that each caller reads what it has seen before."""
+        seen: dict[str, int] = {}
+        for each in sorted(asked, key=lambda each: each.called):
+            if not each.answered or each.late:
+                continue
+            request, revision = each.request, revision_of(each.heard) or 0
+            if is_stale(request):
+                given = request.HasField("min_revision")
+                floor = request.min_revision if given else seen.get(each.caller, 0)
+                if revision < floor:
+                    raise Violation("min_revision", _told(each, f"it needed revision {floor}"))
+                self._check_staleness(each, revision)
+            seen[each.caller] = max(seen.get(each.caller, 0), revision)
+
+    def _check_staleness(self, each: Asked, revision: int) -> None:
+        """Checks that the first change that a read lacks was committed recently enough."""
+        limit_s, lacking = max_staleness_s(each.request), self._ledger.happened[revision:]
+        if limit_s is not None and lacking:
+            age_s = each.called - self._committed_at[lacking[0].index]
+            if age_s > limit_s / (2 - _PACE_MAX) + 1e-6:  # the node's clock may be slightly slow
+                raise Violation("max_staleness", _told(each, f"it was {age_s:.3f} s out of date"))
 
 
 def _is_first(request: Any) -> bool:

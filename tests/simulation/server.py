@@ -205,6 +205,8 @@ class NodeServer:
 
     def _keep(self, house: House) -> None:
         self._house = self.loop.create_task(house.run())
+        measuring = self.loop.create_task(self.node.reads.barriers.measure())
+        measuring.add_done_callback(self.loop.note_failure)
 
     # -- one call ---------------------------------------------------------------------------
 

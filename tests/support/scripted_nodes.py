@@ -249,7 +249,8 @@ def answer_plainly(request: Any) -> Any:
             count = len(request.names) or len(request.requests)
             return pb.RegisterManyResponse(results=[pb.RegisterResponse(registered=True)] * count)
         case pb.LookupRequest():
-            return pb.LookupResponse(found=True, record=pb.NameRecord(name=request.name))
+            record = pb.NameRecord(name=request.name)
+            return pb.LookupResponse(found=True, record=record, revision=request.min_revision)
         case pb.ReleaseRequest():
             return pb.ReleaseResponse(released=True, revision=8)
         case pb.ConfirmRequest():

@@ -35,7 +35,7 @@ from namestore.errors import (
 from namestore.logs import get_logger
 from namestore.rpc.errors import call_error
 from namestore.rpc.methods import METHODS
-from namestore.rpc.requests import checked_name, checked_prefix
+from namestore.rpc.requests import checked_name, checked_prefix, freshness_fields
 from namestore.server.service.node import Node
 from namestore.server.service.pacing import normalizing
 from namestore.v1 import namespaces_pb2
@@ -350,7 +350,7 @@ class GuardedNode:
 
         async def look_up_rest(kept: Sequence[int]) -> pb.SessionResponse:
             wanted = [names[place] for place in kept]
-            request = pb.LookupManyRequest(names=wanted, consistency=lookups.consistency)
+            request = pb.LookupManyRequest(names=wanted, **freshness_fields(lookups))
             found = await self._node.lookup_many(request, timeout)
             response = pb.SessionResponse()
             for place, result in zip(kept, found.results, strict=True):

@@ -67,6 +67,8 @@ METRICS = {
     "namestore_oldest_claim_age_seconds": "Age of the oldest claim that is not settled, and so of "
     "the oldest pending name. 0 if there is none.",
     "namestore_revision": "Revision of the registry. Each change adds 1.",
+    "namestore_replication_delay_seconds": "How long this node takes to learn of all acknowledged "
+    "writes. It keeps growing while the node is cut off.",
     "namestore_watchers": "Open feeds of changes.",
     "namestore_wal_sync_duration_seconds": "Time to sync the log to disk.",
     "namestore_clock_offset_seconds{peer}": "How far the peer's clock is ahead of this node's. "
@@ -179,6 +181,7 @@ class Metrics:
             "namestore_claims": status.claim_count,
             "namestore_oldest_claim_age_seconds": status.oldest_claim_age.ToMilliseconds() / 1000,
             "namestore_revision": status.revision,
+            "namestore_replication_delay_seconds": status.replication_delay_ms / 1000,
             "namestore_watchers": status.watchers,
             "namestore_disk_free_bytes": {} if free_bytes is None else free_bytes,
             "namestore_backup_last_success_timestamp_seconds": archived_at

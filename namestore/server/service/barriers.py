@@ -91,9 +91,8 @@ class ReadBarriers:
         """Issues barriers while callers do not, until it is cancelled."""
         while True:
             due_s = self._issued_at + _MEASURE_EVERY_S - self._clock()
-            if due_s > _OVERLAP_S:
-                await asyncio.sleep(due_s)
-            else:
+            await asyncio.sleep(max(due_s, _OVERLAP_S))
+            if self._clock() - self._issued_at > _MEASURE_EVERY_S - _OVERLAP_S:
                 with suppress(NamestoreError):  # `delay_s` reports it
                     await self.wait(_MEASURE_TIMEOUT_S)
 

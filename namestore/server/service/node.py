@@ -40,11 +40,11 @@ from namestore.server.service.policy_check import canonical_name, canonical_pref
 from namestore.server.service.policy_rollout import Namespaces
 from namestore.server.service.preview import Previews
 from namestore.server.service.read_path import ReadPath
-from namestore.server.service.status import BackupStatus, StatusReport
+from namestore.server.service.status import BackupStatus, StatusReport, delay_warnings
 from namestore.server.service.watch import Watches
 from namestore.server.service.write_path import WritePath
 from namestore.storage.interfaces import StateView
-from namestore.v1 import cluster_pb2
+from namestore.v1 import cluster_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 
 T = TypeVar("T")
@@ -110,8 +110,7 @@ class Node:
         self.add_member = self._members.add_member
         self.remove_member = self._members.remove_member
         self.transfer_leadership = self._members.transfer_leadership
-        namespaces = Namespaces(self, clock)
-        self.put_namespace = namespaces.put
+        self._namespaces = namespaces = Namespaces(self, clock)
         self.get_namespace = namespaces.get
         self.list_namespaces = namespaces.list
         previews = Previews(self.reads, self.unmeasured, clock, wall_clock)
@@ -248,6 +247,14 @@ class Node:
     def _writes(self, repair: bool) -> WritePath:
         return self._repairs if repair else self.writes
 
+    async def put_namespace(
+        self, request: namespaces_pb2.PutNamespaceRequest, timeout: float, by: str = ""
+    ) -> namespaces_pb2.PutNamespaceResponse:
+        """Sets the policy of a namespace."""
+        response = await self._namespaces.put(request, timeout, by)
+        response.revision = self._engine.meta.revision
+        return response
+
     # -- reads ------------------------------------------------------------------------------------
 
     async def lookup(self, request: pb.LookupRequest, timeout: float) -> pb.LookupResponse:
@@ -255,7 +262,7 @@ class Node:
         with self.calls("Lookup"):
             names = [requests.lookup_name(request)]
             read = partial(read_path.lookup, names=names)
-            found = await self.reads.read(read, request.consistency, timeout, names=names)
+            found = await self.reads.read(read, requests.freshness(request), timeout, names=names)
             return found.results[0]
 
     async def lookup_many(
@@ -265,7 +272,7 @@ class Node:
         with self.calls("LookupMany"):
             names = await normalizing(request.names, requests.lookup_names, request)
             read = partial(read_path.lookup, names=names)
-            return await self.reads.read(read, request.consistency, timeout, names=names)
+            return await self.reads.read(read, requests.freshness(request), timeout, names=names)
 
     async def lookup_columns(
         self, lookups: pb.SessionRequest.Lookups, names: Sequence[str], timeout: float
@@ -273,13 +280,13 @@ class Node:
         """Answers the look-ups in the columns of a session message. `names` are their names."""
         with self.calls("Lookup", len(names)):
             read = partial(read_path.lookup_columns, lookups=lookups, names=names)
-            return await self.reads.read(read, lookups.consistency, timeout, names=names)
+            return await self.reads.read(read, requests.freshness(lookups), timeout, names=names)
 
     async def list(self, request: pb.ListRequest, timeout: float) -> pb.ListResponse:
         """Returns a page of the names that start with a prefix."""
         with self.calls("List"):
             read = partial(read_path.list_page, page=requests.list_page(request))
-            return await self.reads.read(read, request.consistency, timeout)
+            return await self.reads.read(read, requests.freshness(request), timeout)
 
     async def list_claims(
         self, request: pb.ListClaimsRequest, timeout: float
@@ -288,13 +295,13 @@ class Node:
         with self.calls("ListClaims"):
             database, after = requests.claims_page(request)
             read = partial(read_path.list_claims, database=database, after=after)
-            return await self.reads.read(read, pb.LINEARIZABLE, timeout)
+            return await self.reads.read(read, requests.LINEARIZABLE, timeout)
 
     async def history(self, request: pb.HistoryRequest, timeout: float) -> pb.HistoryResponse:
         """Returns who held a name, and when."""
         with self.calls("History"):
             read = partial(read_path.history, name=requests.history_name(request))
-            return await self.reads.read(read, request.consistency, timeout)
+            return await self.reads.read(read, requests.freshness(request), timeout)
 
     async def status(
         self, request: cluster_pb2.StatusRequest, timeout: float
@@ -310,6 +317,7 @@ class Node:
         response = self._report.response(status, self.metrics.figures(), warnings)
         response.watchers = self._watches.count
         response.not_serving = not serving
+        response.replication_delay_ms = self.reads.barriers.delay_s * 1000
         return response
 
     async def stored_names(self, names: Sequence[str], timeout: float) -> Sequence[str]:
@@ -341,7 +349,8 @@ class Node:
     def _health(self, status: EngineStatus) -> tuple[bool, tuple[str, ...]]:
         serving = not self.is_draining and status.serving
         warnings = *self._certificate_warnings(), *self.disk.warnings, *self.backup_status.warnings
-        return serving, (*self._report.warnings(status), *warnings)
+        delayed = delay_warnings(self._node_id, self.reads.barriers.delay_s)
+        return serving, (*self._report.warnings(status), *delayed, *warnings)
 
     async def run_background(self) -> None:
         """Runs the node's background tasks until it is cancelled."""
@@ -349,6 +358,7 @@ class Node:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(housekeeping.run())
             tasks.create_task(self.disk.run())
+            tasks.create_task(self.reads.barriers.measure())
             tasks.create_task(background.leave_leadership(self._engine, self.disk, self.hand_over))
 
     async def hand_over(self, timeout: float) -> None:

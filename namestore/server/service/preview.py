@@ -23,7 +23,7 @@ from namestore.errors import InvalidName, InvalidRequest, Overloaded
 from namestore.policy.check import Finding, check
 from namestore.policy.profiles import Reason
 from namestore.rpc.refusals import sentence
-from namestore.rpc.requests import asked_policy, check_names, register_command
+from namestore.rpc.requests import asked_policy, check_names, freshness, register_command
 from namestore.rpc.responses import Result, register_response
 from namestore.server.service import policy_check
 from namestore.server.service.read_path import ReadPath
@@ -86,7 +86,7 @@ class Previews:
                 time_ms=int(self._wall_clock() * 1000),
             )
             return await self._reads.read(
-                read, request.consistency, timeout, names=names, only_records=False
+                read, freshness(request), timeout, names=names, only_records=False
             )
 
     async def policy(self, trial: PolicyTrial, timeout: float) -> Sequence[Finding]:

@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from itertools import islice, repeat
+from math import inf
 from typing import TypeVar
 
 from namestore.core import queries
@@ -23,9 +24,9 @@ from namestore.core.keys import name_keys
 from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.core.values import Record, StateMeta
 from namestore.engine import Engine
-from namestore.errors import Overloaded
+from namestore.errors import InvalidRequest, Overloaded
 from namestore.rpc import responses
-from namestore.rpc.requests import Page, claims_token, write_token
+from namestore.rpc.requests import Freshness, Page, claims_token, write_token
 from namestore.server.service.admission import Admission
 from namestore.server.service.barriers import ReadBarriers
 from namestore.server.service.callbacks import CallbackQueue
@@ -53,6 +54,8 @@ _PAGES_MAX = 64
 # A page ends at about this size, to stay below the 4 MiB that stock gRPC clients accept.
 _PAGE_BYTES_MAX = 2 * 1024 * 1024
 _CHECK_THREADS = 2
+# A stale read waits this long for its `min_revision` before it asks the leader.
+_REVISION_WAIT_S, _REVISION_POLL_S = 0.05, 0.001
 # A scan checks after this many keys whether its result is still wanted.
 _SCAN_CHECK_EVERY = 256
 
@@ -91,7 +94,7 @@ class ReadPath:
     async def read(
         self,
         read: Read[T],
-        consistency: pb.Consistency.ValueType,
+        freshness: Freshness,
         timeout: float,
         *,
         names: Sequence[str] = (),
@@ -105,7 +108,7 @@ class ReadPath:
         Args:
             read: Receives a view and returns the result. It runs on this thread if it reads few
                 names, and otherwise on another one.
-            consistency: LINEARIZABLE waits for a barrier first.
+            freshness: If the state may be older than this, the read waits first.
             timeout: Seconds.
             names: The canonical names to look up. Empty: it reads a page.
             only_records: False if `read` needs more of the state than the records of `names`.
@@ -113,12 +116,34 @@ class ReadPath:
         Raises:
             Overloaded: Too many reads are waiting, or the time was not enough.
             Unavailable: No leader confirmed in time that the state is current.
+            InvalidRequest: The cluster has not reached `min_revision`.
         """
         deadline = self._clock() + timeout
         with self._admitted(len(names)):
-            if consistency == pb.LINEARIZABLE:
+            limit_s = freshness.max_staleness_s
+            if limit_s < inf and self.barriers.staleness_s >= limit_s:
                 await self.catch_up(timeout)
+            if self._engine.meta.revision < freshness.min_revision:
+                await self._reach(freshness.min_revision, deadline)
             return await self.look(read, deadline, names=names, only_records=only_records)
+
+    async def _reach(self, revision: int, deadline: float) -> None:
+        """Waits until the state has a revision. Usually the news of its commit is on its way."""
+        now = self._clock()
+        patient_until = now + min(_REVISION_WAIT_S, (deadline - now) / 2)
+        # Polling costs nothing while no read waits, unlike a listener on the engine's thread.
+        while self._clock() < patient_until:
+            await asyncio.sleep(_REVISION_POLL_S)
+            if self._engine.meta.revision >= revision:
+                return
+        await self.catch_up(deadline - self._clock())
+        if (newest := self._engine.meta.revision) < revision:
+            raise InvalidRequest(
+                f"min_revision is {revision}, but the newest revision of this cluster is {newest}; "
+                "give a revision from one of its answers",
+                field="min_revision",
+                newest_revision=str(newest),
+            )
 
     async def catch_up(self, timeout: float) -> None:
         """Waits until the state reflects every write answered before this call.

@@ -23,6 +23,7 @@ _ROLES = {
 }
 
 _CLOCK_OFFSET_MS_MAX = 2000
+_REPLICATION_DELAY_S_MAX = 2.0
 
 _OPEN_RAFT_PORT = (
     "callers need rights, but any process that can connect to the raft port can act as a node and "
@@ -197,6 +198,18 @@ def closed_text(closure: Restored) -> str:
         f"the cluster is closed, because it was restored and may lack the changes after {time} "
         f"(revision {closure.missing_after_revision})"
     )
+
+
+def delay_warnings(node_id: str, delay_s: float) -> list[str]:
+    """Returns a warning if a node's replication delay is too long."""
+    if delay_s <= _REPLICATION_DELAY_S_MAX:
+        return []
+    # Without the present value, because the log reports each change of the text.
+    warning = (
+        f"the replication delay of {node_id} is above {_REPLICATION_DELAY_S_MAX:g} s, so its stale "
+        "reads and feeds are out of date; check its connections to the other nodes, and its disk"
+    )
+    return [warning]
 
 
 def member_message(member: MemberInfo) -> pb.Member:

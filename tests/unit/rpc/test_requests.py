@@ -155,7 +155,7 @@ def test_an_unknown_mode_or_consistency_is_refused() -> None:
     with pytest.raises(InvalidRequest, match="mode 7"):
         requests.register_many_command(batch)
     with pytest.raises(InvalidRequest, match="consistency 7"):
-        requests.lookup_name(lookup)
+        requests.freshness(lookup)
 
 
 def test_release_and_lookups_are_canonical_too() -> None:
@@ -244,16 +244,17 @@ def test_names_that_are_not_ascii_stay_in_their_column() -> None:
 
 def test_columns_mean_the_same_as_items() -> None:
     first = pb.SessionRequest.Item(id=9, release=pb.ReleaseRequest(name="user:z"))
+    stale: Any = {"consistency": pb.STALE, "min_revision": 4, "max_staleness": {"seconds": 2}}
     request = pb.SessionRequest(
         items=[first],
         registers=registers(timeout_ms=70, payloads=[b"", b"p"], ttls_ms=[-1, 1500]),
-        lookups=pb.SessionRequest.Lookups(ids=[3], names=["user:c"], consistency=pb.STALE),
+        lookups=pb.SessionRequest.Lookups(ids=[3], names=["user:c"], **stale),
     )
     requests.check_columns(request)
     (item,) = requests.item_calls(request)
     assert (item.its_id, item.kind, item.request) == (9, "release", first.release)
     (lookup,) = requests.lookup_calls(request.lookups, [0])
-    assert lookup.request == pb.LookupRequest(name="user:c", consistency=pb.STALE)
+    assert lookup.request == pb.LookupRequest(name="user:c", **stale)
     calls = requests.register_calls(request.registers, [0, 1])
     assert requests.calls_in(request) == 2 + len(calls) == 4
     assert [call.timeout_ms for call in calls] == [70, 70]

@@ -55,6 +55,9 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
     "GET /v1/names/{name}": (
         ("user:a", None, 200, {"name": "user:a", "payload": "aGk="}),
         ("user:a?consistency=stale", None, 200, {"owner": "ann"}),
+        ("user:a?consistency=stale&max_staleness=2s&min_revision=1", None, 200, {"owner": "ann"}),
+        ("user:a?consistency=stale&min_revision=99", None, 400, {"field": "min_revision"}),
+        ("user:a?consistency=stale&max_staleness=2", None, 400, {"field": "max_staleness"}),
         ("user:free", None, 404, NOT_FOUND),
         ("user:a?fresh=true", None, 400, {**INVALID, "field": "fresh"}),
     ),

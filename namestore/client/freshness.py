@@ -1,0 +1,91 @@
+"""Lets a client read its own writes at any node, by the highest revision that it has seen.
+
+Invariant: unless the caller gives its own `min_revision`, a stale read returns no older state than
+any answer that the client had received from the same cluster before the call.
+"""
+
+from __future__ import annotations
+
+import logging
+from copy import copy
+from typing import Any
+
+from namestore.client.connection import Failure
+from namestore.errors import InvalidRequest
+from namestore.v1 import registry_pb2 as pb
+from namestore.v1.cluster_pb2 import StatusResponse
+
+_log = logging.getLogger("namestore.client")
+
+
+class Seen:
+    """The highest revision that a client has seen. All its event loops share it.
+
+    It has no lock, which a forked child could inherit while it is held. None is needed: the
+    interpreter does not switch threads between a comparison and an assignment.
+    """
+
+    __slots__ = ("_cluster_id", "revision")
+
+    def __init__(self) -> None:
+        self.revision = 0
+        self._cluster_id = ""
+
+    def note(self, revision: int) -> None:
+        """Records the revision of an answer."""
+        if revision > self.revision:  # a call of `max` could switch threads
+            self.revision = revision
+
+    def note_cluster(self, cluster_id: str) -> None:
+        """Records the cluster of a node that serves. Another cluster has its own revisions."""
+        if cluster_id:
+            if self._cluster_id not in ("", cluster_id):
+                self.revision = 0
+            self._cluster_id = cluster_id
+
+    def resets(self, failure: Failure) -> bool:
+        """Goes back to the cluster's revision if a node says that it never reached ours.
+
+        That happens if the cluster was replaced behind a proxy that kept the connection.
+        """
+        if not isinstance(failure, InvalidRequest):
+            return False
+        newest = failure.metadata.get("newest_revision", "")
+        if not newest.isdecimal():
+            return False
+        if int(newest) < self.revision:
+            _log.warning("revision.reset seen=%d newest=%s", self.revision, newest)
+            self.revision = int(newest)
+        return True
+
+
+def is_stale(request: Any) -> bool:
+    """True if the request is a stale read."""
+    return bool(getattr(request, "stale", False) or getattr(request, "consistency", 0) == pb.STALE)
+
+
+def follows_seen(request: Any) -> bool:
+    """True for a stale read whose caller has left `min_revision` to the client."""
+    if hasattr(request, "stale"):
+        return bool(request.stale) and request.min_revision is None
+    return is_stale(request) and not request.HasField("min_revision")
+
+
+def with_min_revision(request: Any, revision: int) -> Any:
+    """Returns a copy of a stale read with this `min_revision`."""
+    bounded = copy(request)
+    bounded.min_revision = revision
+    return bounded
+
+
+def revision_of(request: Any, answer: Any) -> int:
+    """Returns the highest revision in an answer; 0 if it shows nothing of the registry."""
+    kind = type(answer)
+    if kind is pb.LookupManyResponse:
+        return int(answer.results[0].revision) if answer.results else 0
+    if kind is pb.RegisterManyResponse:
+        revisions = [result.revision for result in answer.results]
+        if granted := len(request.names) + len(request.requests) - len(revisions):
+            revisions.append(answer.granted.first_revision + granted - 1)
+        return max(revisions, default=0)
+    return 0 if kind is StatusResponse else getattr(answer, "revision", 0)
