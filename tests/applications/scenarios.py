@@ -118,7 +118,9 @@ class World:
     ) -> None:
         self._context = multiprocessing.get_context("forkserver")
         # Workers then start in milliseconds. Only the first call has an effect.
-        self._context.set_forkserver_preload([application.__module__, "psycopg"])
+        self._context.set_forkserver_preload(
+            ["tests.applications.django_users", "tests.applications.sqlalchemy_users", "psycopg"]
+        )
         self._starts = {vendor: (application, each, patch) for vendor, each in settings.items()}
         self._postgres = postgres
         self._instances = {

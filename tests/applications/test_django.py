@@ -14,7 +14,7 @@ from uuid import uuid4
 import pytest
 from django.apps import apps
 from django.core import serializers
-from django.core.exceptions import ValidationError
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.core.management import CommandError, call_command
 from django.core.signals import request_finished
 from django.db import IntegrityError, NotSupportedError, OperationalError, connections, models
@@ -274,6 +274,18 @@ def test_no_operation_bypasses_the_registry_silently(operation: Callable[[User],
         operation(user)
 
 
+def test_a_save_during_another_one_uses_the_registry(
+    names: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    author = sign_up("alice")
+    title = Post._meta.get_field("title")
+    monkeypatch.setattr(
+        title, "pre_save", lambda *_, **__: User.objects.get_or_create(username="bobby")[0].username
+    )
+    author.post_set.create(slug="hello")
+    assert held(names) == ["post:hello", "user:alice", "user:bobby"]
+
+
 # -- forms ----------------------------------------------------------------------------------------
 
 
@@ -347,6 +359,8 @@ def test_each_author_has_the_same_scope_in_all_databases(names: MemoryStore) -> 
         notes[1].full_clean()
     with pytest.raises(NameRefused):
         notes[1].save(update_fields=["author"])
+    with pytest.raises(ObjectDoesNotExist, match="save that row first"):
+        Note.objects.create(author_id=99, title="Hello")
     assert "missing 0, without a row 0, wrong owner 0" in command("namestore_reconcile")
 
 

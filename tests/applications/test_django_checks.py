@@ -69,6 +69,7 @@ def test_a_save_to_an_unnamed_or_untested_database_is_refused(
         ({"scope": "missing"}, 4),
         ({"owner_field": "pk"}, 5),
         ({"scope": "plain"}, 5),
+        ({"scope": "day"}, 5),
         ({"owner_field": "optional"}, 6),
         ({"scope": "forgetful"}, 7),
         ({"populate_from": "missing"}, 8),
@@ -91,6 +92,7 @@ def test_invalid_fields_are_reported(arguments: dict[str, Any], number: int) -> 
 
         class Page(models.Model):
             uid = models.UUIDField(default=uuid4)
+            day = models.DateField(auto_now_add=True)
             optional = models.UUIDField(null=True)
             plain = models.ForeignKey(Plain, models.CASCADE)
             parent = models.ForeignKey(Parent, models.PROTECT)

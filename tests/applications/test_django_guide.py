@@ -166,3 +166,23 @@ def test_the_tests_of_the_project_never_reach_the_real_registry(
     before = names.resolve("user:alice").revision
     assert "Ran 8 tests" in shell(project, "python manage.py test", endpoints)
     assert names.resolve("user:alice").revision == before
+
+
+def test_an_existing_table_is_migrated_and_imported(project: Path, endpoints: str) -> None:
+    team = """
+class Team(models.Model):
+    id = models.UUIDField(primary_key=True, default=uuid.uuid4)
+    name = models.CharField(max_length=30, unique=True)
+"""
+    with (project / "accounts/models.py").open("a") as file:
+        file.write(team)
+    commands = """
+        migrate() { python manage.py makemigrations accounts && python manage.py migrate; }
+        migrate
+        python manage.py shell -c 'from accounts.models import Team; Team(name="red").save()'
+        sed -i '$s/models.CharField(/UniqueNameField(namespace="team", /' accounts/models.py
+        migrate
+        python manage.py namestore_reconcile --fix --shared
+        namestore-cli lookup team:red
+    """
+    assert "held  team:red" in shell(project, commands, endpoints)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, ClassVar, NamedTuple
 from urllib.parse import quote
 
 from django.apps import apps
 from django.core import checks
-from django.core.exceptions import ImproperlyConfigured, ValidationError
+from django.core.exceptions import ImproperlyConfigured, ObjectDoesNotExist, ValidationError
 from django.db import NotSupportedError, models, router
 from django.db.models.fields import AutoFieldMixin
 from django.db.models.signals import class_prepared
@@ -196,7 +196,8 @@ class UniqueNameField(models.CharField):
     def release(self, database: Database, old: Row | None, using: str) -> None:
         """Gives up the name of a locked row that is about to be deleted."""
         if old is not None and old.label:
-            with self._translated_errors(""):
+            # A row whose scope or owner is gone has no name that could be found.
+            with self._translated_errors(""), suppress(ObjectDoesNotExist):
                 database.change(self._owner(old, using), self._name(old, using), ())
 
     def pre_save(self, model_instance: models.Model, add: bool) -> Any:
@@ -244,7 +245,8 @@ class UniqueNameField(models.CharField):
             # A view may set the scope only after its form was validated.
             knows_scope = self.scope is None or new.scope is not None
             if knows_scope and (old is None or (old.label, old.scope) != (value, new.scope)):
-                self._validate(model_instance, new, old, using)
+                with suppress(ObjectDoesNotExist):  # the foreign key reports that itself
+                    self._validate(model_instance, new, old, using)
         return value
 
     def run_validators(self, value: Any) -> None:
@@ -316,9 +318,9 @@ class UniqueNameField(models.CharField):
                 found.append(self._error(4, text))
             elif not _identity_path(column):
                 text = (
-                    f"{argument} {name!r} is chosen by the database, so rows in two databases "
-                    f"can have the same value. Add a UUIDField(default=uuid.uuid4), and give its "
-                    f"name as {argument}."
+                    f"{argument} {name!r} gets its value only when the row is written, so it does "
+                    "not mean the same in all databases. Use a field with a value from Python, "
+                    "such as UUIDField(default=uuid.uuid4)."
                 )
                 found.append(self._error(5, text))
             elif argument == "owner_field" and column.null:
@@ -406,9 +408,12 @@ def _identity_path(column: Any) -> str:
     target = column
     while target.is_relation and not isinstance(target.remote_field.model, str):
         target = target.target_field
-    if not isinstance(target, AutoFieldMixin) and not (
-        (target.has_db_default() and not target.has_default()) or target.generated
-    ):
+    is_automatic = (
+        isinstance(target, AutoFieldMixin)
+        or (target.has_db_default() and not target.has_default())
+        or any(getattr(target, each, False) for each in ("generated", "auto_now", "auto_now_add"))
+    )
+    if not is_automatic:
         return str(column.attname)
     if column.is_relation:
         for field in column.related_model._meta.fields:
@@ -418,12 +423,20 @@ def _identity_path(column: Any) -> str:
 
 
 def _identity(column: Any, value: Any, using: str) -> Any:
-    """Returns the value of `_identity_path` for a row that has `value` in the column."""
+    """Returns the value of `_identity_path` for a row that has `value` in the column.
+
+    Raises:
+        ObjectDoesNotExist: The row that it refers to is missing, as in an unsorted fixture.
+    """
     _, is_related, path = _identity_path(column).partition("__")
     if not is_related or value is None:
         return value
     rows = column.related_model._base_manager.using(using)
-    return rows.filter(**{column.target_field.attname: value}).values_list(path, flat=True).first()
+    for identity in rows.filter(**{column.target_field.attname: value}).values_list(
+        path, flat=True
+    ):
+        return identity
+    raise ObjectDoesNotExist(f"{column} refers to the missing row {value!r}; save that row first.")
 
 
 def _scope_prefix(scope: object) -> str:

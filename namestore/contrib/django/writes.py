@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from namestore.contrib.django.fields import Row, UniqueNameField
 
 _is_bypassed = ContextVar("namestore_is_bypassed", default=False)
+# The model whose row `save()` is writing, after it has claimed the names.
+_claimed: ContextVar[type[Model] | None] = ContextVar("namestore_claimed", default=None)
 
 
 @contextmanager
@@ -41,7 +43,7 @@ def bypass() -> Iterator[None]:
 
 def refuse_unless_bypassed(field: Field[Any, Any], operation: str) -> None:
     """Raises `NotSupportedError`, unless `save()` or `bypass()` allows the write."""
-    if not _is_bypassed.get():
+    if not _is_bypassed.get() and _claimed.get() is not field.model:
         raise NotSupportedError(
             f"{operation} would write {field} without namestore. Call save() for each row, or use "
             "namestore.contrib.django.bypass() and then run manage.py namestore_reconcile --fix."
@@ -99,8 +101,11 @@ def _wrap_save(model: type[Model], fields: Sequence[UniqueNameField]) -> None:
                     field.claim(database, self, old, using, update_fields, generates=not raw)
                 # If another transaction creates the row meanwhile, do not overwrite its name.
                 inserts = rows[0] is None and not (force_update or update_fields)
-                with bypass():
+                token = _claimed.set(model)
+                try:
                     return write(raw, cls, inserts, force_update, using, update_fields)
+                finally:
+                    _claimed.reset(token)
         except Exception:
             for field, value in before.items():  # a generated slug was not the author's choice
                 setattr(self, field.attname, value)
