@@ -30,7 +30,8 @@ from namestore.errors import ConfigError
 DEV_GRPC_ADDRESS = "127.0.0.1:7101"
 # With `--dev` and in local clusters, nodes serve HTTP on the gRPC port plus this offset.
 HTTP_PORT_OFFSET = 200
-NODES_MAX = 9
+VOTERS_MAX = 9
+REPLICAS_MAX = 12
 
 HOUR_MS = 60 * 60 * 1000
 DAY_MS = 24 * HOUR_MS
@@ -46,6 +47,7 @@ class NodeConfig:
         data_dir: Data directory; absolute.
         region: Free text, shown in the status.
         http: host:port for HTTP. Empty: the node serves no HTTP.
+        replica: The node is not a founder of the cluster, and can join it as a read replica.
     """
 
     id: str
@@ -54,6 +56,7 @@ class NodeConfig:
     data_dir: Path
     region: str = ""
     http: str = ""
+    replica: bool = False
 
     @property
     def addresses(self) -> dict[str, str]:
@@ -547,14 +550,17 @@ def _parse(path: Path) -> dict[str, Any]:
 def _nodes(top: Table) -> tuple[NodeConfig, ...]:
     remedy = "write one section [[nodes]] for each node"
     tables = top.tables("nodes", remedy)
-    if len(tables) > NODES_MAX:
-        top.refuse("nodes", f"lists {len(tables)} nodes; a cluster can have at most {NODES_MAX}")
+    limit = f"a cluster can have at most {VOTERS_MAX} voters and {REPLICAS_MAX} replicas"
+    if len(tables) > VOTERS_MAX + REPLICAS_MAX:
+        top.refuse("nodes", f"lists {len(tables)} nodes; {limit}")
     nodes: list[NodeConfig] = []
     for table in tables:
         node = _node(table)
         for other in nodes:
             _check_apart(table, node, other)
         nodes.append(node)
+    if (voters := sum(not node.replica for node in nodes)) > VOTERS_MAX:
+        top.refuse("nodes", f"lists {voters} nodes without replica = true; {limit}")
     return tuple(nodes)
 
 
@@ -573,6 +579,7 @@ def _node(table: Table) -> NodeConfig:
         http=table.address("http", 'write the address for HTTP, such as "127.0.0.1:7301"')
         if table.has("http")
         else "",
+        replica=table.boolean("replica", False),
     )
     for first, second in combinations(node.addresses, 2):
         if _same_address(node.addresses[first], node.addresses[second]):

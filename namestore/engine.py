@@ -25,16 +25,21 @@ class Role(Enum):
     CANDIDATE = "candidate"
     LEADER = "leader"
     LEARNER = "learner"
+    REPLICA = "replica"
 
 
 @dataclass(frozen=True, slots=True)
 class MemberInfo:
-    """A member of the cluster, as in the log. Addresses are host:port."""
+    """A member of the cluster, as in the log. Addresses are host:port.
+
+    A member that is neither a voter nor a read replica is still being added.
+    """
 
     node_id: str
     raft_address: str
     grpc_address: str
     voter: bool
+    replica: bool = False
 
 
 # The upper bounds of the buckets in `Durations`, in seconds. One more bucket has no upper bound.
@@ -60,9 +65,10 @@ class PeerInfo:
 
     Attributes:
         match_index: The last entry that the node has acknowledged. None if unknown, or if this node
-            is not the leader; the same holds for the next two fields.
+            is not the leader; the same holds for the other fields.
         lag_entries: The number of entries that the node lacks.
         clock_ahead_ms: The node's wall clock minus this node's.
+        silent_ms: The time since the node's last answer, or since this leader's election.
     """
 
     node_id: str
@@ -70,6 +76,7 @@ class PeerInfo:
     match_index: int | None
     lag_entries: int | None
     clock_ahead_ms: int | None = None
+    silent_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,6 +99,8 @@ class EngineStatus:
         meta: The metadata of this node's state.
         warnings: Reasons why this node or another one does not take part, for operators.
         has_quorum: Whether this node is connected to a majority of the voters, including itself.
+            For a replica, a connection to the leader is enough.
+        removed: The ids of former members.
         heartbeat_age_ms: The time since the last message from the leader; 0 on the leader; None if
             there was none.
         disk_is_slow: Whether every sync of the log takes longer than a heartbeat. Another node
@@ -117,6 +126,7 @@ class EngineStatus:
     heartbeat_age_ms: float | None = 0.0
     peers: tuple[PeerInfo, ...] = ()
     members: tuple[MemberInfo, ...] = ()
+    removed: tuple[str, ...] = ()
     disk_is_slow: bool = False
     syncs: Durations = field(default_factory=Durations)
 
@@ -250,7 +260,9 @@ class RaftControls(Protocol):
         ...
 
     def add_member(self, member: MemberInfo, timeout: float, done: MembersDone) -> None:
-        """Adds a node, which receives the log and becomes a voter once it has caught up.
+        """Adds a node, which becomes a voter or a replica once it has caught up with the log.
+
+        A replica stays one, even if `member.replica` is False.
 
         `done` receives the new members or an error. After `ChangeUnderWay`, `InvalidRequest`,
         `NoLeader` and `NoQuorum` nothing has changed. After `OutcomeUnknown`, repeat the request;
@@ -258,6 +270,23 @@ class RaftControls(Protocol):
         """
         ...
 
-    def remove_member(self, node_id: str, timeout: float, done: MembersDone) -> None:
-        """Removes a node, which stops once it learns of it. `done` is as in `add_member`."""
+    def promote_member(
+        self, node_id: str, timeout: float, done: MembersDone, if_members: Sequence[MemberInfo] = ()
+    ) -> None:
+        """Makes a replica a voter once it has caught up. See `remove_member` for the arguments."""
+        ...
+
+    def remove_member(
+        self,
+        node_id: str,
+        timeout: float,
+        done: MembersDone,
+        if_members: Sequence[MemberInfo] = (),
+        if_silent_ms: int = 0,
+    ) -> None:
+        """Removes a node, which stops once it learns of it. `done` is as in `add_member`.
+
+        The leader answers `InvalidRequest` if `if_members` is given and differs from the members in
+        an id or a role, or if the node has answered it within the last `if_silent_ms`.
+        """
         ...

@@ -61,7 +61,7 @@ _NUMBERS: Final = frozenset(
 # Under load, followers always lack some entries. They receive this many in a moment.
 LACKING_ENTRIES_MAX: Final = 1000
 # The smallest cluster that tolerates a failure.
-_MEMBERS_MIN: Final = 3
+_VOTERS_MIN: Final = 3
 
 
 @command("status", reads=True)
@@ -103,12 +103,16 @@ def _nodes(answers: Sequence[EndpointStatus]) -> list[NodeStatus]:
     return [answer.node for answer in answers if answer.node is not None]
 
 
+def _voters(node: NodeStatus) -> int:
+    return sum(member.voter for member in node.members)
+
+
 def _readiness(answers: Sequence[EndpointStatus]) -> str:
     if problem := why_not_ready(answers):
         return f"do not restart a node now: {problem}"
     leader = leader_view(answers)
-    if leader is not None and len(leader.members) < _MEMBERS_MIN:
-        return "restarting a node interrupts the cluster: it has fewer than 3 members"
+    if leader is not None and _voters(leader) < _VOTERS_MIN:
+        return "restarting a node interrupts the cluster: it has fewer than 3 voters"
     return "a node can be restarted safely"
 
 
@@ -126,9 +130,11 @@ def why_not_ready(answers: Sequence[EndpointStatus]) -> str:
     lacking = {peer.node_id: peer.lag_entries or 0 for peer in leader.peers}
     for member in leader.members:
         node, name = nodes.get(member.node_id), shown(member.node_id)
+        if node is None and member.replica:
+            continue  # the majority does not depend on it
         if node is None:
             return f"{name} does not answer, or is not among the endpoints"
-        if not (member.voter and node.serving):
+        if not node.serving:
             return f"{name} is not ready yet"
         if lacking.get(member.node_id, 0) > LACKING_ENTRIES_MAX:
             return f"{name} is still {lacking[member.node_id]:,} log entries behind"
@@ -188,6 +194,7 @@ def _as_json(answer: EndpointStatus, answers: Sequence[EndpointStatus]) -> dict[
         "version": node.version,
         "warnings": node.warnings,
         "watchers": node.watchers,
+        "busy": node.busy,
         "closure": node.closure,
     }
 
@@ -225,7 +232,8 @@ def list_members(session: Session) -> int:
 @click.argument("node_id", metavar="ID")
 @click.option("--raft", required=True, metavar="HOST:PORT", help="Its address for the other nodes.")
 @click.option("--grpc", required=True, metavar="HOST:PORT", help="Its address for clients.")
-def add_member(session: Session, node_id: str, raft: str, grpc: str) -> int:
+@click.option("--replica", is_flag=True, help="Add it as a read replica, which does not vote.")
+def add_member(session: Session, node_id: str, raft: str, grpc: str, replica: bool) -> int:
     """Add node ID to the cluster, or change the addresses of a member.
 
     Start the node first, with a cluster.toml that contains it and the others. The command waits
@@ -234,13 +242,24 @@ def add_member(session: Session, node_id: str, raft: str, grpc: str) -> int:
     name = shown(node_id)
     tell(f"waiting for {name}; to see its progress: namestore-cli members list")
     with session.store() as store:
-        members = store.add_member(node_id, raft, grpc, timeout=session.timeout)
+        members = store.add_member(node_id, raft, grpc, replica=replica, timeout=session.timeout)
     _print_members(session, members)
+    is_replica = any(member.replica for member in members if member.node_id == node_id)
     tell(
-        f"{name} is now a member.\n"
-        f"  next: add it to [[nodes]] in every node's cluster.toml, and {shown(grpc)} to the "
-        "endpoints of your applications"
+        f"{name} is now a {'read replica' if is_replica else 'voter'}.\n"
+        f"  next: add {shown(grpc)} to the endpoints of your applications"
     )
+    return DONE
+
+
+@command("promote", group=members_command)
+@click.argument("node_id", metavar="ID")
+def promote_member(session: Session, node_id: str) -> int:
+    """Make the read replica ID a voter. It is safe to run it again."""
+    with session.store() as store:
+        members = store.promote_member(node_id, timeout=session.timeout)
+    _print_members(session, members)
+    tell(f"{shown(node_id)} is now a voter.")
     return DONE
 
 
@@ -295,7 +314,7 @@ def _print_members(
         value = fields_of(member)
         words = [
             shown(member.node_id),
-            "votes" if member.voter else "catching up",
+            "votes" if member.voter else "replica" if member.replica else "catching up",
             f"raft={shown(member.raft_address)}",
             f"grpc={shown(member.grpc_address)}",
         ]
@@ -382,12 +401,12 @@ def rolling_restart(session: Session, restart: str | None, wait_seconds: float) 
     restarted: dict[str, float] = {}  # when each node was stopped
     with session.store(timeout=STATUS_SECONDS) as store:
         while True:
-            leader = _ready(store, wait_seconds, restarted)
-            left = [m.node_id for m in leader.members if m.node_id not in restarted]
+            leader, members = _ready(store, wait_seconds, restarted)
+            left = [node_id for node_id in members if node_id not in restarted]
             if not left:
                 break
             node_id = next((each for each in left if each != leader.node_id), leader.node_id)
-            if node_id == leader.node_id and len(leader.members) > 1:
+            if node_id == leader.node_id and _voters(leader) > 1:
                 successor = store.transfer_leadership()
                 tell(f"{shown(successor)} is now the leader")
             restarted[node_id] = monotonic()
@@ -397,10 +416,12 @@ def rolling_restart(session: Session, restart: str | None, wait_seconds: float) 
     return DONE
 
 
-def _ready(store: NameStore, wait_seconds: float, restarted: dict[str, float]) -> NodeStatus:
+def _ready(
+    store: NameStore, wait_seconds: float, restarted: dict[str, float]
+) -> tuple[NodeStatus, list[str]]:
     """Waits until the restarted nodes run again and any node can be stopped.
 
-    Returns the leader's status.
+    Returns the leader's status, and the members without the replicas that do not answer.
     """
     deadline, progress = monotonic() + wait_seconds, Progress()
     while True:
@@ -410,8 +431,11 @@ def _ready(store: NameStore, wait_seconds: float, restarted: dict[str, float]) -
             stopped = restarted.get(node.node_id)
             if stopped is not None and node.uptime.total_seconds() >= monotonic() - stopped:
                 problem = f"{shown(node.node_id)} has not been restarted"
+        answering = {node.node_id for node in _nodes(answers)}
+        for node_id in restarted.keys() - answering:
+            problem = problem or f"{shown(node_id)} does not answer"
         if leader is not None and not problem:
-            return leader
+            return leader, [m.node_id for m in leader.members if m.node_id in answering]
         if monotonic() >= deadline:
             raise Unavailable(f"{problem}, after {wait_seconds:g} s; no other node was stopped")
         progress.say(f"waiting: {problem}")

@@ -11,6 +11,7 @@ import asyncio
 import builtins
 import hashlib
 import logging
+import math
 import os
 import re
 import weakref
@@ -758,6 +759,7 @@ class NameStore:
         raft_address: str,
         grpc_address: str,
         *,
+        replica: bool = False,
         timeout: float | None = None,
     ) -> tuple[MemberState, ...]:
         """Adds a node to the cluster; see `namestore.NameStore.add_member`."""
@@ -765,18 +767,39 @@ class NameStore:
             node_id=_checked_text(node_id, "node_id"),
             raft_address=_checked_text(raft_address, "raft_address"),
             grpc_address=_checked_text(grpc_address, "grpc_address"),
-            voter=True,
         )
-        request = cluster.AddMemberRequest(member=member)
+        request = cluster.AddMemberRequest(member=member, replica=bool(replica))
         seconds = self._seconds(timeout, ADD_MEMBER_SECONDS)
         response = await self._call(request, seconds)
         return members_from(response.members)
 
+    async def promote_member(
+        self, node_id: str, *, if_members: Iterable[MemberState] = (), timeout: float | None = None
+    ) -> tuple[MemberState, ...]:
+        """Makes a replica a voter; see `namestore.NameStore.promote_member`."""
+        request = cluster.AddMemberRequest(
+            member=cluster.Member(node_id=_checked_text(node_id, "node_id")),
+            promote=True,
+            if_members=_roles(if_members),
+        )
+        response = await self._call(request, self._seconds(timeout, ADD_MEMBER_SECONDS))
+        return members_from(response.members)
+
     async def remove_member(
-        self, node_id: str, *, timeout: float | None = None
+        self,
+        node_id: str,
+        *,
+        if_silent_for: float = 0.0,
+        if_members: Iterable[MemberState] = (),
+        timeout: float | None = None,
     ) -> tuple[MemberState, ...]:
         """Removes a node from the cluster; see `namestore.NameStore.remove_member`."""
-        request = cluster.RemoveMemberRequest(node_id=_checked_text(node_id, "node_id"))
+        request = cluster.RemoveMemberRequest(
+            node_id=_checked_text(node_id, "node_id"), if_members=_roles(if_members)
+        )
+        if type(if_silent_for) not in (int, float) or not 0 <= if_silent_for < 1e9:
+            raise InvalidRequest("if_silent_for must be a number of seconds", field="if_silent_for")
+        request.if_silent_for.FromMilliseconds(math.ceil(if_silent_for * 1000))
         seconds = self._seconds(timeout, REMOVE_MEMBER_SECONDS)
         response = await self._call(request, seconds)
         return members_from(response.members)
@@ -839,6 +862,18 @@ class NameStore:
         if timeout is None:
             return self._timeout if usual is None else usual
         return checked_timeout(timeout)
+
+
+def _roles(members: Iterable[MemberState]) -> builtins.list[cluster.Member]:
+    """Converts `if_members`."""
+    try:
+        return [
+            cluster.Member(node_id=m.node_id, voter=m.voter, replica=m.replica) for m in members
+        ]
+    except (AttributeError, TypeError):
+        raise InvalidRequest(
+            "if_members must be the result of members()", field="if_members"
+        ) from None
 
 
 def _close_all(channels: dict[asyncio.AbstractEventLoop, Channel]) -> None:

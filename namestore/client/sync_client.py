@@ -867,40 +867,89 @@ class NameStore:
         raft_address: str,
         grpc_address: str,
         *,
+        replica: bool = False,
         timeout: float | None = None,
     ) -> tuple[MemberState, ...]:
-        """Adds a node to the cluster. Returns the members once the node has all names and votes.
+        """Adds a node to the cluster. Returns the members once the node has all names and serves.
 
         Start the node first, with a configuration that contains it. For a member that moved, this
-        changes its addresses.
+        changes its addresses. A replica stays a replica.
 
         Args:
             node_id: The id of the node.
             raft_address: Its host:port for the other nodes.
             grpc_address: Its host:port for clients.
+            replica: Add it as a read replica, which serves every call but does not vote.
             timeout: Seconds; default 600, because the node has to receive all names.
 
         Raises:
             ChangeUnderWay: Another change is in progress; nothing was done.
+            InvalidRequest: The cluster is full, or `replica` is set for a voter.
             OutcomeUnknown: The node may be joining.
 
         Retry: safe.
         """
-        return _run(self._names.add_member, node_id, raft_address, grpc_address, timeout=timeout)
+        return _run(
+            self._names.add_member,
+            node_id,
+            raft_address,
+            grpc_address,
+            replica=replica,
+            timeout=timeout,
+        )
+
+    def promote_member(
+        self, node_id: str, *, if_members: Iterable[MemberState] = (), timeout: float | None = None
+    ) -> tuple[MemberState, ...]:
+        """Makes a replica a voter, once it has caught up. Returns the members.
+
+        Args:
+            node_id: The id of the replica.
+            if_members: See `remove_member`.
+            timeout: Seconds; default 600.
+
+        Raises:
+            ChangeUnderWay: Another change is in progress; nothing was done.
+            InvalidRequest: It is not a replica, there are nine voters, or the members differ.
+            OutcomeUnknown: The node may have become a voter.
+
+        Retry: safe.
+        """
+        return _run(self._names.promote_member, node_id, if_members=if_members, timeout=timeout)
 
     def remove_member(
-        self, node_id: str, *, timeout: float | None = None
+        self,
+        node_id: str,
+        *,
+        if_silent_for: float = 0.0,
+        if_members: Iterable[MemberState] = (),
+        timeout: float | None = None,
     ) -> tuple[MemberState, ...]:
         """Removes a node from the cluster. Returns the remaining members. The node stops.
 
+        The leader checks the two conditions, unless the node is no longer a member.
+
+        Args:
+            node_id: The id of the node.
+            if_silent_for: Only if it has not answered the present leader for so many seconds.
+            if_members: Only if these are still the members, with the same roles. Empty: any.
+            timeout: See the class.
+
         Raises:
+            InvalidRequest: A condition does not hold; nothing was done.
             ChangeUnderWay: Another change is in progress; nothing was done.
             NoQuorum: The remaining nodes would have no majority at present.
             OutcomeUnknown: The node may have been removed.
 
         Retry: safe.
         """
-        return _run(self._names.remove_member, node_id, timeout=timeout)
+        return _run(
+            self._names.remove_member,
+            node_id,
+            if_silent_for=if_silent_for,
+            if_members=if_members,
+            timeout=timeout,
+        )
 
     def transfer_leadership(self, node_id: str = "", *, timeout: float | None = None) -> str:
         """Makes another node the leader. Returns the new leader's id.

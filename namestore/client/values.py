@@ -626,27 +626,40 @@ class NodeRole(Enum):
     CANDIDATE = "candidate"
     LEADER = "leader"
     LEARNER = "learner"
+    REPLICA = "replica"
     UNKNOWN = "unknown"
 
 
 @value
 class PeerState:
-    """What a node knows about another one. Only the leader knows the last two fields."""
+    """What a node knows about another one. Only the leader knows the last three fields.
+
+    `silent_ms` is the time since its last answer to the leader, or since the leader's election.
+    """
 
     node_id: str
     connected: bool
     lag_entries: int | None
     match_index: int | None
+    silent_ms: int | None = None
 
 
 @value
 class MemberState:
-    """A member of the cluster, with its addresses as host:port."""
+    """A member of the cluster, with its addresses as host:port.
+
+    Attributes:
+        voter: Whether it counts towards majorities.
+        replica: Whether it is a read replica. A member that is neither is still being added.
+        region: From the configuration of the node that reports it. Empty: unknown.
+    """
 
     node_id: str
     raft_address: str
     grpc_address: str
     voter: bool
+    replica: bool = False
+    region: str = ""
 
 
 @value
@@ -681,6 +694,7 @@ class NodeStatus:
         replication_delay_ms: How long the node takes to learn of all acknowledged writes. It keeps
             growing while the node is cut off.
         oldest_claim_age: For how long the oldest pending name has waited. None: there is none.
+        busy: The share of one processor core that it used in the last seconds. It can exceed 1.
     """
 
     node_id: str
@@ -710,6 +724,7 @@ class NodeStatus:
     claim_count: int = 0
     replication_delay_ms: float = 0.0
     oldest_claim_age: timedelta | None = None
+    busy: float = 0.0
 
 
 @value
@@ -752,12 +767,14 @@ def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
                 connected=peer.connected,
                 lag_entries=peer.lag_entries if peer.HasField("lag_entries") else None,
                 match_index=peer.match_index if peer.HasField("match_index") else None,
+                silent_ms=peer.silent_ms if peer.HasField("silent_ms") else None,
             )
             for peer in message.peers
         ),
         members=members_from(message.members),
         warnings=tuple(message.warnings),
         watchers=message.watchers,
+        busy=message.busy,
         serving=not message.not_serving,
         closure=closure if message.HasField("closure") else None,
         claim_count=message.claim_count,
@@ -768,4 +785,7 @@ def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
 
 def members_from(messages: Iterable[cluster_pb2.Member]) -> tuple[MemberState, ...]:
     """Converts the members of a cluster."""
-    return tuple(MemberState(m.node_id, m.raft_address, m.grpc_address, m.voter) for m in messages)
+    return tuple(
+        MemberState(m.node_id, m.raft_address, m.grpc_address, m.voter, m.replica, m.region)
+        for m in messages
+    )

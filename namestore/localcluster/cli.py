@@ -13,7 +13,7 @@ from typing import Any, NoReturn, TypeVar
 import click
 
 from namestore.client.values import NodeStatus
-from namestore.config import NODES_MAX
+from namestore.config import VOTERS_MAX
 from namestore.errors import ConfigError, NamestoreError
 from namestore.localcluster.cluster import BASE_PORT_DEFAULT, NODES_DEFAULT, LocalCluster
 from namestore.localcluster.process import LocalClusterError, termination_interrupts
@@ -96,7 +96,7 @@ def cli() -> None:
 @_in_directory
 @click.option(
     "--nodes",
-    type=click.IntRange(1, NODES_MAX),
+    type=click.IntRange(1, VOTERS_MAX),
     help=f"Number of nodes in a new cluster.  [default: {NODES_DEFAULT}]",
 )
 @click.option(

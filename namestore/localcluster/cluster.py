@@ -13,7 +13,7 @@ import shutil
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Self
 
@@ -21,7 +21,7 @@ from namestore import NameStore
 from namestore.certificates import AUTHORITY_FILE, make_authority
 from namestore.client.credentials import Credentials
 from namestore.client.values import NodeRole, NodeStatus
-from namestore.config import load
+from namestore.config import load, unusable_node_id
 from namestore.errors import ConfigError, NamestoreError
 from namestore.localcluster.files import (
     TLS,
@@ -30,6 +30,8 @@ from namestore.localcluster.files import (
     create_tokens,
     render_config,
     secure_node,
+    with_replica,
+    without_node,
 )
 from namestore.localcluster.in_region import GATEWAY_FILE, command_in
 from namestore.localcluster.process import (
@@ -77,7 +79,7 @@ class LocalCluster:
 
     Attributes:
         path: The directory; absolute.
-        config: The content of cluster.toml when this object was created.
+        config: The content of cluster.toml when it was last read; see `reload`.
 
     Raises:
         ConfigError: There is no local cluster, or its cluster.toml is invalid.
@@ -90,10 +92,15 @@ class LocalCluster:
             raise ConfigError(
                 f"no local cluster in {path}: `namestore-local-cluster up` creates one"
             )
+        self._command = command
+        self._processes: dict[str, NodeProcess] = {}
+        self.reload()
+
+    def reload(self) -> None:
+        """Reads cluster.toml again, because another program may have added or deleted nodes."""
         self.config = load(self.config_path)
-        self._processes = {
-            node.id: NodeProcess(node.id, self.path, command) for node in self.config.nodes
-        }
+        for node_id in self.node_ids:
+            self._processes.setdefault(node_id, NodeProcess(node_id, self.path, self._command))
 
     @classmethod
     def create(
@@ -144,6 +151,8 @@ class LocalCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
+        with suppress(ConfigError):  # the nodes must end even if the file is gone
+            self.reload()
         self.end()
 
     @contextmanager
@@ -258,6 +267,58 @@ class LocalCluster:
             for record in store.list(stale=True, min_revision=0):
                 digest.update(repr(record).encode())
         return digest.hexdigest()
+
+    # -- further nodes ---------------------------------------------------------------------------
+
+    def create_node(self, node_id: str, region: str) -> None:
+        """Adds a node with `replica = true` to cluster.toml, and starts it. Safe to repeat.
+
+        It returns once the node answers. The node is not a member yet.
+
+        Raises:
+            ConfigError: The id is invalid, or there are too many nodes.
+            LocalClusterError: The node ended, or did not answer in time.
+        """
+        if unusable := unusable_node_id(node_id):
+            raise ConfigError(f"the id {node_id!a} {unusable}")
+        self.reload()
+        if node_id not in self.node_ids:
+            self._rewrite(with_replica(self.config_path.read_text(), node_id, region))
+        self.start(node_id)
+        self.wait_until_answering(node_id, 60.0)
+
+    def add_replica(self, node_id: str, region: str = "local", timeout: float = 60.0) -> None:
+        """Creates a node, and waits until it is a read replica. Safe to repeat."""
+        self.create_node(node_id, region)
+        node = self.config.node(node_id)
+        with self.connect() as store:
+            store.add_member(node.id, node.raft, node.grpc, replica=True, timeout=timeout)
+
+    def delete_node(self, node_id: str, *, keep_data: bool = False) -> None:
+        """Kills a node, and deletes it from cluster.toml with its files. Safe to repeat.
+
+        It does not change the members. With `keep_data`, its data directory and its log stay.
+        """
+        self.reload()
+        if node_id not in self.node_ids:
+            return
+        self.kill(node_id)
+        (self.path / f"{node_id}.toml").unlink(missing_ok=True)
+        if not keep_data:
+            shutil.rmtree(self.path / node_id, ignore_errors=True)
+            self.process(node_id).log_path.unlink(missing_ok=True)
+        self._rewrite(without_node(self.config_path.read_text(), node_id))
+
+    def _rewrite(self, config: str) -> None:
+        """Replaces cluster.toml in one step, if the new text is valid."""
+        new = self.path / f"{CONFIG}.new"
+        new.write_text(config)
+        try:
+            load(new)
+            new.replace(self.config_path)
+        finally:
+            new.unlink(missing_ok=True)
+        self.reload()
 
     # -- starting and ending --------------------------------------------------------------------
 

@@ -7,6 +7,7 @@ cluster.toml with the node's certificate.
 from __future__ import annotations
 
 import json
+import re
 import secrets
 from collections.abc import Mapping, Sequence
 from hashlib import sha256
@@ -54,20 +55,37 @@ def render_config(
     A node without an HTTP address serves no HTTP. `regions` has one region for each node.
     """
     lines = [
-        "# Created by `namestore-local-cluster up`, which never overwrites it.",
+        "# Created by `namestore-local-cluster up`, which keeps your changes.",
         "[cluster]",
         f'name = "{name}"',
     ]
     placed = zip(addresses.items(), regions or ["local"] * len(addresses), strict=True)
     for (node_id, known), region in placed:
-        lines += ["", "[[nodes]]", f'id = "{node_id}"']
-        lines += [
-            f'{key} = "{address}"' for key, address in zip(_ADDRESS_KEYS, known, strict=False)
-        ]
-        lines += [f'data_dir = "{node_id}"', f'region = "{region}"']
+        lines += _node_lines(node_id, known, region)
     for table, values in (settings or {}).items():
         lines += ["", f"[{table}]", *(f"{key} = {value}" for key, value in values.items())]
     return "\n".join([*lines, ""])
+
+
+def _node_lines(node_id: str, addresses: Sequence[str], region: str) -> list[str]:
+    values = {"id": node_id, **dict(zip(_ADDRESS_KEYS, addresses, strict=False))}
+    values |= {"data_dir": node_id, "region": region}
+    pairs = (f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in values.items())
+    return ["", "[[nodes]]", *pairs]
+
+
+def with_replica(config: str, node_id: str, region: str) -> str:
+    """Returns the text of a cluster.toml with one more node, on free ports. It is no founder."""
+    addresses = [f"{HOST}:{port}" for port in free_ports(len(_ADDRESS_KEYS))]
+    return "\n".join(
+        [config.rstrip(), *_node_lines(node_id, addresses, region), "replica = true\n"]
+    )
+
+
+def without_node(config: str, node_id: str) -> str:
+    """Returns the text of a cluster.toml without a node."""
+    section = rf'^\[\[nodes\]\]\nid = "{re.escape(node_id)}"\n(?:(?!\[).*\n)*'
+    return re.sub(section, "", config, flags=re.MULTILINE)
 
 
 def create_tokens(directory: Path) -> str:

@@ -2,8 +2,8 @@
 
 The leader executes requests; other nodes forward theirs to it. Membership changes one voter at a
 time, and each change is committed before the next begins (Raft thesis, section 4.1). A new member
-first receives the log without voting, and becomes a voter once it has caught up (4.2.1). A removed
-member still receives the log up to its removal, and stops after applying it.
+first receives the log without voting, and becomes a voter or a read replica once it has caught up
+(4.2.1). A removed member still receives the log up to its removal, and stops after applying it.
 
 A repeated request joins the one in progress. The leader refuses a request from a node that does not
 know the newest change: it may be an old request whose operator has long moved on.
@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 
 from msgspec import structs
 
-from namestore.config import NODES_MAX, is_address, unusable_node_id
+from namestore.config import REPLICAS_MAX, VOTERS_MAX, is_address, unusable_node_id
 from namestore.core.values import Value, decoder, encode
 from namestore.errors import (
     ChangeUnderWay,
@@ -68,7 +68,10 @@ class Transfer(Value, frozen=True, tag=1):
 
 
 class Add(Value, frozen=True, tag=2):
-    """Adds a voter, or changes a member's addresses. Other nodes connect to `raft_address`."""
+    """Adds a voter, or changes a member's addresses. Other nodes connect to `raft_address`.
+
+    A replica stays a replica.
+    """
 
     node_id: str
     raft_address: str
@@ -80,13 +83,35 @@ class Add(Value, frozen=True, tag=2):
             raise ValueError("a member needs a valid id and a raft address")
 
 
+class AddReplica(Add, frozen=True, tag=4):
+    """Adds a read replica, or records its new addresses or its new data directory."""
+
+
+# For each member, sorted by id: the id, whether it is a voter, and whether it is a replica.
+Roles = tuple[tuple[str, bool, bool], ...]
+
+
 class Remove(Value, frozen=True, tag=3):
-    """Removes a member."""
+    """Removes a member.
+
+    Attributes:
+        if_members: Only if these are the members. Empty: any.
+        if_silent_ms: Only if it has not answered the leader for so long.
+    """
 
     node_id: str
+    if_members: Roles = ()
+    if_silent_ms: int = 0
 
 
-AdminRequest = Transfer | Add | Remove
+class Promote(Value, frozen=True, tag=5):
+    """Makes a replica a voter. For `if_members` see `Remove`."""
+
+    node_id: str
+    if_members: Roles = ()
+
+
+AdminRequest = Transfer | Add | AddReplica | Promote | Remove
 # The id of the new leader after a transfer, the membership after a change, or an error.
 AdminAnswer = str | Membership | NamestoreError
 AdminDone = Callable[[AdminAnswer], None]
@@ -135,8 +160,8 @@ class _Change:
     Attributes:
         waiting: The callbacks for the result.
         index: The log index of the membership that must be committed next.
-        newcomer: The new member that must catch up before it becomes a voter; empty if there is
-            none.
+        newcomer: The member that must catch up before it gets its role; empty if there is none.
+        as_voter: Whether that role is voter, not replica.
         incarnation: The incarnation of the newcomer's data directory that is catching up.
     """
 
@@ -146,6 +171,7 @@ class _Change:
     waiting: list[AdminDone]
     index: int
     newcomer: str = ""
+    as_voter: bool = True
     incarnation: str = ""
 
 
@@ -274,10 +300,14 @@ class Admin:
             # The requesting node did not know that change yet. A late removal, for example, could
             # remove a member that has been added again.
             done(NoLeader("the members have changed since this request; retry"))
+        elif unmet := self._unmet_condition(request):
+            done(unmet)
         elif not self._may_change(request):
             done(ChangeUnderWay("another change of the cluster is in progress; retry later"))
         elif isinstance(request, Add):
             self._add(request, deadline, done)
+        elif isinstance(request, Promote):
+            self._promote_replica(request, deadline, done)
         else:
             self._remove(request, deadline, done)
 
@@ -335,9 +365,27 @@ class Admin:
 
     # -- changes of the membership ------------------------------------------------------------
 
+    def _unmet_condition(self, request: Add | Promote | Remove) -> InvalidRequest | None:
+        """Checks the conditions of a request, unless it is already fulfilled: it may be a retry."""
+        raft = self._raft
+        member = raft.membership.get(request.node_id)
+        if isinstance(request, Add) or member is None:
+            return None
+        if isinstance(request, Promote) and member.voter:
+            return None
+        roles = tuple((m.node_id, m.voter, m.is_replica) for m in raft.membership.members)
+        if request.if_members not in ((), roles):
+            return InvalidRequest("the members have changed meanwhile", field="if_members")
+        silent_ms = raft.silent_ms(member.node_id, self._clock()) or 0
+        if isinstance(request, Remove) and silent_ms < request.if_silent_ms:
+            reason = f"{member.node_id} has been silent for only {silent_ms / 1000:.1f} s"
+            return InvalidRequest(reason, field="if_silent_for")
+        return None
+
     def _may_change(self, request: AdminRequest) -> bool:
         change = self._change
-        if change is not None and change.newcomer and request == Remove(change.newcomer):
+        removes = request.node_id if isinstance(request, Remove) else None
+        if change is not None and change.newcomer and change.newcomer == removes:
             # An operator may remove a new member again if it does not catch up.
             self._end_change(OutcomeUnknown(f"another request removes {change.newcomer}"))
         return self._change is None and (
@@ -345,27 +393,61 @@ class Admin:
         )
 
     def _add(self, request: Add, deadline: float, done: AdminDone) -> None:
-        raft = self._raft
-        known = raft.membership.get(request.node_id)
-        addresses = (request.raft_address, request.grpc_address)
+        raft, node_id = self._raft, request.node_id
+        known = raft.membership.get(node_id)
+        wanted = structs.replace(
+            known or Member(node_id, "", "", voter=False),
+            raft_address=request.raft_address,
+            grpc_address=request.grpc_address,
+        )
+        if not wanted.voter:
+            as_voter = not (wanted.is_replica or isinstance(request, AddReplica))
+            self._catch_up(request, wanted, deadline, done, as_voter=as_voter)
+        elif isinstance(request, AddReplica):
+            reason = f"{node_id} is a voter; to make it a replica, remove it first"
+            done(InvalidRequest(reason, field="replica"))
+        elif wanted == known:
+            self._confirm(deadline, done, lambda found: found.get(node_id) == known)
+        else:
+            self._begin_change(request, raft.membership.with_member(wanted), deadline, done)
+
+    def _promote_replica(self, request: Promote, deadline: float, done: AdminDone) -> None:
+        node_id = request.node_id
+        known = self._raft.membership.get(node_id)
         if known is not None and known.voter:
-            if (known.raft_address, known.grpc_address) == addresses:
-                self._confirm(deadline, done, lambda found: found.get(request.node_id) == known)
-                return
-            raft_address, grpc_address = addresses
-            moved = structs.replace(known, raft_address=raft_address, grpc_address=grpc_address)
-            self._begin_change(request, raft.membership.with_member(moved), deadline, done)
-        elif known is None and len(raft.membership.members) >= NODES_MAX:
-            reason = f"the cluster has {NODES_MAX} members, which is the maximum"
+            self._confirm(deadline, done, lambda found: node_id in found.voters)
+        elif known is not None and known.is_replica:
+            self._catch_up(request, known, deadline, done, as_voter=True)
+        else:
+            done(InvalidRequest(f"{node_id} is not a replica; add it first", field="node_id"))
+
+    def _catch_up(
+        self,
+        request: AdminRequest,
+        member: Member,
+        deadline: float,
+        done: AdminDone,
+        *,
+        as_voter: bool,
+    ) -> None:
+        """Begins a change that gives a member without a vote its role once it has caught up."""
+        raft, node_id = self._raft, member.node_id
+        membership = raft.membership.with_member(member)
+        voters = len(membership.voters)
+        if as_voter and voters >= VOTERS_MAX:
+            reason = f"the cluster has {VOTERS_MAX} voters, which is the maximum"
+            done(InvalidRequest(reason, field="node_id"))
+        # One more place is kept for a future voter.
+        elif len(membership.members) - voters > REPLICAS_MAX + as_voter:
+            reason = f"the cluster has {REPLICAS_MAX} members without a vote, which is the maximum"
             done(InvalidRequest(reason, field="node_id"))
         else:
-            raft.departing.pop(request.node_id, None)
-            if known is None:
+            raft.departing.pop(node_id, None)
+            if raft.membership.get(node_id) is None:
                 # The connection may belong to an earlier process with another data directory.
-                raft.connections.drop(request.node_id)
-            wanted = Member(request.node_id, *addresses, voter=False)
-            membership = raft.membership.with_member(wanted)
-            self._begin_change(request, membership, deadline, done).newcomer = request.node_id
+                raft.connections.drop(node_id)
+            change = self._begin_change(request, membership, deadline, done)
+            change.newcomer, change.as_voter = node_id, as_voter
 
     def _remove(self, request: Remove, deadline: float, done: AdminDone) -> None:
         raft, node_id = self._raft, request.node_id
@@ -453,7 +535,7 @@ class Admin:
                 self._end_change(raft.membership)
 
     def _promote(self, change: _Change) -> None:
-        """Makes the newcomer a voter once it has caught up.
+        """Makes the newcomer a voter or a replica once it has caught up.
 
         The leader ignores acknowledgements from before both connections showed the same data
         directory: they may come from an earlier one. The newcomer must also have received its own
@@ -477,9 +559,9 @@ class Admin:
             return
         if raft.lag(change.newcomer) > CAUGHT_UP_ENTRIES:
             return
-        voter = structs.replace(member, voter=True, incarnation=incarnation)
+        member = structs.replace(member, voter=change.as_voter, incarnation=incarnation)
         change.newcomer = ""
-        change.index = self._propose(raft.membership.with_member(voter))
+        change.index = self._propose(raft.membership.with_member(member))
 
     def _raise_format(self) -> None:
         """Raises the format that the cluster writes once all members can read the newer one."""

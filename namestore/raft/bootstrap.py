@@ -2,9 +2,9 @@
 
 A node with an empty data directory either belongs to a cluster that has never run, or is a member
 that lost its disk. A member that lost its disk must not vote, because it may have voted in the same
-term before. So the first leader is elected only while *all* members in the configuration file are
+term before. So the first leader is elected only while *all* voters in the configuration file are
 connected and new. The first log entry records the incarnation of each data directory. From then on
-every member refuses a node with another incarnation.
+every member refuses a voter with another incarnation.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def first_membership(
     Its format is the one that this release prefers, or an older one if a member cannot read that.
     """
     members = []
-    for member in initial.members:
+    for member in (member for member in initial.members if member.voter):
         known = incarnation
         if member.node_id != own_id:
             known = next((greeting.incarnation for greeting in greetings_of(member.node_id)), "")
@@ -43,22 +43,22 @@ def first_membership(
 
 
 def founders_in(initial: Membership) -> str:
-    """A digest of the node ids in a configuration file: 16 hexadecimal digits."""
-    ids = "\0".join(sorted(member.node_id for member in initial.members))
+    """A digest of the voters' ids in a configuration file: 16 hexadecimal digits."""
+    ids = "\0".join(sorted(initial.voters))
     return blake2b(ids.encode(), digest_size=8).hexdigest()
 
 
 def all_new(
     own_id: str, initial: Membership, greetings_of: Callable[[str], Sequence[Hello]]
 ) -> bool:
-    """Whether every other node in the configuration file is connected and has an empty log.
+    """Whether every other voter in the configuration file is connected and has an empty log.
 
     Both connections to a node must show the same data directory; otherwise one of them belongs to
     an earlier process. All nodes must also list the same members in their files, or they could
     start two clusters.
     """
     founders = founders_in(initial)
-    for node_id in {member.node_id for member in initial.members} - {own_id}:
+    for node_id in initial.voters - {own_id}:
         greetings = greetings_of(node_id)
         disks = {greeting.incarnation for greeting in greetings}
         if len(disks) != 1 or not all(g.fresh and g.founders == founders for g in greetings):
@@ -92,6 +92,8 @@ def reason_to_refuse(
     member = membership.get(peer.node_id)
     if outsider or member is None or member.incarnation in ("", peer.incarnation):
         return None
+    if not member.voter:  # its votes never counted, and a promotion records its present disk
+        return None
     if membership.cluster_id == peer.cluster_id and peer.membership_index > known_index:
         return None
     return (
@@ -111,7 +113,7 @@ class JoinDiagnostics:
         initial: All members in that file.
         membership: The newest membership in the log, or `initial` while the log is empty.
         is_new: Whether the log is empty.
-        counts: Whether this node is a voter in `membership`.
+        counts: Whether this data directory is a voter or a replica in `membership`.
         refusals: Node id to the reason why this node and that one refuse each other.
         waits: See `Identity.waits`.
     """
@@ -138,7 +140,9 @@ class JoinDiagnostics:
         return list(by_reason.items())
 
     def _new(self, greeting_of: Callable[[str], Hello | None]) -> str:
-        others = [m.node_id for m in self.initial.members if m.node_id != self.own.node_id]
+        if not self.own.voter:
+            return f"waiting to be added: restart it with --join, or run {self._add()}"
+        others = sorted(self.initial.voters - {self.own.node_id})
         greetings = {other: greeting_of(other) for other in others}
         running = [other for other, hello in greetings.items() if hello and not hello.fresh]
         if running:
@@ -169,14 +173,15 @@ class JoinDiagnostics:
             )
         if not self.counts:
             return (
-                f"{node_id} has no vote yet: it catches up while it is being added; if that was "
+                f"{node_id} is not ready yet: it catches up while it is being added; if that was "
                 f"interrupted, run {self._add()}"
             )
         return ""
 
     def _add(self) -> str:
         own = self.own
+        kind = "" if own.voter else " --replica"
         return (
-            f"namestore-cli members add {own.node_id} --raft {own.raft_address} "
+            f"namestore-cli members add {own.node_id}{kind} --raft {own.raft_address} "
             f"--grpc {own.grpc_address}"
         )

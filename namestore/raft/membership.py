@@ -31,6 +31,11 @@ class Member(Value, frozen=True):
     voter: bool = True
     incarnation: str = ""
 
+    @property
+    def is_replica(self) -> bool:
+        """Whether it has caught up and stays without a vote: a read replica."""
+        return not self.voter and bool(self.incarnation)
+
 
 @dataclass(frozen=True, slots=True)
 class Membership:

@@ -177,14 +177,14 @@ class TimeoutNow(_Message, frozen=True, tag=20):
 
 
 class Removed(_Message, frozen=True, tag=32):
-    """Answers the `RequestVote` of a node that was removed as of this committed entry."""
+    """Answers a leaderless node that was removed as of this committed entry."""
 
     commit_term: _Uint
     commit_index: _Uint
 
 
 class MembersRequest(_Message, frozen=True, tag=33):
-    """Asks who the members are, because an unknown node has sent a message."""
+    """Asks who the members are, because an unknown node has sent a message, or no leader has."""
 
 
 class MembersResult(_Message, frozen=True, tag=34):

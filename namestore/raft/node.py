@@ -51,7 +51,18 @@ from namestore.errors import (
     StorageError,
 )
 from namestore.logs import get_logger
-from namestore.raft.admin import Add, Admin, AdminAnswer, AdminDone, AdminRequest, Remove, Transfer
+from namestore.raft.admin import (
+    Add,
+    AddReplica,
+    Admin,
+    AdminAnswer,
+    AdminDone,
+    AdminRequest,
+    Promote,
+    Remove,
+    Roles,
+    Transfer,
+)
 from namestore.raft.apply import Applier
 from namestore.raft.bootstrap import JoinDiagnostics, founders_in
 from namestore.raft.checksums import Checksums
@@ -477,6 +488,8 @@ class RaftNode(pysyncobj.SyncObj):
         membership, leads, leader_id = raft.membership, raft.is_leader, raft.leader_id
         connected = [peer for peer in raft.peers if self.connections.is_connected(peer)]
         has_quorum = membership.majority_of([*connected, raft.node_id])
+        has_quorum |= raft.is_replica and leader_id in connected
+        has_role = (raft.is_voter or raft.is_replica) and not raft.is_new
         if leads:
             serving = self.apply.applied_index >= raft.first_of_term and not raft.is_leaving
         else:
@@ -494,13 +507,14 @@ class RaftNode(pysyncobj.SyncObj):
             applied_index=self.apply.applied_index,
             last_index=raft.log.last_index,
             has_quorum=has_quorum,
-            serving=serving and takes_turns and has_quorum and raft.is_voter and not raft.is_new,
+            serving=serving and takes_turns and has_quorum and has_role,
             heartbeat_age_ms=(
                 0.0 if leads else None if heard_at is None else (now - heard_at) * 1000
             ),
             meta=self._state.meta,
             peers=tuple(self._peer_info(peer) for peer in raft.peers),
             members=member_infos(membership),
+            removed=membership.removed,
             warnings=(
                 *warnings,
                 *self.trust.warnings(),
@@ -530,7 +544,9 @@ class RaftNode(pysyncobj.SyncObj):
         lag = None if match is None else max(0, self.raft.log.last_index - match)
         ahead = self.raft.cluster_time.ahead_ms(peer, self.raft.node_id)
         clock_ahead_ms = ahead if self.raft.is_leader else None
-        return PeerInfo(peer, self.connections.is_connected(peer), match, lag, clock_ahead_ms)
+        connected = self.connections.is_connected(peer)
+        silent_ms = self.raft.silent_ms(peer, self._clock())
+        return PeerInfo(peer, connected, match, lag, clock_ahead_ms, silent_ms)
 
     def answer_everybody(self) -> None:
         """Fails all waiting calls and refuses new ones, because this node is stopping."""
@@ -550,7 +566,8 @@ class RaftNode(pysyncobj.SyncObj):
 def member_infos(membership: Membership) -> tuple[MemberInfo, ...]:
     """The members of a membership as `EngineStatus` lists them."""
     return tuple(
-        MemberInfo(m.node_id, m.raft_address, m.grpc_address, m.voter) for m in membership.members
+        MemberInfo(m.node_id, m.raft_address, m.grpc_address, m.voter, m.is_replica)
+        for m in membership.members
     )
 
 
@@ -635,7 +652,7 @@ class NodeCalls(ABC):
             initial,
             raft.membership,
             raft.is_new,
-            raft.is_voter,
+            raft.is_voter or raft.is_replica,
             dict(transport.refusals),
             raft.settings.identity.waits(),
         )
@@ -655,12 +672,28 @@ class NodeCalls(ABC):
 
     def add_member(self, member: MemberInfo, timeout: float, done: MembersDone) -> None:
         """See `RaftControls.add_member`."""
-        order = Add(member.node_id, member.raft_address, member.grpc_address)
+        kind = AddReplica if member.replica else Add
+        order = kind(member.node_id, member.raft_address, member.grpc_address)
         self._request(order, timeout, lambda answer: done(_members(answer)))
 
-    def remove_member(self, node_id: str, timeout: float, done: MembersDone) -> None:
+    def promote_member(
+        self, node_id: str, timeout: float, done: MembersDone, if_members: Sequence[MemberInfo] = ()
+    ) -> None:
+        """See `RaftControls.promote_member`."""
+        order = Promote(node_id, _roles(if_members))
+        self._request(order, timeout, lambda answer: done(_members(answer)))
+
+    def remove_member(
+        self,
+        node_id: str,
+        timeout: float,
+        done: MembersDone,
+        if_members: Sequence[MemberInfo] = (),
+        if_silent_ms: int = 0,
+    ) -> None:
         """See `RaftControls.remove_member`."""
-        self._request(Remove(node_id), timeout, lambda answer: done(_members(answer)))
+        order = Remove(node_id, _roles(if_members), if_silent_ms)
+        self._request(order, timeout, lambda answer: done(_members(answer)))
 
     def _request(self, order: AdminRequest, timeout: float, done: AdminDone) -> None:
         if self._stops():
@@ -671,6 +704,10 @@ class NodeCalls(ABC):
 
 def _fail(error: DiskDamaged | DiskFailed) -> None:
     raise error
+
+
+def _roles(members: Sequence[MemberInfo]) -> Roles:
+    return tuple(sorted((member.node_id, member.voter, member.replica) for member in members))
 
 
 def _members(answer: AdminAnswer) -> tuple[MemberInfo, ...] | NamestoreError:

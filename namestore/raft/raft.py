@@ -41,6 +41,7 @@ from namestore.raft.messages import (
     AppendEntries,
     AppendResult,
     Hello,
+    MembersRequest,
     Message,
     RaftMessage,
     Removed,
@@ -247,7 +248,9 @@ class Raft:
             self._reset_election_deadline()
             self._insists = self._asks_again = early
             # A removed node also asks for votes: the answer tells it of its removal.
-            if (self.is_voter or self.belongs) and self._may_begin_cluster():
+            if self.is_replica:
+                self._look_for_leader()
+            elif (self.is_voter or self.belongs) and self._may_begin_cluster():
                 self._start_pre_vote()
         self._end_farewells(now)
 
@@ -260,12 +263,19 @@ class Raft:
             return Role.LEADER
         if self.is_candidate:
             return Role.CANDIDATE
+        if self.is_replica:
+            return Role.REPLICA
         return Role.FOLLOWER if self.node_id in self.membership.voters else Role.LEARNER
 
     @property
     def is_voter(self) -> bool:
         """Whether this data directory is a voter in the newest membership of the log."""
         return self.membership.is_voter(self.node_id, self.settings.identity.incarnation)
+
+    @property
+    def is_replica(self) -> bool:
+        """Whether this data directory is a read replica in the newest membership of the log."""
+        return self.node_id not in self.membership.voters and self._means_us(self.membership)
 
     @property
     def is_new(self) -> bool:
@@ -370,6 +380,15 @@ class Raft:
             not identity.waits()
             and bootstrap.all_new(self.node_id, identity.initial, self.connections.greetings_of)
         )
+
+    def _look_for_leader(self) -> None:
+        """A replica's election timeout. It asks for no votes, which would disturb the candidates.
+
+        The answers name the members, or report its removal.
+        """
+        self.become_follower(self.term, None)
+        for peer in self.peers:
+            self.send(peer, MembersRequest())
 
     def _start_pre_vote(self) -> None:
         """Asks whether this node could win, so that an isolated node deposes no healthy leader."""
@@ -607,6 +626,11 @@ class Raft:
         if progress is None or progress.phase is Phase.SNAPSHOT:
             return math.inf
         return self.log.last_index - progress.match
+
+    def silent_ms(self, peer: str, now: float) -> int | None:
+        """For how long a peer has not answered this leader. None if this node does not lead."""
+        progress = self.progress.get(peer)
+        return None if progress is None else max(0, int((now - progress.answered_at) * 1000))
 
     def cluster_time_ms(self) -> int | None:
         """The cluster time for a new entry; None if too few voters have reported their time."""
@@ -1006,7 +1030,7 @@ class Raft:
         self.departing[node_id] = now + _FAREWELL_S
 
     def report_removal(self, peer: str) -> None:
-        """Tells a node that asks for votes that it was removed, if so. It missed its farewell.
+        """Tells a node without a leader that it was removed, if so. It missed its farewell.
 
         Followers do this too, because the node may not know the leader or its present address.
         """

@@ -150,9 +150,12 @@ class Settings:
 
 
 def initial_membership(config: ClusterConfig) -> Membership:
-    """The nodes of a configuration file as voters; in force until the log has a membership."""
+    """The nodes of a configuration file; in force until the log has a membership.
+
+    Its voters are the founders of the cluster.
+    """
     ordered = sorted(config.nodes, key=lambda node: node.id)
-    return Membership(tuple(Member(node.id, node.raft, node.grpc) for node in ordered))
+    return Membership(tuple(Member(n.id, n.raft, n.grpc, voter=not n.replica) for n in ordered))
 
 
 def timing(config: ClusterConfig) -> Timing:

@@ -187,6 +187,10 @@ class SnapshotSender:
         self._complained: dict[str, float] = {}
         # Likewise, the followers that hang while they verify files.
         self._hanging: dict[str, float] = {}
+        # The replicas and new members that want the snapshot, in the order of their turns, and
+        # those that may not fetch it now.
+        self._queue: list[str] = []
+        self._waiting: list[str] = []
 
     def advance(self, now: float) -> None:
         """Creates a checkpoint when a follower needs one, and releases it when it is idle."""
@@ -212,11 +216,23 @@ class SnapshotSender:
             self.withdraw()
         else:
             interval = self._settings.timing.election_min
-            for peer in wanting:
+            for peer in self._take_turns(offer, wanting):
                 is_due = now - offer.told_at.get(peer, -math.inf) >= interval
                 if is_due and peer not in offer.refused_by:
                     offer.told_at[peer] = now
                     raft.send(peer, self._message(offer))
+
+    def _take_turns(self, offer: _Offer, wanting: list[str]) -> list[str]:
+        """The followers that may fetch now: the voters, or else one other follower at a time.
+
+        Many new replicas would otherwise use up the leader's bandwidth.
+        """
+        done = offer.refused_by | offer.verifying_since.keys()
+        fetching = [peer for peer in wanting if peer not in done]
+        others = [peer for peer in fetching if peer not in self._raft.membership.voters]
+        self._queue = [peer for peer in dict.fromkeys(self._queue + others) if peer in others]
+        self._waiting = self._queue[1:] if others == fetching else self._queue
+        return [peer for peer in wanting if peer not in self._waiting]
 
     def leadership_changed(self) -> None:
         """Forgets the faults that this node has seen in its followers."""
@@ -281,7 +297,7 @@ class SnapshotSender:
         if offer is None or files is None or message.snapshot_id != offer.snapshot_id:
             return
         file, offset = message.file, message.offset
-        if file >= len(files) or offset >= files[file].size:
+        if file >= len(files) or offset >= files[file].size or peer in self._waiting:
             return
         offer.used_at = offer.told_at[peer] = self._clock()
         offer.verifying_since.pop(peer, None)

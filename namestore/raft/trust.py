@@ -82,7 +82,7 @@ class Trust:
             self._ask_at = now + raft.settings.timing.heartbeat
             for member in raft.peers:
                 raft.send(member, MembersRequest())
-        if isinstance(message, RequestVote):
+        if isinstance(message, RequestVote | MembersRequest):
             raft.report_removal(peer)
 
     def on_request(self, peer: str) -> None:

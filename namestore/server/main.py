@@ -73,6 +73,7 @@ _EXAMPLES = """\b
 Examples:
   namestore-server --dev
   namestore-server --config cluster.toml --node n1
+  namestore-server --config cluster.toml --node r1 --join
   namestore-server --config cluster.toml --node n2 --wipe-and-rejoin
   namestore-server --config cluster.toml --node n1 --restore s3://bucket/prefix
 """
@@ -105,6 +106,12 @@ class _Program(SafeCommand):
     "grpc_address",
     help=f"With --dev: the address. Port 0 is any free port. HTTP is served {HTTP_PORT_OFFSET} "
     f"ports higher. [default: {DEV_GRPC_ADDRESS}]",
+)
+@click.option(
+    "--join",
+    is_flag=True,
+    help="Add this node to its cluster as a read replica, unless it is a voter. Also works after "
+    "the loss of its disk. Safe at every start.",
 )
 @click.option(
     "--wipe-and-rejoin",
@@ -151,6 +158,7 @@ def main(
     dev: bool,
     data_dir: Path | None,
     grpc_address: str | None,
+    join: bool,
     wipe_and_rejoin: bool,
     restore: str | None,
     until: str | None,
@@ -177,14 +185,17 @@ def main(
             config, node_id = _configured(config_file, node_id, data_dir or grpc_address)
         if until is not None and restore is None:
             raise click.UsageError("--until requires --restore")
-        if wipe_and_rejoin + recover_alone + (restore is not None) > 1:
+        if join + wipe_and_rejoin + recover_alone + (restore is not None) > 1:
             raise click.UsageError(
-                "--wipe-and-rejoin, --restore and --recover-alone cannot be used together"
+                "--join, --wipe-and-rejoin, --restore and --recover-alone cannot be used together"
             )
-        check_node(config, node_id)
+        if not check_node(config, node_id).replica and join:
+            raise click.UsageError(f"--join requires replica = true for {node_id} in [[nodes]]")
         if check_config:
             emit(_checked(config, node_id))
             return
+        if join:
+            _end(_join(config, node_id))
         if wipe_and_rejoin:
             _end(_rejoin(config, node_id, dev=dev, yes=yes))
         if recover_alone:
@@ -248,15 +259,25 @@ def _end(code: int) -> NoReturn:
     sys.exit(code)
 
 
+def _join(config: ClusterConfig, node_id: str) -> int:
+    from namestore.server.recovery.rejoin import join, other_endpoints
+
+    other_endpoints(config, node_id)  # fails before the node starts
+    return serve(config, node_id, side_task=lambda _: join(config, node_id, replica=True))
+
+
 def _rejoin(config: ClusterConfig, node_id: str, *, dev: bool, yes: bool) -> int:
     if dev:
         raise click.UsageError("--dev has no cluster to rejoin; remove its data directory instead")
+    from namestore.engine import Role
     from namestore.server.recovery.rejoin import join, leave_and_wipe
 
-    if not leave_and_wipe(config, node_id, partial(_confirm, yes=yes)):
+    role = leave_and_wipe(config, node_id, partial(_confirm, yes=yes))
+    if role is None:
         tell("nothing was done")
         return EXIT_FAILED
-    return serve(config, node_id, side_task=lambda _: join(config, node_id))
+    replica = role is Role.REPLICA
+    return serve(config, node_id, side_task=lambda _: join(config, node_id, replica=replica))
 
 
 def _recover(config: ClusterConfig, node_id: str, *, yes: bool) -> int:

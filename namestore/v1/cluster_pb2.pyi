@@ -33,6 +33,8 @@ class _RoleEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Role.ValueType],
     LEADER: _Role.ValueType  # 3
     LEARNER: _Role.ValueType  # 4
     """Receives the log, but does not vote yet."""
+    REPLICA: _Role.ValueType  # 5
+    """A read replica: serves every call, but does not vote."""
 
 class Role(_Role, metaclass=_RoleEnumTypeWrapper):
     """A node's role in the cluster."""
@@ -43,6 +45,8 @@ CANDIDATE: Role.ValueType  # 2
 LEADER: Role.ValueType  # 3
 LEARNER: Role.ValueType  # 4
 """Receives the log, but does not vote yet."""
+REPLICA: Role.ValueType  # 5
+"""A read replica: serves every call, but does not vote."""
 Global___Role: _TypeAlias = Role  # noqa: Y015
 
 @_typing.final
@@ -53,6 +57,8 @@ class Member(_message.Message):
     RAFT_ADDRESS_FIELD_NUMBER: _builtins.int
     GRPC_ADDRESS_FIELD_NUMBER: _builtins.int
     VOTER_FIELD_NUMBER: _builtins.int
+    REPLICA_FIELD_NUMBER: _builtins.int
+    REGION_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The node's permanent identity."""
     raft_address: _builtins.str
@@ -60,6 +66,10 @@ class Member(_message.Message):
     grpc_address: _builtins.str
     """host:port for callers."""
     voter: _builtins.bool
+    replica: _builtins.bool
+    """Whether it is a read replica. A member that is neither voter nor replica is still being added."""
+    region: _builtins.str
+    """From the configuration of the node that reports it. Empty: unknown. Ignored in requests."""
     def __init__(
         self,
         *,
@@ -67,10 +77,12 @@ class Member(_message.Message):
         raft_address: _builtins.str = ...,
         grpc_address: _builtins.str = ...,
         voter: _builtins.bool = ...,
+        replica: _builtins.bool = ...,
+        region: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["grpc_address", b"grpc_address", "node_id", b"node_id", "raft_address", b"raft_address", "voter", b"voter"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grpc_address", b"grpc_address", "node_id", b"node_id", "raft_address", b"raft_address", "region", b"region", "replica", b"replica", "voter", b"voter"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -84,6 +96,7 @@ class PeerStatus(_message.Message):
     CONNECTED_FIELD_NUMBER: _builtins.int
     LAG_ENTRIES_FIELD_NUMBER: _builtins.int
     MATCH_INDEX_FIELD_NUMBER: _builtins.int
+    SILENT_MS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     connected: _builtins.bool
     """Whether this node is connected to the peer."""
@@ -91,6 +104,10 @@ class PeerStatus(_message.Message):
     """Number of log entries that the peer lacks. Only the leader knows."""
     match_index: _builtins.int
     """Index of the peer's last log entry. Only the leader knows."""
+    silent_ms: _builtins.int
+    """Milliseconds since the peer last answered the leader, or since the leader's election. Only the
+    leader knows.
+    """
     def __init__(
         self,
         *,
@@ -98,19 +115,24 @@ class PeerStatus(_message.Message):
         connected: _builtins.bool = ...,
         lag_entries: _builtins.int | None = ...,
         match_index: _builtins.int | None = ...,
+        silent_ms: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_entries", b"_lag_entries", "_match_index", b"_match_index", "lag_entries", b"lag_entries", "match_index", b"match_index"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_entries", b"_lag_entries", "_match_index", b"_match_index", "_silent_ms", b"_silent_ms", "lag_entries", b"lag_entries", "match_index", b"match_index", "silent_ms", b"silent_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_entries", b"_lag_entries", "_match_index", b"_match_index", "connected", b"connected", "lag_entries", b"lag_entries", "match_index", b"match_index", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_entries", b"_lag_entries", "_match_index", b"_match_index", "_silent_ms", b"_silent_ms", "connected", b"connected", "lag_entries", b"lag_entries", "match_index", b"match_index", "node_id", b"node_id", "silent_ms", b"silent_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lag_entries: _TypeAlias = _typing.Literal["lag_entries"]  # noqa: Y015
     _WhichOneofArgType__lag_entries: _TypeAlias = _typing.Literal["_lag_entries", b"_lag_entries"]  # noqa: Y015
     _WhichOneofReturnType__match_index: _TypeAlias = _typing.Literal["match_index"]  # noqa: Y015
     _WhichOneofArgType__match_index: _TypeAlias = _typing.Literal["_match_index", b"_match_index"]  # noqa: Y015
+    _WhichOneofReturnType__silent_ms: _TypeAlias = _typing.Literal["silent_ms"]  # noqa: Y015
+    _WhichOneofArgType__silent_ms: _TypeAlias = _typing.Literal["_silent_ms", b"_silent_ms"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__lag_entries) -> _WhichOneofReturnType__lag_entries | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__match_index) -> _WhichOneofReturnType__match_index | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__silent_ms) -> _WhichOneofReturnType__silent_ms | None: ...
 
 Global___PeerStatus: _TypeAlias = PeerStatus  # noqa: Y015
 
@@ -160,6 +182,7 @@ class StatusResponse(_message.Message):
     CLAIM_COUNT_FIELD_NUMBER: _builtins.int
     OLDEST_CLAIM_AGE_FIELD_NUMBER: _builtins.int
     CLOSURE_FIELD_NUMBER: _builtins.int
+    BUSY_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_name: _builtins.str
     role: Global___Role.ValueType
@@ -198,6 +221,8 @@ class StatusResponse(_message.Message):
     """
     claim_count: _builtins.int
     """Number of claims that are not settled. Their names are pending."""
+    busy: _builtins.float
+    """The share of one processor core that the node's process used in the last seconds. Can exceed 1."""
     @_builtins.property
     def uptime(self) -> _duration_pb2.Duration: ...
     @_builtins.property
@@ -250,10 +275,11 @@ class StatusResponse(_message.Message):
         claim_count: _builtins.int = ...,
         oldest_claim_age: _duration_pb2.Duration | None = ...,
         closure: Global___Closure | None = ...,
+        busy: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["closure", b"closure", "last_heartbeat", b"last_heartbeat", "oldest_claim_age", b"oldest_claim_age", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "commit_index", b"commit_index", "error_rate", b"error_rate", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "members", b"members", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "peers", b"peers", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "role", b"role", "term", b"term", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "busy", b"busy", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "commit_index", b"commit_index", "error_rate", b"error_rate", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "members", b"members", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "peers", b"peers", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "role", b"role", "term", b"term", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -293,18 +319,34 @@ class AddMemberRequest(_message.Message):
 
     MEMBER_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REPLICA_FIELD_NUMBER: _builtins.int
+    PROMOTE_FIELD_NUMBER: _builtins.int
+    IF_MEMBERS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.bytes
+    replica: _builtins.bool
+    """Adds it as a read replica. For a replica that lost its disk, accepts the new disk."""
+    promote: _builtins.bool
+    """Makes a replica a voter. Only `member.node_id` is used."""
     @_builtins.property
-    def member(self) -> Global___Member: ...
+    def member(self) -> Global___Member:
+        """Its id and its addresses. A replica stays a replica, unless `promote` is set."""
+
+    @_builtins.property
+    def if_members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
+        """With `promote`: see RemoveMemberRequest."""
+
     def __init__(
         self,
         *,
         member: Global___Member | None = ...,
         request_id: _builtins.bytes = ...,
+        replica: _builtins.bool = ...,
+        promote: _builtins.bool = ...,
+        if_members: _abc.Iterable[Global___Member] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["member", b"member", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["if_members", b"if_members", "member", b"member", "promote", b"promote", "replica", b"replica", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -336,17 +378,31 @@ class RemoveMemberRequest(_message.Message):
 
     NODE_ID_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    IF_SILENT_FOR_FIELD_NUMBER: _builtins.int
+    IF_MEMBERS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     request_id: _builtins.bytes
+    @_builtins.property
+    def if_silent_for(self) -> _duration_pb2.Duration:
+        """The leader refuses with INVALID_REQUEST if the member has answered it within this time."""
+
+    @_builtins.property
+    def if_members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
+        """The leader refuses with INVALID_REQUEST unless these are all members, with the same `voter` and
+        `replica`. Empty: any members.
+        """
+
     def __init__(
         self,
         *,
         node_id: _builtins.str = ...,
         request_id: _builtins.bytes = ...,
+        if_silent_for: _duration_pb2.Duration | None = ...,
+        if_members: _abc.Iterable[Global___Member] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["if_silent_for", b"if_silent_for"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["if_members", b"if_members", "if_silent_for", b"if_silent_for", "node_id", b"node_id", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -77,7 +77,7 @@ class ClusterServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def AddMember(self, request, context):
-        """Adds a voting member once it has caught up. This can take minutes; set a deadline (60 s by
+        """Adds a voter or a read replica once it has caught up. This can take minutes; set a deadline (60 s by
         default). Only one change can be in progress, otherwise CHANGE_UNDER_WAY. To continue after a
         timeout or an unknown outcome, call it again. If the member has moved, call it with the new
         addresses.

@@ -34,7 +34,7 @@ class ClusterStub:
     Status: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.StatusRequest, _cluster_pb2.StatusResponse]
     """Returns one node's own view. Never waits for other nodes."""
     AddMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]
-    """Adds a voting member once it has caught up. This can take minutes; set a deadline (60 s by
+    """Adds a voter or a read replica once it has caught up. This can take minutes; set a deadline (60 s by
     default). Only one change can be in progress, otherwise CHANGE_UNDER_WAY. To continue after a
     timeout or an unknown outcome, call it again. If the member has moved, call it with the new
     addresses.
@@ -59,7 +59,7 @@ class ClusterAsyncStub(ClusterStub):
     Status: _aio.UnaryUnaryMultiCallable[_cluster_pb2.StatusRequest, _cluster_pb2.StatusResponse]  # type: ignore[assignment]
     """Returns one node's own view. Never waits for other nodes."""
     AddMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]  # type: ignore[assignment]
-    """Adds a voting member once it has caught up. This can take minutes; set a deadline (60 s by
+    """Adds a voter or a read replica once it has caught up. This can take minutes; set a deadline (60 s by
     default). Only one change can be in progress, otherwise CHANGE_UNDER_WAY. To continue after a
     timeout or an unknown outcome, call it again. If the member has moved, call it with the new
     addresses.
@@ -93,7 +93,7 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.AddMemberRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.AddMemberResponse, _abc.Awaitable[_cluster_pb2.AddMemberResponse]]:
-        """Adds a voting member once it has caught up. This can take minutes; set a deadline (60 s by
+        """Adds a voter or a read replica once it has caught up. This can take minutes; set a deadline (60 s by
         default). Only one change can be in progress, otherwise CHANGE_UNDER_WAY. To continue after a
         timeout or an unknown outcome, call it again. If the member has moved, call it with the new
         addresses.

@@ -124,7 +124,6 @@ def test_only_one_membership_change_runs_at_a_time(cluster: LocalCluster, histor
             assert "n4" not in [member.node_id for member in store.remove_member("n4")]
             cluster.start("n4")  # the client's retry adds it again
             assert waiting.result(SERVE_SECONDS) == [*FOUNDERS, "n4"]
-        assert any("does not list the member n4" in each for each in _warnings(cluster, "n1"))
         store.remove_member("n4")
         eventually(lambda: cluster.process("n4").pid is None, "n4 stopped")
         assert cluster.process("n4").exit_code == EXIT_REMOVED

@@ -201,7 +201,10 @@ class FakeReplica:
         self.calls.timeouts.append(timeout)
         self._change((*self.members, member), done)
 
-    def remove_member(self, node_id: str, timeout: float, done: MembersDone) -> None:
+    def promote_member(self, node_id: str, timeout: float, done: MembersDone, *_: object) -> None:
+        raise NotImplementedError
+
+    def remove_member(self, node_id: str, timeout: float, done: MembersDone, *_: object) -> None:
         self.calls.removed.append(node_id)
         self.calls.timeouts.append(timeout)
         self._change(tuple(m for m in self.members if m.node_id != node_id), done)

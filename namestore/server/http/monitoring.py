@@ -312,7 +312,7 @@ async def _checks(access: NodeAccess) -> dict[str, str]:
     checks = {
         "started": "",
         "takes calls": "the node is stopping" if access.node.is_draining else "",
-        "votes": "the node is not a voting member yet"
+        "votes": "the node is neither a voter nor a replica yet"
         if status.role == cluster_pb2.LEARNER
         else "",
         "majority": "" if status.has_quorum else "the node is not connected to a majority",

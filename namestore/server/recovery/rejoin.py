@@ -1,8 +1,9 @@
-"""`--wipe-and-rejoin`: replaces a node whose disk cannot be trusted by a new member.
+"""`--join` and `--wipe-and-rejoin`: a node adds itself to its cluster.
 
-First the cluster removes the old member, whose votes then no longer count. Next, the data directory
-is deleted. Then the node starts and adds itself to the cluster. After an interruption, run it again
-from the beginning. Invariant: nothing is deleted before the cluster has removed the member.
+To replace a disk that cannot be trusted, the cluster first removes the old voter, whose votes then
+no longer count. A replica has no vote, and stays a member. Next, the data directory is deleted.
+Then the node starts and adds itself. After an interruption, run it again from the beginning.
+Invariant: nothing is deleted before the cluster has removed the voter.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from namestore import NameStore
 from namestore.client.credentials import Credentials
 from namestore.client.values import EndpointStatus, NodeStatus
 from namestore.config import ClusterConfig
+from namestore.engine import Role
 from namestore.errors import ConfigError, NamestoreError, NoQuorum
 from namestore.logs import get_logger
 from namestore.storage.data_dir import check_wipeable, wipe
@@ -22,6 +24,8 @@ from namestore.storage.data_dir import check_wipeable, wipe
 _STATUS_SECONDS = 3.0
 _REMOVE_SECONDS = 60.0
 _ADD_SECONDS = 600.0
+# Only one change of the members runs at a time. A replica pauses often, so that others get a turn.
+_ADD_REPLICA_SECONDS = 8.0
 _RETRY_SECONDS = 2.0
 # An election takes about a second, and longer on a busy machine. A node that is replaced was often
 # killed just before, and may have been the leader.
@@ -41,7 +45,7 @@ def leave_and_wipe(
     *,
     clock: Callable[[], float] = time.monotonic,
     sleep: Callable[[float], None] = time.sleep,
-) -> bool:
+) -> Role | None:
     """Removes the node from the cluster, and deletes its data. Blocks. It must not be running.
 
     Args:
@@ -52,7 +56,8 @@ def leave_and_wipe(
         sleep: Waits for a number of seconds.
 
     Returns:
-        False if the operator declined, and nothing was done.
+        The role in which the node must join: `FOLLOWER` or `REPLICA`. It is the previous one, or
+        else that in the configuration. None if the operator declined, and nothing was done.
 
     Raises:
         ConfigError: The configuration names no other node, or its endpoints lead to another
@@ -64,26 +69,33 @@ def leave_and_wipe(
     node = config.node(node_id)
     content = check_wipeable(node.data_dir, config.name, node_id)
     with _open(config, node_id) as store:
-        _await_quorum(store, config, node_id, clock, sleep)
+        members = _await_quorum(store, config, node_id, clock, sleep).members
+        member = next((m for m in members if m.node_id == node_id), None)
+        is_voter = member is not None and member.voter
+        stays = member is not None and member.replica
+        as_replica = stays or (node.replica and not is_voter)
         if not confirm(
             f"{node_id} leaves cluster {config.name}, everything namestore keeps in "
             f"{node.data_dir} is removed ({content or 'it is empty'}), and {node_id} joins again "
-            "as a new member"
+            f"as a {'replica' if as_replica else 'voter'}"
         ):
-            return False
-        store.remove_member(node_id, timeout=_REMOVE_SECONDS)
-        _log.info("rejoin.removed", node=node_id)
+            return None
+        if not stays:
+            store.remove_member(node_id, timeout=_REMOVE_SECONDS)
+            _log.info("rejoin.removed", node=node_id)
     wipe(node.data_dir)
     _log.info("rejoin.wiped", node=node_id, data_dir=str(node.data_dir))
-    return True
+    return Role.REPLICA if as_replica else Role.FOLLOWER
 
 
-async def join(config: ClusterConfig, node_id: str) -> None:
-    """Adds the running node to its cluster. Retries until it succeeds or is cancelled."""
-    node = config.node(node_id)
+async def join(config: ClusterConfig, node_id: str, *, replica: bool = False) -> None:
+    """Adds the running node to its cluster. Retries until it succeeds or is cancelled.
+
+    With `replica`, it does nothing if the node has been promoted to a voter.
+    """
     while True:
         try:
-            await asyncio.to_thread(_add, config, node_id, node.raft, node.grpc)
+            await asyncio.to_thread(_add, config, node_id, replica)
         except NamestoreError as error:
             _log.warning("rejoin.not_added_yet", node=node_id, reason=error.message)
             await asyncio.sleep(_RETRY_SECONDS)
@@ -92,15 +104,19 @@ async def join(config: ClusterConfig, node_id: str) -> None:
             return
 
 
-def _add(config: ClusterConfig, node_id: str, raft: str, grpc: str) -> None:
+def _add(config: ClusterConfig, node_id: str, replica: bool) -> None:
+    node = config.node(node_id)
     with _open(config, node_id) as store:
-        store.add_member(node_id, raft, grpc, timeout=_ADD_SECONDS)
+        if replica and any(m.voter for m in store.members() if m.node_id == node_id):
+            return
+        timeout = _ADD_REPLICA_SECONDS if replica else _ADD_SECONDS
+        store.add_member(node_id, node.raft, node.grpc, replica=replica, timeout=timeout)
 
 
 def _open(config: ClusterConfig, node_id: str) -> NameStore:
     """Returns a client of the other nodes. With `[callers]`, it needs the right `operate`."""
     credentials = Credentials().arguments(tls=config.callers is not None)
-    return NameStore(_others(config, node_id), timeout=_STATUS_SECONDS, **credentials)
+    return NameStore(other_endpoints(config, node_id), timeout=_STATUS_SECONDS, **credentials)
 
 
 def _await_quorum(
@@ -109,8 +125,8 @@ def _await_quorum(
     node_id: str,
     clock: Callable[[], float],
     sleep: Callable[[float], None],
-) -> None:
-    """Waits until the other nodes have a majority without this one.
+) -> NodeStatus:
+    """Waits until the other nodes have a majority without this one. Returns the leader's status.
 
     Raises:
         ConfigError: Another cluster answers.
@@ -129,15 +145,16 @@ def _await_quorum(
             said = True
             sleep(_LOOK_EVERY_SECONDS)
         else:
-            return
+            return leader
 
 
-def _others(config: ClusterConfig, node_id: str) -> list[str]:
+def other_endpoints(config: ClusterConfig, node_id: str) -> list[str]:
+    """Returns the gRPC addresses of the other nodes. Raises `ConfigError` if there are none."""
     others = [node.grpc for node in config.nodes if node.id != node_id]
     if not others:
         raise ConfigError(
-            f"{node_id} is the only node in the configuration, so there is no cluster to rejoin; "
-            "move its data directory away, and start it with --restore"
+            f"{node_id} is the only node in the configuration, so there is no cluster to join; "
+            "list the members in [[nodes]], or move its data directory away and use --restore"
         )
     return others
 

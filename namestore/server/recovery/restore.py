@@ -222,7 +222,7 @@ async def begin(config: ClusterConfig, node_id: str, state: RebuiltState) -> Non
         StorageError: The node belongs to a cluster.
     """
     failures: list[Exception] = []
-    alone = replace(config, nodes=(config.node(node_id),))
+    alone = replace(config, nodes=(replace(config.node(node_id), replica=False),))
     engine = open_engine(alone, node_id, on_fatal=failures.append)
     await asyncio.to_thread(engine.start)
     try:

@@ -7,11 +7,11 @@ request is always safe: it joins a change that is done or in progress.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import TypeVar
 
-from namestore.config import split_address, unusable_node_id
+from namestore.config import REPLICAS_MAX, VOTERS_MAX, split_address, unusable_node_id
 from namestore.engine import Engine, MemberInfo, RaftControls
 from namestore.errors import ConfigError, InvalidRequest, OutcomeUnknown
 from namestore.rpc.requests import check_known
@@ -22,6 +22,8 @@ from namestore.v1 import cluster_pb2 as pb
 
 T = TypeVar("T")
 Members = tuple[MemberInfo, ...]
+
+_SILENCE_S_MAX = 1_000_000_000
 
 
 class MembershipChanges:
@@ -46,13 +48,26 @@ class MembershipChanges:
     async def add_member(
         self, request: pb.AddMemberRequest, timeout: float
     ) -> pb.AddMemberResponse:
-        """Adds a voting member. Returns once it has a vote."""
+        """Adds a voter or a replica, or promotes a replica. Returns once it has that role."""
         with self._unmeasured("AddMember"):
             check_known(request)
-            member = self._checked_member(request.member)
+            check_known(request.member)
+            node_id = _checked_id(request.member.node_id, "member.node_id")
+            if request.promote and request.replica:
+                raise InvalidRequest("set either replica or promote, not both", field="promote")
+            if request.if_members and not request.promote:
+                raise InvalidRequest("if_members requires promote", field="if_members")
+            expected = _checked_members(request.if_members)
+            if not request.promote:
+                self._check_addresses(request.member)
             controls = self._controls()
             reply: PendingFuture[Members] = self._reply(timeout, "Status shows the members")
-            controls.add_member(member, engine_timeout(timeout), reply.post)
+            if request.promote:
+                controls.promote_member(node_id, engine_timeout(timeout), reply.post, expected)
+            else:
+                addresses = request.member.raft_address, request.member.grpc_address
+                member = MemberInfo(node_id, *addresses, not request.replica, request.replica)
+                controls.add_member(member, engine_timeout(timeout), reply.post)
             return pb.AddMemberResponse(members=map(member_message, await reply.future))
 
     async def remove_member(
@@ -62,9 +77,18 @@ class MembershipChanges:
         with self._unmeasured("RemoveMember"):
             check_known(request)
             node_id = _checked_id(request.node_id, "node_id")
+            expected = _checked_members(request.if_members)
+            silence = request.if_silent_for
+            if min(silence.seconds, silence.nanos) < 0 or silence.seconds > _SILENCE_S_MAX:
+                raise InvalidRequest(
+                    f"if_silent_for must be 0 to {_SILENCE_S_MAX:,} seconds", field="if_silent_for"
+                )
+            silent_ms = silence.seconds * 1000 + silence.nanos // 1_000_000
             controls = self._controls()
             reply: PendingFuture[Members] = self._reply(timeout, "Status shows the members")
-            controls.remove_member(node_id, engine_timeout(timeout), reply.post)
+            controls.remove_member(
+                node_id, engine_timeout(timeout), reply.post, expected, silent_ms
+            )
             return pb.RemoveMemberResponse(members=map(member_message, await reply.future))
 
     async def transfer_leadership(
@@ -101,9 +125,8 @@ class MembershipChanges:
 
         return PendingFuture(self._callbacks, timeout, late)
 
-    def _checked_member(self, member: pb.Member) -> MemberInfo:
-        check_known(member)
-        node_id = _checked_id(member.node_id, "member.node_id")
+    def _check_addresses(self, member: pb.Member) -> None:
+        node_id = member.node_id
         addresses = {"raft_address": member.raft_address, "grpc_address": member.grpc_address}
         for field, address in addresses.items():
             _check_address(address, f"member.{field}")
@@ -119,7 +142,17 @@ class MembershipChanges:
             raise InvalidRequest(
                 "raft_address and grpc_address must differ", field="member.raft_address"
             )
-        return MemberInfo(node_id, member.raft_address, member.grpc_address, voter=True)
+
+
+def _checked_members(members: Sequence[pb.Member]) -> Members:
+    if len(members) > VOTERS_MAX + REPLICAS_MAX + 1:
+        raise InvalidRequest(
+            "if_members lists more members than a cluster can have", field="if_members"
+        )
+    return tuple(
+        MemberInfo(_checked_id(each.node_id, "if_members"), "", "", each.voter, each.replica)
+        for each in members
+    )
 
 
 def _checked_id(node_id: str, field: str) -> str:

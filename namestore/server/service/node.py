@@ -347,6 +347,7 @@ class Node:
         return self._health(self._engine.status())
 
     def _health(self, status: EngineStatus) -> tuple[bool, tuple[str, ...]]:
+        self._report.processor.sample()
         serving = not self.is_draining and status.serving
         warnings = *self._certificate_warnings(), *self.disk.warnings, *self.backup_status.warnings
         delayed = delay_warnings(self._node_id, self.reads.barriers.delay_s)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
@@ -20,10 +21,12 @@ _ROLES = {
     Role.CANDIDATE: pb.CANDIDATE,
     Role.LEADER: pb.LEADER,
     Role.LEARNER: pb.LEARNER,
+    Role.REPLICA: pb.REPLICA,
 }
 
 _CLOCK_OFFSET_MS_MAX = 2000
 _REPLICATION_DELAY_S_MAX = 2.0
+_SAMPLE_EVERY_S = 2.0
 
 _OPEN_RAFT_PORT = (
     "callers need rights, but any process that can connect to the raft port can act as a node and "
@@ -53,6 +56,31 @@ class BackupStatus:
     warnings: tuple[str, ...] = ()
 
 
+class ProcessorUse:
+    """Measures the share of one core that this process uses.
+
+    Args:
+        clock: Returns monotonic seconds.
+        used: Returns the processor time of the process in seconds.
+    """
+
+    def __init__(
+        self, clock: Callable[[], float], used: Callable[[], float] = time.process_time
+    ) -> None:
+        self._clock, self._used = clock, used
+        self._older = self._newer = clock(), used()
+
+    def sample(self) -> None:
+        """Call it often, so that `busy` covers only the last 2 to 4 seconds."""
+        if self._clock() - self._newer[0] >= _SAMPLE_EVERY_S:
+            self._older, self._newer = self._newer, (self._clock(), self._used())
+
+    def busy(self) -> float:
+        """Returns the share. It can exceed 1, because a node has several threads."""
+        began, used = self._older
+        return (self._used() - used) / max(self._clock() - began, _SAMPLE_EVERY_S)
+
+
 # -- the report -----------------------------------------------------------------------------------
 
 
@@ -74,7 +102,8 @@ class StatusReport:
         wall_clock: Callable[[], float],
     ) -> None:
         self._cluster_name = config.name
-        self._region = config.node(node_id).region
+        self._regions = {node.id: node.region for node in config.nodes}
+        self._founders = [node.id for node in config.nodes if not node.replica]
         self._grpc_addresses = {node.id: node.grpc for node in config.nodes}
         self._raft_addresses = {node.id: node.raft for node in config.nodes}
         # A single node with port 0, as with --dev, does not open the port.
@@ -83,6 +112,7 @@ class StatusReport:
         self._clock = clock
         self._wall_clock = wall_clock
         self._started = clock()
+        self.processor = ProcessorUse(clock)
 
     def response(
         self, status: EngineStatus, figures: CallFigures, warnings: Iterable[str]
@@ -104,12 +134,13 @@ class StatusReport:
             claim_count=status.meta.claim_count,
             response_time_ms_mean=figures.response_time_ms_mean,
             error_rate=figures.error_rate,
-            region=self._region,
+            region=self._regions[status.node_id],
+            busy=self.processor.busy(),
             uptime=_duration(self._clock() - self._started),
             peers=[_peer(peer) for peer in status.peers],
             has_quorum=status.has_quorum,
             version=__version__,
-            members=[member_message(member) for member in status.members],
+            members=[member_message(m, self._regions.get(m.node_id, "")) for m in status.members],
             warnings=warnings,
         )
         if status.meta.claim_count:
@@ -130,17 +161,11 @@ class StatusReport:
         address is worth a warning only if this node cannot reach the member there.
         """
         members = {member.node_id: member for member in status.members}
-        unnamed = [
-            f"the configuration of {status.node_id} does not list the member {member.node_id}; "
-            f'add it to [[nodes]]: raft = "{member.raft_address}", grpc = "{member.grpc_address}"'
-            for node_id, member in members.items()
-            if node_id not in self._grpc_addresses
-        ]
         outside = [
             f"the configuration of {status.node_id} lists {node_id}, which is not a member; "
             "remove it from [[nodes]], or add the member: namestore-cli members add"
-            for node_id in self._grpc_addresses
-            if node_id not in members and node_id != status.node_id
+            for node_id in self._founders
+            if node_id not in (*members, status.node_id) and node_id not in status.removed
         ]
         unreached = [
             f"{status.node_id} cannot reach {node_id} at its configured address "
@@ -172,7 +197,6 @@ class StatusReport:
             *status.warnings,
             *slow,
             *clocks,
-            *unnamed,
             *outside,
             *unreached,
             *self._unprotected,
@@ -212,13 +236,15 @@ def delay_warnings(node_id: str, delay_s: float) -> list[str]:
     return [warning]
 
 
-def member_message(member: MemberInfo) -> pb.Member:
+def member_message(member: MemberInfo, region: str = "") -> pb.Member:
     """Converts a member to its message."""
     return pb.Member(
         node_id=member.node_id,
         raft_address=member.raft_address,
         grpc_address=member.grpc_address,
         voter=member.voter,
+        replica=member.replica,
+        region=region,
     )
 
 
@@ -228,6 +254,7 @@ def _peer(peer: PeerInfo) -> pb.PeerStatus:
         connected=peer.connected,
         lag_entries=peer.lag_entries,
         match_index=peer.match_index,
+        silent_ms=peer.silent_ms,
     )
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, PeerState
 from namestore.config import ClusterConfig, NodeConfig
+from namestore.engine import Role
 from namestore.errors import ConfigError, NoQuorum, OutcomeUnknown
 from namestore.server.recovery import rejoin
 from tests.support.observed_store import status_of
@@ -56,7 +57,7 @@ def leads(*connected: str) -> EndpointStatus:
 CANDIDATE = status_of("n1", NodeRole.CANDIDATE, has_quorum=False)
 
 
-Leave = Callable[..., bool]
+Leave = Callable[..., Role | None]
 
 
 @pytest.fixture
@@ -64,7 +65,9 @@ def leave(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Leave:
     """Makes n2 leave the cluster of the other nodes."""
     nodes = tuple(NodeConfig(node, f"{node}:1", f"{node}:2", tmp_path / node) for node in NODES)
 
-    def leave_and_wipe(others: Others, cluster: str = "test", *, confirmed: bool = True) -> bool:
+    def leave_and_wipe(
+        others: Others, cluster: str = "test", *, confirmed: bool = True
+    ) -> Role | None:
         monkeypatch.setattr(rejoin, "NameStore", others)
         config = ClusterConfig(cluster, nodes)
         return rejoin.leave_and_wipe(
@@ -111,3 +114,10 @@ def test_data_stays_unless_the_member_is_removed(
     others.error = OutcomeUnknown("the leader changed meanwhile")
     with pytest.raises(OutcomeUnknown):
         leave(others)
+
+
+def test_a_replica_stays_a_member_and_does_not_come_back_as_a_voter(leave: Leave) -> None:
+    members = MemberState("n1", "", "", voter=True), MemberState("n2", "", "", False, replica=True)
+    others = Others(status_of("n1", NodeRole.LEADER, members=members, peers=()))
+    assert leave(others) is Role.REPLICA
+    assert others.removed == []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -16,7 +17,7 @@ from namestore.errors import NoLeader
 from namestore.server.access.tls import CertificateWarnings
 from namestore.server.process import WarningLog
 from namestore.server.service.call_metrics import WINDOW_SECONDS, CallFigures, CallMetrics
-from namestore.server.service.status import StatusReport
+from namestore.server.service.status import ProcessorUse, StatusReport
 from tests.support.replica import FakeReplica
 from tests.unit.server.conftest import Clock
 
@@ -44,14 +45,25 @@ def warnings_of(replica: FakeReplica) -> tuple[str, ...]:
 
 
 def test_differences_between_file_and_members_cause_warnings(replica: FakeReplica) -> None:
-    """A member is missing from the file, and a node in the file is no member."""
+    """A founder in the file is no member. Files need not list later members, or drop old ones."""
     replica.members = (member("n1"), member("n2"), member("n4"))
     replica.warnings = ("said by the replica",)
-    own, unnamed, outside = warnings_of(replica)
+    own, outside = warnings_of(replica)
     assert own == "said by the replica"
-    assert "does not list the member n4" in unnamed
-    assert 'raft = "r:7204"' in unnamed
     assert "lists n3, which is not a member" in outside
+    status = replace(replica.status(), removed=("n3",))
+    config = ClusterConfig("c", (node("n1"), node("n3"), replace(node("n5"), replica=True)))
+    assert StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(status) == (own,)
+
+
+def test_busy_is_the_recent_share_of_a_core(clock: Clock) -> None:
+    used = 0.0
+    processor = ProcessorUse(clock, lambda: used)
+    for share in [1.0] * 60 + [0.25] * 5:
+        clock.now += 1
+        used += share
+        processor.sample()
+    assert processor.busy() == 0.25
 
 
 def test_a_warning_names_both_addresses_of_an_unreachable_member(replica: FakeReplica) -> None:
