@@ -65,8 +65,9 @@ test: lint ## lint and all tests; some start real clusters on loopback
 simulate: env ## Run simulated clusters under faults; SEEDS= FIRST_SEED= JOBS=
 	$(PYTHON) -m tests.simulation run --seeds $(SEEDS) --first $(FIRST_SEED) --jobs $(JOBS)
 
-torture: env ## Run a real cluster under faults; MINUTES= SEED= NODES=3|5
-	$(PYTHON) -m tests.torture --minutes $(MINUTES) --nodes $(NODES) $(if $(SEED),--seed $(SEED))
+torture: env ## Run a real cluster under faults; MINUTES= SEED= NODES=3|5 or DATABASE=postgres|cockroach
+	$(PYTHON) -m $(if $(DATABASE),tests.torture.database $(DATABASE),tests.torture --nodes $(NODES)) \
+		--minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
 
 bench: env $(VENV)/.installed-bench ## Compare with etcd and PostgreSQL; ARGS=--help lists options
 	$(PYTHON) -m benchmarks $(ARGS)

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
         CheckResult,
         Closure,
         ConflictKind,
+        DatabaseStatus,
         Ending,
         EndpointStatus,
         Granted,
@@ -78,6 +79,7 @@ __all__ = [
     "Closure",
     "MemberState",
     "PeerState",
+    "DatabaseStatus",
     # Others
     "errors",
     "__version__",

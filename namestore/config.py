@@ -32,6 +32,9 @@ DEV_GRPC_ADDRESS = "127.0.0.1:7101"
 HTTP_PORT_OFFSET = 200
 VOTERS_MAX = 9
 REPLICAS_MAX = 12
+DATABASE_URL_VARIABLE = "NAMESTORE_DATABASE_URL"
+# The `data_dir` of a node on a database. Nothing can be stored there.
+NO_DATA_DIR = Path(os.devnull)
 
 HOUR_MS = 60 * 60 * 1000
 DAY_MS = 24 * HOUR_MS
@@ -43,8 +46,8 @@ class NodeConfig:
 
     Attributes:
         grpc: host:port for clients.
-        raft: host:port for the other nodes.
-        data_dir: Data directory; absolute.
+        raft: host:port for the other nodes. Empty with a database.
+        data_dir: Data directory; absolute. `NO_DATA_DIR` with a database.
         region: Free text, shown in the status.
         http: host:port for HTTP. Empty: the node serves no HTTP.
         replica: The node is not a founder of the cluster, and can join it as a read replica.
@@ -271,6 +274,31 @@ class BackupConfig:
 
 
 @dataclass(frozen=True, slots=True)
+class DatabaseConfig:
+    """The database that stores the registry, instead of Raft.
+
+    Attributes:
+        url_file: The file with its URL. None: the URL is in `DATABASE_URL_VARIABLE`.
+        schema: The schema for the tables.
+        connections_max: Connections of each node.
+        failover: "stop" closes the registry when a standby was promoted. "lossless" declares that
+            such a standby has every commit.
+        url: The URL itself, with `--dev`.
+    """
+
+    url_file: Path | None = None
+    schema: str = "namestore"
+    connections_max: int = 8
+    failover: str = "stop"
+    url: str = field(default="", repr=False)
+
+    @property
+    def is_lossless(self) -> bool:
+        """Whether a standby that is promoted has every commit."""
+        return self.failover == "lossless"
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterConfig:
     """A whole cluster.toml.
 
@@ -280,6 +308,7 @@ class ClusterConfig:
         tls: TLS between nodes. None: plaintext.
         callers: None: plaintext, and every caller may do everything.
         backup: None: no continuous backup.
+        database: None: the nodes store the registry themselves, with Raft.
         allow_insecure_network: Allows plaintext on addresses other than loopback.
         allowed_origins: Origins whose pages may call the HTTP API (CORS); "*" allows all.
         file: The file that was read. None: the configuration is not from a file.
@@ -293,6 +322,7 @@ class ClusterConfig:
     tls: TlsConfig | None = None
     callers: CallersConfig | None = None
     backup: BackupConfig | None = None
+    database: DatabaseConfig | None = None
     allow_insecure_network: bool = False
     allowed_origins: tuple[str, ...] = ()
     file: Path | None = field(default=None, compare=False)
@@ -343,6 +373,13 @@ _HISTORY_RANGES = {
     "hours_min": (0, 24 * 36_500),
 }
 
+_ONLY_WITH_RAFT = {
+    "raft": "because the database replicates the registry",
+    "tls": "because the nodes do not connect to each other",
+    "backup": "because continuous backups are the task of the database",
+}
+
+_SCHEMA = re.compile(r"[a-z0-9_]{1,63}")
 _NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _ADDRESS = re.compile(
     r"(?:\[(?P<six>[0-9A-Fa-f:.]+)\]|(?P<host>[A-Za-z0-9._-]+)):(?P<port>[0-9]{1,5})"
@@ -381,7 +418,8 @@ def load(path: Path | str) -> ClusterConfig:
     name = cluster.text("name", remedy='write name = "..." under [cluster]')
     allow_insecure_network = cluster.boolean("allow_insecure_network", False)
     cluster.finish()
-    nodes = _nodes(top)
+    database = _database(top)
+    nodes = _nodes(top, has_database=database is not None)
     limits = top.table("limits")
     config = ClusterConfig(
         name=name,
@@ -394,6 +432,7 @@ def load(path: Path | str) -> ClusterConfig:
         tls=_tls(top.table("tls")),
         callers=_callers(top.table("callers"), path.absolute()),
         backup=_backup(top.table("backup")),
+        database=database,
         allow_insecure_network=allow_insecure_network,
         allowed_origins=_allowed_origins(top.table("http")),
         file=path.absolute(),
@@ -443,6 +482,12 @@ def dev_config(data_dir: Path | str, grpc: str = DEV_GRPC_ADDRESS, http: str = "
     return ClusterConfig(name="dev", nodes=(node,))
 
 
+def on_database(config: ClusterConfig, database: DatabaseConfig) -> ClusterConfig:
+    """Returns the configuration with a database instead of Raft."""
+    nodes = tuple(replace(node, raft="", data_dir=NO_DATA_DIR) for node in config.nodes)
+    return replace(config, nodes=nodes, database=database)
+
+
 def check_node(config: ClusterConfig, node_id: str) -> NodeConfig:
     """Checks that this machine can run the node as configured, and returns the node.
 
@@ -465,7 +510,7 @@ def check_node(config: ClusterConfig, node_id: str) -> NodeConfig:
         exposed["grpc"] = node.grpc, "callers"
         if node.http:
             exposed["http"] = node.http, "callers"
-    if config.tls is None and len(config.nodes) > 1:
+    if config.tls is None and node.raft and len(config.nodes) > 1:
         exposed["raft"] = node.raft, "tls"
     for key, (address, section) in exposed.items():
         if not config.allow_insecure_network and not is_loopback(split_address(address)[0]):
@@ -547,34 +592,66 @@ def _parse(path: Path) -> dict[str, Any]:
         ) from None
 
 
-def _nodes(top: Table) -> tuple[NodeConfig, ...]:
+def _database(top: Table) -> DatabaseConfig | None:
+    table = top.table("database")
+    if table is None:
+        return None
+    for section, reason in _ONLY_WITH_RAFT.items():
+        if top.has(section):
+            top.refuse(f"[{section}]", f"cannot be used with [database], {reason}; remove it")
+    default = DatabaseConfig()
+    remedy = "write the path of a file that contains the URL of the database"
+    database = DatabaseConfig(
+        url_file=table.file("url_file", remedy) if table.has("url_file") else None,
+        schema=table.text("schema", default.schema),
+        connections_max=table.integer("connections_max", default.connections_max, 4, 64),
+        failover=table.text("failover", default.failover),
+    )
+    if "://" in table.text("url_file", ""):
+        table.refuse("url_file", remedy)
+    if not _SCHEMA.fullmatch(database.schema):
+        table.refuse("schema", "must be 1 to 63 lower-case letters, digits or underscores")
+    if database.failover not in ("stop", "lossless"):
+        table.refuse("failover", 'write "stop", or "lossless" if replication is synchronous')
+    table.finish()
+    return database
+
+
+def _nodes(top: Table, *, has_database: bool) -> tuple[NodeConfig, ...]:
     remedy = "write one section [[nodes]] for each node"
     tables = top.tables("nodes", remedy)
     limit = f"a cluster can have at most {VOTERS_MAX} voters and {REPLICAS_MAX} replicas"
-    if len(tables) > VOTERS_MAX + REPLICAS_MAX:
+    if len(tables) > VOTERS_MAX + REPLICAS_MAX and not has_database:
         top.refuse("nodes", f"lists {len(tables)} nodes; {limit}")
     nodes: list[NodeConfig] = []
     for table in tables:
-        node = _node(table)
+        node = _node(table, has_database=has_database)
         for other in nodes:
             _check_apart(table, node, other)
         nodes.append(node)
-    if (voters := sum(not node.replica for node in nodes)) > VOTERS_MAX:
+    if (voters := sum(not node.replica for node in nodes)) > VOTERS_MAX and not has_database:
         top.refuse("nodes", f"lists {voters} nodes without replica = true; {limit}")
     return tuple(nodes)
 
 
-def _node(table: Table) -> NodeConfig:
+def _node(table: Table, *, has_database: bool) -> NodeConfig:
     node_id = table.text("id", remedy='give the node a name, such as id = "n1"')
     if unusable := unusable_node_id(node_id):
         table.refuse("id", unusable)
+    raft, data_dir = "", NO_DATA_DIR
+    if has_database:
+        for key in filter(table.has, ("raft", "data_dir", "replica")):
+            table.refuse(key, "a node on a [database] has no such setting; remove it")
+    else:
+        raft = table.address("raft", 'write the address for other nodes, such as "127.0.0.1:7201"')
+        data_dir = table.path(
+            "data_dir", 'write the path of its data directory, such as "./.namestore/n1"'
+        )
     node = NodeConfig(
         id=node_id,
         grpc=table.address("grpc", 'write the address for clients, such as "127.0.0.1:7101"'),
-        raft=table.address("raft", 'write the address for other nodes, such as "127.0.0.1:7201"'),
-        data_dir=table.path(
-            "data_dir", 'write the path of its data directory, such as "./.namestore/n1"'
-        ),
+        raft=raft,
+        data_dir=data_dir,
         region=table.text("region", ""),
         http=table.address("http", 'write the address for HTTP, such as "127.0.0.1:7301"')
         if table.has("http")
@@ -596,7 +673,7 @@ def _check_apart(table: Table, node: NodeConfig, other: NodeConfig) -> None:
         for theirs_key, theirs in other.addresses.items():
             if _same_address(mine, theirs):
                 table.refuse(key, f"is also {theirs_key} of node {other.id}; use another port")
-    if _host(node.raft) == _host(other.raft) and node.data_dir == other.data_dir:
+    if node.raft and _host(node.raft) == _host(other.raft) and node.data_dir == other.data_dir:
         table.refuse("data_dir", f"is also used by node {other.id}; each node needs its own")
 
 
@@ -1069,4 +1146,5 @@ def _shown(value: object) -> str:
     if isinstance(value, list):
         return "[…]"
     shown = f'"{value}"' if isinstance(value, str) else str(value)
+    shown = re.sub("://.*@", "://…@", shown)  # a URL may contain a password
     return shown if len(shown) <= 80 else shown[:77] + "…"

@@ -1,7 +1,9 @@
 """The interface between the server and the engine that orders and stores changes.
 
-Every engine implements `Engine`. The Raft engine (`namestore.raft`) also implements `RaftControls`.
-All calls are thread-safe and never block. Results arrive through callbacks on the engine's thread.
+Every engine implements `Engine`. The Raft engine (`namestore.raft`) also implements `RaftControls`,
+and the database engine (`namestore.database`) also implements `RemoteState`. All calls are
+thread-safe, and never block unless they say so. Results arrive through callbacks on a thread of the
+engine.
 """
 
 from __future__ import annotations
@@ -11,11 +13,13 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import NamedTuple, Protocol, runtime_checkable
+from typing import NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from namestore.core.values import Decision, StateMeta
 from namestore.errors import NamestoreError
 from namestore.storage.interfaces import StateView
+
+T = TypeVar("T")
 
 
 class Role(Enum):
@@ -80,6 +84,29 @@ class PeerInfo:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DatabaseInfo:
+    """The database that stores the state, as this node sees it.
+
+    Attributes:
+        schema: The schema with the tables.
+        product: The name and version of the database. Empty until the engine has started.
+        address: host:port/database. Likewise.
+        round_trip_ms: The duration of the last read of the metadata.
+        connections: The number of open connections.
+        conflicts: The number of batches that started again because of another node.
+        commits: The durations of all commits since the start. The object continues to count.
+    """
+
+    schema: str
+    product: str = ""
+    address: str = ""
+    round_trip_ms: float = 0.0
+    connections: int = 0
+    conflicts: int = 0
+    commits: Durations = field(default_factory=Durations)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class EngineStatus:
     """One node's view of itself and of the cluster.
 
@@ -98,8 +125,10 @@ class EngineStatus:
             housekeeping, or does not know the time yet.
         meta: The metadata of this node's state.
         warnings: Reasons why this node or another one does not take part, for operators.
+        database: None with Raft.
         has_quorum: Whether this node is connected to a majority of the voters, including itself.
-            For a replica, a connection to the leader is enough.
+            For a replica, a connection to the leader is enough. With a database: whether this node
+            can use it.
         removed: The ids of former members.
         heartbeat_age_ms: The time since the last message from the leader; 0 on the leader; None if
             there was none.
@@ -116,6 +145,7 @@ class EngineStatus:
     log_time_ms: int | None
     meta: StateMeta
     warnings: tuple[str, ...] = ()
+    database: DatabaseInfo | None = None
 
     role: Role = Role.LEADER
     term: int = 0
@@ -185,8 +215,8 @@ class Engine(Protocol):
             commands: 1 to 1000 commands from `encode_command`.
             timeout: The longest time until `done` is called, in seconds.
             done: Receives one `Decision` per command, in order, or an error. After
-                `OutcomeUnknown` the commands may have been applied. After `NoQuorum`, `NoLeader`,
-                `Overloaded`, `ShuttingDown` and `InvalidRequest` (too large) none was.
+                `OutcomeUnknown` the commands may have been applied. After `Unavailable` and
+                `InvalidRequest` (too large) none was.
             steps: A list that receives the steps until the decision, complete when `done` is
                 called. None if the call is not traced.
         """
@@ -196,7 +226,7 @@ class Engine(Protocol):
         """Calls `done(None)` once `view()` includes every write acknowledged before this call.
 
         It writes nothing, and many barriers share one round (with Raft: thesis, section 6.4). On
-        failure `done` receives `NoQuorum`, `NoLeader`, `Overloaded` or `ShuttingDown`.
+        failure `done` receives an `Unavailable`.
         """
         ...
 
@@ -222,6 +252,33 @@ class Engine(Protocol):
 
     def stop(self, timeout: float) -> None:
         """Answers all callers, flushes and closes the stores, within about `timeout` seconds."""
+        ...
+
+
+@runtime_checkable
+class RemoteState(Protocol):
+    """The reads of an engine whose state is on another machine.
+
+    Opening and closing a view of such an engine does not block, but every use of the view does, and
+    may raise `NoDatabase`. So the server never reads one on the event loop.
+    """
+
+    def read(self, read: Callable[[StateView], T]) -> T:
+        """Runs a short read in few round trips, usually one. Blocks.
+
+        It sees every write acknowledged before this call, without a barrier. It runs several times,
+        also on guessed values, so it must be deterministic and have no side effects.
+
+        Raises:
+            NoDatabase: The state cannot be read now.
+        """
+        ...
+
+    def read_from_memory(self, read: Callable[[StateView], T]) -> T | None:
+        """Runs a read on the policies that this node read last, which may be outdated.
+
+        Returns None if it needs anything else.
+        """
         ...
 
 

@@ -24,6 +24,7 @@ The first level says whether the request was applied:
     │   ├── NoQuorum
     │   ├── NoLeader
     │   ├── ClusterClosed       restored, and not opened by an operator yet
+    │   ├── NoDatabase          the node cannot use its database
     │   ├── Overloaded          wait first
     │   ├── ShuttingDown        retry at another node
     │   └── Unreachable         (client) no endpoint could be reached
@@ -206,6 +207,17 @@ class ClusterClosed(Unavailable):
     """The cluster was restored, and refuses writes until an operator opens it: retry later."""
 
     REASON = "CLUSTER_CLOSED"
+
+
+class NoDatabase(Unavailable):
+    """The node keeps the registry in a database, and cannot use it now."""
+
+    REASON = "NO_DATABASE"
+
+    @classmethod
+    def now(cls) -> NoDatabase:
+        """Returns the error for callers. The status of the node has the details."""
+        return cls("this node cannot use its database now; retry")
 
 
 class Overloaded(Unavailable):

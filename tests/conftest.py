@@ -18,7 +18,9 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support.certificates import Authority
+from tests.support.databases import Cockroach, pgbouncer
 from tests.support.drawn import DRAWN
+from tests.support.postgres import Postgres
 from tests.support.skips import pytest_make_collect_report, pytest_runtest_makereport  # noqa: F401
 
 gc.set_threshold(20_000, 20, 100)  # as in a node: Python's default searches far more often
@@ -41,6 +43,66 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "repeatable"))
 # starts would inherit that: here it is heard again, and the tests of it mean what they say.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--engine",
+        choices=("postgres", "pgbouncer", "cockroach"),
+        help="run only the tests with the fixture `engine`, and on this one",
+    )
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Runs the tests with the fixture `engine` on Raft and on PostgreSQL.
+
+    Those that only need a client, which they call `store` or `names`, also run embedded.
+    """
+    if "engine" not in metafunc.fixturenames:
+        return
+    engines = ["raft", pytest.param("postgres", marks=pytest.mark.slow)]
+    if {"store", "names"} & {*metafunc.fixturenames} and "node" not in metafunc.fixturenames:
+        engines.append("embedded")
+    only = metafunc.config.getoption("--engine")
+    metafunc.parametrize("engine", [only] if only else engines, indirect=True, scope="module")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
+    if config.getoption("--engine"):
+        items[:] = [item for item in items if "engine" in item.fixturenames]
+
+
+@pytest.fixture(scope="module")
+def engine(request: pytest.FixtureRequest) -> str | None:
+    """The URL of a database. Empty: Raft. None: an embedded registry."""
+    if request.param in ("raft", "embedded"):
+        return "" if request.param == "raft" else None
+    url: str = request.getfixturevalue(f"_{request.param}_url")
+    return url
+
+
+@pytest.fixture(scope="session")
+def postgres() -> Iterator[Postgres]:
+    """A server that all tests share. Tests that harm a server start their own."""
+    with Postgres() as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def _postgres_url(postgres: Postgres) -> str:
+    return postgres.url()
+
+
+@pytest.fixture(scope="session")
+def _pgbouncer_url(postgres: Postgres) -> Iterator[str]:
+    with pgbouncer(postgres) as url:
+        yield url
+
+
+@pytest.fixture(scope="session")
+def _cockroach_url() -> Iterator[str]:
+    with Cockroach() as cluster:
+        yield cluster.url()
 
 
 @pytest.fixture(autouse=True)

@@ -28,7 +28,7 @@ from namestore.cli.output import (
     time_text,
 )
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, NodeStatus
-from namestore.errors import Unavailable, Unreachable
+from namestore.errors import InvalidRequest, Unavailable, Unreachable
 from namestore.terminal import Progress, emit, table, tell
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ _VOTERS_MIN: Final = 3
 def status_command(session: Session) -> int:
     """Show the state of every node.
 
-    The exit code is 0 if at least one node reaches a majority, otherwise 3.
+    The exit code is 0 if at least one node reaches a majority or its database, otherwise 3.
     """
     with session.store(timeout=STATUS_SECONDS) as store:
         answers = store.status()
@@ -82,13 +82,16 @@ def status_command(session: Session) -> int:
         if newest is not None and newest.oldest_claim_age is not None:
             age = timedelta(seconds=int(newest.oldest_claim_age.total_seconds()))
             emit(f"open claims: {newest.claim_count:,}; the oldest name has been pending for {age}")
-        emit(_readiness(answers))
+        emit(_databases(answers) or _readiness(answers))
         print_warnings(answers)
         for answer in answers:
             if isinstance(answer.error, Unreachable):
                 tell(shown(answer.error.message, chars_max=1000))
     if any(node.has_quorum for node in _nodes(answers)):
         return DONE
+    if _databases(answers):
+        tell("no endpoint can use its database; the warnings say why")
+        return UNAVAILABLE
     tell("no endpoint reaches a majority of the cluster")
     if _nodes(answers):
         hint = "start the nodes that are not running, or repair the network between them"
@@ -105,6 +108,24 @@ def _nodes(answers: Sequence[EndpointStatus]) -> list[NodeStatus]:
 
 def _voters(node: NodeStatus) -> int:
     return sum(member.voter for member in node.members)
+
+
+def _databases(answers: Sequence[EndpointStatus]) -> str:
+    """Returns a line for each database that the nodes use. Empty with Raft."""
+    lines = {
+        shown(f"database: {each.product} at {each.address}, schema {each.schema}", chars_max=1000)
+        for node in _nodes(answers)
+        if (each := node.database)
+    }
+    return "\n".join(sorted(lines))
+
+
+def _require_raft(answers: Sequence[EndpointStatus]) -> None:
+    if _databases(answers):
+        raise InvalidRequest(
+            "this registry does not run on Raft, so it has no members; on a database, just start "
+            "or stop nodes"
+        )
 
 
 def _readiness(answers: Sequence[EndpointStatus]) -> str:
@@ -149,8 +170,8 @@ def _lag(node: NodeStatus, answers: Sequence[EndpointStatus]) -> int:
 
 def _health(node: NodeStatus) -> str:
     if not node.has_quorum:
-        return "no quorum"
-    if not node.leader_id:
+        return "no quorum" if node.database is None else "no database"
+    if not node.leader_id and node.database is None:
         return "no leader"
     if not node.serving:
         return "not serving"
@@ -196,6 +217,7 @@ def _as_json(answer: EndpointStatus, answers: Sequence[EndpointStatus]) -> dict[
         "watchers": node.watchers,
         "busy": node.busy,
         "closure": node.closure,
+        **({} if node.database is None else {"database": fields_of(node.database)}),
     }
 
 
@@ -220,6 +242,7 @@ def list_members(session: Session) -> int:
     """List the members, with their addresses and how far behind they are."""
     with session.store(timeout=STATUS_SECONDS) as store:
         answers = store.status()
+    _require_raft(answers)
     node = leader_view(answers) or max(_nodes(answers), key=_how_far, default=None)
     if node is None:
         raise Unreachable("no node returned the list of members")
@@ -426,6 +449,7 @@ def _ready(
     deadline, progress = monotonic() + wait_seconds, Progress()
     while True:
         answers = store.status()
+        _require_raft(answers)
         problem, leader = why_not_ready(answers), leader_view(answers)
         for node in _nodes(answers):
             stopped = restarted.get(node.node_id)

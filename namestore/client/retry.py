@@ -16,6 +16,7 @@ from namestore.client.connection import Failure, NoAnswer, Silence
 from namestore.errors import (
     ChangeUnderWay,
     NamestoreError,
+    NoDatabase,
     NoLeader,
     NoQuorum,
     NotImplementedYet,
@@ -187,7 +188,7 @@ def blames_endpoint(failure: Failure) -> bool:
     """True if other calls should avoid the endpoint for a while."""
     if isinstance(failure, NoAnswer):
         return failure.silence is not Silence.UNSENT
-    return isinstance(failure, (ShuttingDown, NoLeader, NoQuorum, OutcomeUnknown))
+    return isinstance(failure, (ShuttingDown, NoLeader, NoQuorum, NoDatabase, OutcomeUnknown))
 
 
 def _identity_of(request: object) -> dict[str, str]:

@@ -676,6 +676,25 @@ class Closure:
 
 
 @value
+class DatabaseStatus:
+    """The database that stores the registry, as one node sees it.
+
+    Attributes:
+        product: Its name and version, such as "PostgreSQL 15.4".
+        address: host:port/database.
+        schema: The schema with the tables.
+        round_trip_ms: The duration of the node's last read of the newest revision.
+        connections: The number of the node's open connections.
+    """
+
+    product: str
+    address: str
+    schema: str
+    round_trip_ms: float
+    connections: int
+
+
+@value
 class NodeStatus:
     """One node's view of itself and of the cluster.
 
@@ -695,6 +714,8 @@ class NodeStatus:
             growing while the node is cut off.
         oldest_claim_age: For how long the oldest pending name has waited. None: there is none.
         busy: The share of one processor core that it used in the last seconds. It can exceed 1.
+        database: None with Raft. With a database, there are no members, `has_quorum` says whether
+            the node can use it, and the leader is the node to which clients prefer to write.
     """
 
     node_id: str
@@ -725,6 +746,7 @@ class NodeStatus:
     replication_delay_ms: float = 0.0
     oldest_claim_age: timedelta | None = None
     busy: float = 0.0
+    database: DatabaseStatus | None = None
 
 
 @value
@@ -777,9 +799,16 @@ def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
         busy=message.busy,
         serving=not message.not_serving,
         closure=closure if message.HasField("closure") else None,
+        database=_database_from(message.database) if message.HasField("database") else None,
         claim_count=message.claim_count,
         replication_delay_ms=message.replication_delay_ms,
         oldest_claim_age=message.oldest_claim_age.ToTimedelta() if message.claim_count else None,
+    )
+
+
+def _database_from(message: cluster_pb2.DatabaseStatus) -> DatabaseStatus:
+    return DatabaseStatus(
+        message.product, message.address, message.schema, message.round_trip_ms, message.connections
     )
 
 

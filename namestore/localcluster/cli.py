@@ -111,6 +111,13 @@ def cli() -> None:
     help="In a new cluster: use TLS and require tokens. Creates the certificates and tokens.",
 )
 @click.option(
+    "--database",
+    metavar="URL",
+    default="",
+    help="In a new cluster: store the registry in a new schema of this PostgreSQL or CockroachDB "
+    "database, instead of with Raft.",
+)
+@click.option(
     "--timeout",
     type=click.FloatRange(min=0, min_open=True),
     default=60.0,
@@ -118,14 +125,21 @@ def cli() -> None:
     help="Maximum time to wait until all nodes are ready, in seconds.",
 )
 def up(
-    directory: Path, nodes: int | None, base_port: int | None, tls: bool, timeout: float
+    directory: Path,
+    nodes: int | None,
+    base_port: int | None,
+    tls: bool,
+    database: str,
+    timeout: float,
 ) -> None:
     """Starts all stopped nodes, and waits until all members serve.
 
     An existing cluster.toml and existing certificates are kept. If a node fails to start, the nodes
     that this command started are stopped again.
     """
-    cluster = LocalCluster.create(directory, nodes=nodes, base_port=base_port, tls=tls)
+    cluster = LocalCluster.create(
+        directory, nodes=nodes, base_port=base_port, tls=tls, database=database
+    )
     with cluster.locked():
         running = cluster.running()
         started = cluster.bring_up(timeout)
@@ -285,6 +299,8 @@ def down(directory: Path, wipe: bool) -> None:
         emit(f"killed after {_DOWN_SECONDS:g} s: {', '.join(killed)}")
     if wipe:
         emit(f"removed the cluster in {directory}")
+    if wipe and cluster.config.database is not None:
+        emit(f"its names remain in the database, in the schema {cluster.config.database.schema}")
     if left:
         emit(f"other files left in {directory}: {', '.join(left)}")
 

@@ -24,6 +24,7 @@ from namestore.client.values import NodeRole, NodeStatus
 from namestore.config import load, unusable_node_id
 from namestore.errors import ConfigError, NamestoreError
 from namestore.localcluster.files import (
+    DATABASE_URL,
     TLS,
     Settings,
     choose_addresses,
@@ -109,6 +110,7 @@ class LocalCluster:
         *,
         nodes: int | None = None,
         regions: Sequence[str] = (),
+        database: str = "",
         base_port: int | None = None,
         tls: bool = False,
         settings: Settings | None = None,
@@ -120,6 +122,8 @@ class LocalCluster:
             path: The directory.
             nodes: Number of nodes. None: unchanged, or 3 in a new cluster.
             regions: The region of each node of a new cluster, instead of `nodes`. See `Regions`.
+            database: The URL of a database, in which a new cluster gets a schema of its own.
+                Empty: unchanged, or Raft in a new cluster.
             base_port: gRPC port of n1. 0: free ports. None: unchanged, or 7101 in a new cluster.
             tls: Use TLS, and require tokens; see `credentials`. False: unchanged, or no TLS in a
                 new cluster.
@@ -132,13 +136,15 @@ class LocalCluster:
             PortTaken: Another program listens on a port of a new cluster.
         """
         if not (path / CONFIG).exists():
-            _create_files(path, len(regions) or nodes, regions, base_port, tls, settings)
+            _create_files(path, len(regions) or nodes, regions, base_port, tls, settings, database)
         cluster = cls(path, command=command)
         port = int(cluster.config.nodes[0].grpc.rpartition(":")[2])
+        url = path / DATABASE_URL
         for option, wanted, found in (
             ("--nodes", nodes, len(cluster.node_ids)),
             ("--base-port", base_port, port),
             ("--tls", tls, cluster.credentials is not None),
+            ("--database", database, url.read_text() if url.exists() else ""),
         ):
             if wanted and wanted != found:
                 raise ConfigError(
@@ -194,7 +200,7 @@ class LocalCluster:
         for name in (*self.node_ids, TLS):
             shutil.rmtree(self.path / name, ignore_errors=True)
         own = [f"{node}.{suffix}" for node in self.node_ids for suffix in ("log", "pid", "toml")]
-        for name in (*own, CONFIG, GATEWAY_FILE, _MARKER):
+        for name in (*own, CONFIG, DATABASE_URL, GATEWAY_FILE, _MARKER):
             (self.path / name).unlink(missing_ok=True)
         left = sorted(entry.name for entry in self.path.iterdir())
         if not left:
@@ -329,7 +335,7 @@ class LocalCluster:
         """
         for node_id in node_ids or self.node_ids:
             if (self.path / TLS).exists():
-                secure_node(self.path, self.config.name, node_id)
+                secure_node(self.path, self.config, node_id)
             moved = command_in(self.path, self.config.node(node_id).region)
             self.process(node_id).start(moved and (*moved, "server"))
 
@@ -543,6 +549,7 @@ def _create_files(
     base_port: int | None,
     tls: bool,
     settings: Settings | None,
+    database: str,
 ) -> None:
     """Creates the directory of a new cluster, unless the cluster could not start there."""
     names = {entry.name for entry in path.iterdir()} if path.exists() else set()
@@ -559,10 +566,18 @@ def _create_files(
     for node_id, each in addresses.items():
         _refuse_taken(node_id, each)
     # A random name distinguishes this cluster from others that use the same ports.
-    config = render_config(f"local-{secrets.token_hex(3)}", addresses, settings, regions)
+    name = f"local-{secrets.token_hex(3)}"
+    if database:
+        settings = dict(settings or {})
+        own = {"url_file": DATABASE_URL, "schema": f"namestore_{name.replace('-', '_')}"}
+        settings["database"] = {**own, **settings.get("database", {})}
+    config = render_config(name, addresses, settings, regions)
     with interrupts_held():
         path.mkdir(parents=True, exist_ok=True)
         (path / _MARKER).touch()
+        if database:
+            (path / DATABASE_URL).touch(mode=0o600)
+            (path / DATABASE_URL).write_text(database)
         if tls:
             make_authority(path / TLS)
             config += create_tokens(path)

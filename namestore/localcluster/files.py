@@ -15,15 +15,16 @@ from itertools import islice
 from pathlib import Path
 
 from namestore.certificates import AUTHORITY_FILE, issue_certificate
-from namestore.config import HTTP_PORT_OFFSET, TlsConfig
+from namestore.config import HTTP_PORT_OFFSET, ClusterConfig, TlsConfig
 from namestore.localcluster.process import CONFIG, HOST, free_ports
 
 TLS = "tls"
+DATABASE_URL = "database.url"
 _ADDRESS_KEYS = ("grpc", "raft", "http")
 _RAFT_PORT_OFFSET = 100
 
 # Tables to add to cluster.toml: {"limits": {"request_timeout_ms": 2000}}.
-Settings = Mapping[str, Mapping[str, int]]
+Settings = Mapping[str, Mapping[str, int | str]]
 
 # The tokens of callers and their rights.
 _TOKENS = {"operator": ["*"], "sign-up": ["register:user:", "change:user:", "check:user:"]}
@@ -60,10 +61,13 @@ def render_config(
         f'name = "{name}"',
     ]
     placed = zip(addresses.items(), regions or ["local"] * len(addresses), strict=True)
+    has_raft = "database" not in (settings or {})
     for (node_id, known), region in placed:
-        lines += _node_lines(node_id, known, region)
+        own = _node_lines(node_id, known, region)
+        lines += [line for line in own if has_raft or not line.startswith(("raft ", "data_dir "))]
     for table, values in (settings or {}).items():
-        lines += ["", f"[{table}]", *(f"{key} = {value}" for key, value in values.items())]
+        lines += ["", f"[{table}]"]
+        lines += [f"{key} = {json.dumps(value)}" for key, value in values.items()]
     return "\n".join([*lines, ""])
 
 
@@ -107,11 +111,13 @@ def tls_files(directory: Path, node_id: str) -> TlsConfig:
     return TlsConfig(place / f"{node_id}.pem", place / f"{node_id}.key", place / AUTHORITY_FILE)
 
 
-def secure_node(directory: Path, cluster_name: str, node_id: str) -> None:
+def secure_node(directory: Path, config: ClusterConfig, node_id: str) -> None:
     """Issues the node's certificate if it is missing, and writes the node's own configuration."""
     files = tls_files(directory, node_id)
     if not files.certificate.exists():
-        issue_certificate(directory / TLS, cluster_name, node_id, [HOST])
+        issue_certificate(directory / TLS, config.name, node_id, [HOST])
+    if config.database is not None:  # such nodes do not connect to each other
+        return
     (directory / f"{node_id}.toml").write_text(
         f"# `namestore-local-cluster` writes this file at each start. Edit {CONFIG} instead.\n"
         f"{(directory / CONFIG).read_text()}\n[tls]\n"

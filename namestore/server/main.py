@@ -5,7 +5,7 @@
 | 0       | stopped by SIGTERM or SIGINT                                               |
 | 1       | an unexpected error, or draining took longer than `drain_timeout_ms`;      |
 |         | or `--wipe-and-rejoin` or `--recover-alone` could not begin;               |
-|         | or standard output was lost                                                |
+|         | or the database cannot be reached, or standard output was lost             |
 | 2       | invalid usage or configuration, or the port is in use                      |
 | 3       | the data directory cannot be used as it is; the message names the remedy   |
 | 4       | the node was removed from its cluster; its data remains                    |
@@ -35,9 +35,11 @@ from namestore.config import (
     DEV_GRPC_ADDRESS,
     HTTP_PORT_OFFSET,
     ClusterConfig,
+    DatabaseConfig,
     check_node,
     dev_config,
     load,
+    on_database,
     split_address,
 )
 from namestore.errors import (
@@ -45,6 +47,7 @@ from namestore.errors import (
     DirectoryInUse,
     DiskFailed,
     NamestoreError,
+    NoDatabase,
     StorageError,
     Unavailable,
 )
@@ -53,9 +56,11 @@ from namestore.terminal import SafeCommand, emit, hush, tell
 
 # Other modules are imported where they are used, so that --help is fast.
 if TYPE_CHECKING:
-    from namestore.server.process import SideTask
+    from namestore.server.process import OpenEngine, SideTask
 
 _DEV_DATA_DIR = Path(".namestore/dev")
+# Not the default schema, because --dev gives every caller all rights.
+_DEV_SCHEMA = "namestore_dev"
 # The Raft thread and the event loop share the interpreter lock. With Python's default of 5 ms, a
 # durable write would wait ten times longer for the lock than for the disk.
 _SWITCH_INTERVAL_S = 0.0005
@@ -72,6 +77,7 @@ _GRPC_VERBOSITY = "ERROR"
 _EXAMPLES = """\b
 Examples:
   namestore-server --dev
+  namestore-server --dev --database postgresql://localhost/postgres
   namestore-server --config cluster.toml --node n1
   namestore-server --config cluster.toml --node r1 --join
   namestore-server --config cluster.toml --node n2 --wipe-and-rejoin
@@ -100,6 +106,13 @@ class _Program(SafeCommand):
     "--data-dir",
     type=click.Path(path_type=Path),
     help=f"With --dev: the data directory. [default: {_DEV_DATA_DIR}]",
+)
+@click.option(
+    "--database",
+    "database_url",
+    metavar="URL",
+    help="With --dev: store the registry in this PostgreSQL or CockroachDB database, in the "
+    f"schema {_DEV_SCHEMA}.",
 )
 @click.option(
     "--grpc",
@@ -145,7 +158,7 @@ class _Program(SafeCommand):
 @click.option(
     "--check-config",
     is_flag=True,
-    help="Check the configuration, try the store for backups, and exit.",
+    help="Check the configuration, try the database or the store for backups, and exit.",
 )
 @click.option("--log-level", type=click.Choice(logs.LOG_LEVELS), default="info", show_default=True)
 @click.option(
@@ -157,6 +170,7 @@ def main(
     node_id: str | None,
     dev: bool,
     data_dir: Path | None,
+    database_url: str | None,
     grpc_address: str | None,
     join: bool,
     wipe_and_rejoin: bool,
@@ -179,15 +193,20 @@ def main(
     logs.write_in_background()
     try:
         if dev:
-            config = _dev(config_file, node_id, data_dir, grpc_address)
+            config = _dev(config_file, node_id, data_dir, database_url, grpc_address)
             node_id = config.nodes[0].id
         else:
-            config, node_id = _configured(config_file, node_id, data_dir or grpc_address)
+            dev_only = data_dir or database_url or grpc_address
+            config, node_id = _configured(config_file, node_id, dev_only)
         if until is not None and restore is None:
             raise click.UsageError("--until requires --restore")
         if join + wipe_and_rejoin + recover_alone + (restore is not None) > 1:
             raise click.UsageError(
                 "--join, --wipe-and-rejoin, --restore and --recover-alone cannot be used together"
+            )
+        if config.database is not None and (join or wipe_and_rejoin or recover_alone):
+            raise click.UsageError(
+                "a node on a database is no member and has no data; just start it"
             )
         if not check_node(config, node_id).replica and join:
             raise click.UsageError(f"--join requires replica = true for {node_id} in [[nodes]]")
@@ -217,7 +236,8 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
     """Checks whether the node can start, without changing its data. Returns a confirmation.
 
     Raises:
-        ConfigError: A certificate, an address or the location of backups cannot be used.
+        ConfigError: A certificate, an address, the database or the location of backups cannot be
+            used.
         StorageError: The data directory cannot be used.
     """
     from namestore.backup.objects import ObjectStore
@@ -233,9 +253,17 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
         store = ObjectStore.open(config.backup.to, create=True)
         if warning := asyncio.run(store.check()):
             tell(f"warning: {warning}")
+    database = ""
     try:
-        check_usable(node.data_dir, config.name, node_id)
-        check_restored(node.data_dir)
+        if config.database is None:
+            check_usable(node.data_dir, config.name, node_id)
+            check_restored(node.data_dir)
+        else:
+            from namestore.database.engine import check_database
+
+            database = f", on {check_database(config)}"
+    except NoDatabase as error:
+        raise ConfigError(f"{error.message}; check the URL, and that the database runs") from None
     except DirectoryInUse as error:
         pid = error.metadata["pid"]
         return f"node {node_id} of cluster {config.name} is running, as process {pid}"
@@ -245,7 +273,7 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
                 claim(address, claims)
             except OSError as error:
                 raise not_served(address, key) from error
-    return f"node {node_id} of cluster {config.name} can start as configured"
+    return f"node {node_id} of cluster {config.name} can start as configured{database}"
 
 
 def _end(code: int) -> NoReturn:
@@ -322,18 +350,26 @@ def serve(
     Raises:
         ConfigError: The node cannot serve at its address.
         StorageError: The data directory cannot be used as it is.
-        Unavailable: No name server answers.
+        Unavailable: No name server answers, or the database does not.
     """
     gc.set_threshold(*_GC_THRESHOLDS)  # before the imports, which it makes faster
     import uvloop
 
-    from namestore.raft.node import open_engine
     from namestore.server.access import memory
     from namestore.server.process import ServerProcess
-    from namestore.server.recovery.restore import BackupCheck
-    from namestore.storage.data_dir import check_restored
+    from namestore.server.recovery.restore import BackupCheck, refuse_partial_restore
 
-    check_restored(config.node(node_id).data_dir)
+    opening: OpenEngine
+    if config.database is None:
+        from namestore.raft.node import open_engine
+        from namestore.storage.data_dir import check_restored
+
+        check_restored(config.node(node_id).data_dir)
+        opening = partial(open_engine, waits=BackupCheck(config.backup))
+    else:
+        from namestore.database.engine import DatabaseEngine
+
+        opening, side_task = DatabaseEngine, refuse_partial_restore
     # Once a node serves, SIGHUP makes it reload. Until then, the signal must not end it.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     memory.use_few_arenas()
@@ -341,7 +377,6 @@ def serve(
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     gc.freeze()
     try:
-        opening = partial(open_engine, waits=BackupCheck(config.backup))
         process = ServerProcess(config, node_id, opening, side_task=side_task)
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             return runner.run(process.run())
@@ -365,7 +400,11 @@ def _allow_open_files() -> None:
 
 
 def _dev(
-    config_file: Path | None, node_id: str | None, data_dir: Path | None, grpc_address: str | None
+    config_file: Path | None,
+    node_id: str | None,
+    data_dir: Path | None,
+    database_url: str | None,
+    grpc_address: str | None,
 ) -> ClusterConfig:
     if config_file or node_id:
         raise click.UsageError("--dev runs a single node: leave out --config and --node")
@@ -373,14 +412,19 @@ def _dev(
     _, port = split_address(grpc_address)
     http_port = port + HTTP_PORT_OFFSET if port else 0
     http_address = f"{grpc_address.rpartition(':')[0]}:{http_port}"
-    return dev_config(data_dir or _DEV_DATA_DIR, grpc_address, http_address)
+    config = dev_config(data_dir or _DEV_DATA_DIR, grpc_address, http_address)
+    if database_url is None:
+        return config
+    if data_dir or not database_url:
+        raise click.UsageError("give either --data-dir DIRECTORY or --database URL")
+    return on_database(config, DatabaseConfig(url=database_url, schema=_DEV_SCHEMA))
 
 
 def _configured(
     config_file: Path | None, node_id: str | None, dev_only: Path | str | None
 ) -> tuple[ClusterConfig, str]:
     if dev_only:
-        raise click.UsageError("--data-dir and --grpc require --dev")
+        raise click.UsageError("--data-dir, --database and --grpc require --dev")
     if config_file is None:
         raise click.UsageError(
             "missing option: give --config FILE and --node ID, or --dev; see --help"

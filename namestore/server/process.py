@@ -201,13 +201,16 @@ class ServerProcess:
         return (*self._limits.warnings(), *rights)
 
     def _log_start(self, own: NodeConfig) -> None:
+        database = self._config.database
         _log.info(
             "server.started",
             node=self._node_id,
             cluster=self._config.name,
             grpc=own.grpc,
             **({"http": own.http} if own.http else {}),
-            data_dir=str(own.data_dir),
+            **(
+                {"data_dir": str(own.data_dir)} if database is None else {"schema": database.schema}
+            ),
             try_this=f"namestore-cli --endpoints {own.grpc} register user:alice --owner me",
         )
 

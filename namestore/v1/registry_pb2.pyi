@@ -62,6 +62,8 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     """UNAVAILABLE. Not applied: this node has no connection to a majority. Retry at any node."""
     ERROR_REASON_NO_LEADER: _ErrorReason.ValueType  # 7
     """UNAVAILABLE. Not applied: the cluster had no leader within the timeout. Retry."""
+    ERROR_REASON_NO_DATABASE: _ErrorReason.ValueType  # 25
+    """UNAVAILABLE. Not applied: this node cannot use the database that stores the registry. Retry."""
     ERROR_REASON_OVERLOADED: _ErrorReason.ValueType  # 8
     """RESOURCE_EXHAUSTED. Not applied: wait, then retry."""
     ERROR_REASON_OUTCOME_UNKNOWN: _ErrorReason.ValueType  # 9
@@ -117,6 +119,8 @@ ERROR_REASON_NO_QUORUM: ErrorReason.ValueType  # 6
 """UNAVAILABLE. Not applied: this node has no connection to a majority. Retry at any node."""
 ERROR_REASON_NO_LEADER: ErrorReason.ValueType  # 7
 """UNAVAILABLE. Not applied: the cluster had no leader within the timeout. Retry."""
+ERROR_REASON_NO_DATABASE: ErrorReason.ValueType  # 25
+"""UNAVAILABLE. Not applied: this node cannot use the database that stores the registry. Retry."""
 ERROR_REASON_OVERLOADED: ErrorReason.ValueType  # 8
 """RESOURCE_EXHAUSTED. Not applied: wait, then retry."""
 ERROR_REASON_OUTCOME_UNKNOWN: ErrorReason.ValueType  # 9

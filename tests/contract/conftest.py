@@ -21,15 +21,17 @@ async def running(tmp_path: Path) -> AsyncIterator[RunningNode]:
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[ServedNode]:
-    with served_node(tmp_path) as served:
+def node(tmp_path: Path, engine: str) -> Iterator[ServedNode]:
+    with served_node(tmp_path, engine=engine) as served:
         yield served
 
 
-@pytest.fixture(params=("grpc", "embedded"))
-def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NameStore]:
+@pytest.fixture
+def store(
+    request: pytest.FixtureRequest, tmp_path: Path, engine: str | None
+) -> Iterator[NameStore]:
     """A node's client, and a registry within this process."""
-    if request.param == "grpc":
+    if engine is not None:
         node: ServedNode = request.getfixturevalue("node")
         with NameStore(node.endpoint, timeout=60) as made:
             yield made

@@ -59,9 +59,11 @@ def files(authority: Authority) -> TlsConfig:
 
 
 @pytest.fixture(scope="module")
-def node(files: TlsConfig, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
+def node(
+    files: TlsConfig, engine: str, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[ServedNode]:
     callers = CallersConfig(files.certificate, files.key, tokens=TOKENS)
-    with served_node(tmp_path_factory.mktemp("node"), callers) as served:
+    with served_node(tmp_path_factory.mktemp("node"), callers, engine=engine) as served:
         yield served
 
 

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from namestore import NameRecord, NameStore, Refusal, embedded, testing
+from namestore import NameRecord, NameStore, Refusal, embedded
 from namestore.core.claims import MARKS_MAX
 from namestore.errors import ChangeUnderWay, InvalidRequest, NameTaken, NotOwner
 from namestore.policy import HoldBack, Policy, Profile
+from tests.support.served_node import registry
 
 USERNAMES = Policy(
     profile=Profile.USERNAME,
@@ -24,9 +25,9 @@ USERNAMES = Policy(
 
 
 @pytest.fixture
-def names() -> Iterator[NameStore]:
+def names(tmp_path: Path, engine: str | None) -> Iterator[NameStore]:
     """A registry in which ann has user:ann."""
-    with testing.registry() as made:
+    with registry(tmp_path, engine) as made:
         made.put_namespace("user", USERNAMES)
         made.register("user:ann", "ann", b"data")
         yield made

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import multiprocessing
+from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
 
 import pytest
 
 from namestore import NameStore, errors
 from tests.support.programs import run_python
-from tests.support.served_node import ServedNode
+from tests.support.served_node import ServedNode, served_node
 from tests.support.servers import closed_port, foreign_grpc_server, plain_tcp_server
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[ServedNode]:
+    """These tests are about the client, so one engine is enough."""
+    with served_node(tmp_path) as served:
+        yield served
 
 
 def register(endpoints: str, timeout: float) -> bool:

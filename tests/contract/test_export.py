@@ -14,7 +14,7 @@ from namestore import NameStore, aio, embedded, errors
 from namestore.client import connection, streams
 from namestore.server.service import export as exports
 from tests.support.eventually import eventually
-from tests.support.served_node import ServedNode, served_node
+from tests.support.served_node import ServedNode, registry
 
 pytestmark = pytest.mark.slow
 
@@ -30,18 +30,11 @@ def narrow() -> Iterator[None]:
         yield
 
 
-@pytest.fixture(scope="module", params=("grpc", "embedded"))
-def store(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[NameStore]:
+@pytest.fixture(scope="module")
+def store(engine: str | None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[NameStore]:
     """A registry that holds `NAMES`; the last of its tests changes some."""
-    tmp_path = tmp_path_factory.mktemp("registry")
-    if request.param == "grpc":
-        with served_node(tmp_path) as node, NameStore(node.endpoint, timeout=60) as made:
-            yield filled(made)
-    else:
-        with embedded.open(tmp_path, timeout=60) as made:
-            yield filled(made)
+    with registry(tmp_path_factory.mktemp("registry"), engine) as made:
+        yield filled(made)
 
 
 def filled(store: NameStore) -> NameStore:

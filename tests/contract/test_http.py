@@ -105,7 +105,7 @@ async def test_probes_are_answered_while_a_node_starts(tmp_path: Path) -> None:
 # -- metrics --------------------------------------------------------------------------------------
 
 
-def test_metrics_count_calls_and_names(node: ServedNode) -> None:
+def test_metrics_count_calls_and_names(node: ServedNode, engine: str) -> None:
     with NameStore(node.endpoint, timeout=30) as names:
         assert names.register("user:alice", owner="a")
         assert not names.register("user:alice", owner="b")
@@ -116,9 +116,12 @@ def test_metrics_count_calls_and_names(node: ServedNode) -> None:
         names.release("user:bob", owner="a")
     # A node that is too busy to count them leaves them out.
     eventually(lambda: named("namestore_names", namespace="post") in metrics_of(node), "counted")
-    changes = named("namestore_raft_leader_changes_total")
-    eventually(lambda: metrics_of(node)[changes] > 0, "the leader is seen")
+    writes = named(
+        "namestore_database_is_writer" if engine else "namestore_raft_leader_changes_total"
+    )
+    eventually(lambda: metrics_of(node).get(writes), "the leader is seen")
     found = metrics_of(node)
+    assert any(name.startswith("namestore_raft_") for name, _ in found) != bool(engine)
     for sample, value in {
         named("namestore_names", namespace="post"): 21,
         named("namestore_names", namespace="user"): 1,
@@ -129,13 +132,14 @@ def test_metrics_count_calls_and_names(node: ServedNode) -> None:
         named("namestore_calls_total", method="Release", code="OK"): 1,
         named("namestore_calls_total", method="Release", code="NOT_FOUND"): 1,
         named("namestore_call_duration_seconds_count", method="Release"): 2,
-        named("namestore_raft_is_leader"): 1,
-        named("namestore_raft_leader_changes_total"): 1,
+        named("namestore_database_connected" if engine else "namestore_raft_is_leader"): 1,
+        writes: 1,
         named("namestore_serving"): 1,
     }.items():
         assert found[sample] == value, sample
-    assert found[named("namestore_wal_sync_duration_seconds_count")] > 0
-    assert found[named("namestore_disk_free_bytes")] > 0
+    syncs = "database_commit" if engine else "wal_sync"
+    assert found[named(f"namestore_{syncs}_duration_seconds_count")] > 0
+    assert bool(found.get(named("namestore_disk_free_bytes"))) != bool(engine)
     assert found[named("process_resident_memory_bytes")] > 0
 
 

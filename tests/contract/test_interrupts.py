@@ -14,7 +14,7 @@ import pytest
 from namestore import NameStore, embedded, errors
 from tests.support.eventually import eventually
 from tests.support.interrupted_calls import interrupted_calls
-from tests.support.served_node import ServedNode
+from tests.support.served_node import ServedNode, served_node
 
 WAIT = 30.0
 
@@ -31,6 +31,13 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[ServedNode]:
+    """These tests are about the client, so one engine is enough."""
+    with served_node(tmp_path) as served:
+        yield served
 
 
 def others_find_it(store: NameStore) -> bool:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-from namestore import NameStore, embedded
+from namestore import NameStore
 from namestore.client.values import ConflictKind, NewName, Refusal
 from namestore.errors import NotOwner
 from namestore.policy import policy_from
+from tests.support.served_node import registry
 
 USERS = {"profile": "username", "look_alikes": True, "reserved_shipped": True}
 LOGIN = {
@@ -22,8 +22,8 @@ LOGIN = {
 
 
 @pytest.fixture(scope="module")
-def names(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NameStore]:
-    with embedded.open(Path(tmp_path_factory.mktemp("registry"))) as store:
+def names(tmp_path_factory: pytest.TempPathFactory, engine: str | None) -> Iterator[NameStore]:
+    with registry(tmp_path_factory.mktemp("registry"), engine) as store:
         yield store
 
 

@@ -7,15 +7,16 @@ from typing import Any
 
 import pytest
 
-from namestore import NameStore, Refusal, embedded
+from namestore import NameStore, Refusal
 from namestore.errors import InvalidRequest
 from namestore.policy import PRESETS, policy_from
+from tests.support.served_node import registry
 
 
 @pytest.fixture(scope="module")
-def names(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NameStore]:
+def names(tmp_path_factory: pytest.TempPathFactory, engine: str | None) -> Iterator[NameStore]:
     """Has a namespace for each preset, with the preset's name."""
-    with embedded.open(tmp_path_factory.mktemp("registry")) as store:
+    with registry(tmp_path_factory.mktemp("registry"), engine) as store:
         for name, policy in PRESETS.items():
             assert store.put_namespace(name, policy)
         yield store

@@ -97,7 +97,7 @@ def test_a_trace_shows_the_path_of_a_register_call(
 
 
 def test_http_callers_are_traced_by_the_same_header(
-    node: ServedNode, spans: InMemorySpanExporter
+    node: ServedNode, engine: str, spans: InMemorySpanExporter
 ) -> None:
     with NameStore(node.endpoint, timeout=60) as names:
         names.register("user:first")
@@ -108,7 +108,7 @@ def test_http_callers_are_traced_by_the_same_header(
     found = _by_name(spans)
     server = found.pop((_REGISTER, trace.SpanKind.SERVER))
     assert (server.parent.trace_id, server.parent.span_id) == (7, 9)
-    assert {name for name, _ in found} == {"sync", "commit"}
+    assert {name for name, _ in found} == ({"commit"} if engine else {"sync", "commit"})
 
 
 class _Instrumentation(grpc.aio.ServerInterceptor):

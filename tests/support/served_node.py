@@ -1,8 +1,9 @@
-"""A single node with a real disk, which serves gRPC and HTTP from a thread of this process."""
+"""A node with a real disk or database, which serves gRPC and HTTP from a thread of this process."""
 
 from __future__ import annotations
 
 import asyncio
+import secrets
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -11,7 +12,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from namestore.config import CallersConfig, ClusterConfig, NodeConfig, dev_config
+from namestore import NameStore, embedded
+from namestore.config import (
+    CallersConfig,
+    ClusterConfig,
+    DatabaseConfig,
+    NodeConfig,
+    dev_config,
+    on_database,
+)
+from namestore.database.engine import DatabaseEngine
 from namestore.engine import Engine
 from namestore.raft.node import open_engine
 from namestore.server import EXIT_DONE
@@ -28,6 +38,7 @@ class ServedNode:
         directory: Path,
         callers: CallersConfig | None = None,
         node_id: str = "dev",
+        engine: str = "",
         **settings: Any,
     ) -> None:
         self._served: Future[NodeConfig] = Future()
@@ -35,6 +46,9 @@ class ServedNode:
         self._code: int | None = None
         config = dev_config(directory, "127.0.0.1:0", http="127.0.0.1:0")
         config = replace(config, callers=callers, **settings)
+        if engine:
+            schema = f"test_{secrets.token_hex(6)}"
+            config = on_database(config, DatabaseConfig(url=engine, schema=schema))
         self._node = ServerProcess(config, node_id, self._open, lambda code: None)
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
@@ -64,16 +78,29 @@ class ServedNode:
         self, config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]
     ) -> Engine:
         self._served.set_result(config.node(node_id))
-        return open_engine(config, node_id, on_fatal=on_fatal)
+        opening = open_engine if config.database is None else DatabaseEngine
+        return opening(config, node_id, on_fatal=on_fatal)
 
 
 @contextmanager
 def served_node(
     directory: Path, callers: CallersConfig | None = None, **settings: Any
 ) -> Iterator[ServedNode]:
-    """Runs a node. `settings` are its `node_id` and fields of `ClusterConfig`."""
+    """Runs a node. `settings`: `node_id`, the fixture `engine`, and fields of `ClusterConfig`."""
     node = ServedNode(directory, callers, **settings)
     try:
         yield node
     finally:
         node.stop()
+
+
+@contextmanager
+def registry(directory: Path, engine: str | None) -> Iterator[NameStore]:
+    """Yields the client of a new registry, for the fixture `engine`."""
+    if engine is None:
+        with embedded.open(directory, timeout=60) as names:
+            yield names
+    else:
+        with served_node(directory, engine=engine) as node:
+            with NameStore(node.endpoint, timeout=60) as names:
+                yield names

@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from namestore import __version__
-from namestore.config import ClusterConfig, load
+from namestore.config import DATABASE_URL_VARIABLE, ClusterConfig, DatabaseConfig, load
 from namestore.server import EXIT_REMOVED, EXIT_STORAGE, EXIT_USAGE
 from namestore.server.http.monitoring import METRICS
 from tests.support.programs import run_program
@@ -139,6 +139,43 @@ def test_chart_configures_each_pod_as_a_node(tmp_path: Path) -> None:
             assert str(path.relative_to(tmp_path.resolve())) in certificates
         uri = objects["Certificate", pod]["spec"]["uris"]
         assert uri == [f"namestore://{config.name}/{pod}"]
+
+
+def test_with_a_database_the_chart_runs_a_deployment_without_volumes(tmp_path: Path) -> None:
+    values = {"callers": CALLERS, "nodes": 4, "database": {"secret": "db", "failover": "lossless"}}
+    (tmp_path / "values.yaml").write_text(yaml.safe_dump(values), "utf-8")
+    rendered = run("helm", "template", "names", CHART, "--values", tmp_path / "values.yaml")
+    objects = {
+        (each["kind"], each["metadata"]["name"]): each
+        for each in yaml.load_all(rendered.stdout, StrictLoader)
+    }
+    nodes = objects["Deployment", "names"]["spec"]
+    assert (nodes.keys(), nodes["replicas"]) == ({"replicas", "selector", "template"}, 4)
+    pod = nodes["template"]["spec"]
+    (container,) = pod["containers"]
+    assert {each["name"] for each in container["volumeMounts"]} == {
+        each["name"] for each in pod["volumes"]
+    }
+    secrets = [source["secret"]["name"] for source in pod["volumes"][1]["projected"]["sources"]]
+    assert secrets == ["names", "db", objects["Certificate", "names-0"]["spec"]["secretName"]]
+    node_id = container["env"][0]["value"]
+    config = loaded(tmp_path, objects["Secret", "names"]["stringData"][f"{node_id}.toml"])
+    assert config.database == DatabaseConfig(tmp_path / "url", failover="lossless")
+    assert (config.node(node_id).grpc, config.callers is None) == ("0.0.0.0:7101", False)
+
+
+def test_containers_on_postgres_run_the_nodes_of_their_configuration() -> None:
+    config = load(DEPLOY / "compose/postgres.toml")
+    services = yaml.safe_load((DEPLOY / "compose-postgres.yaml").read_text("utf-8"))["services"]
+    url = "postgresql://{POSTGRES_USER}:{POSTGRES_PASSWORD}@postgres/{POSTGRES_DB}"
+    assert config.database == DatabaseConfig()
+    for node in config.nodes:
+        service = services[node.id]
+        assert service["command"] == ["--config", "/etc/namestore/postgres.toml", "--node", node.id]
+        assert node.grpc == f"{service['hostname']}:7101"
+        assert service["environment"] == {
+            DATABASE_URL_VARIABLE: url.format(**services["postgres"]["environment"])
+        }
 
 
 def test_alerts_pass_their_promtool_tests() -> None:

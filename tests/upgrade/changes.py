@@ -156,7 +156,7 @@ def _configure(cluster: LocalCluster, config: str) -> None:
     """Changes the configuration of all nodes without a restart."""
     cluster.config_path.write_text(config)
     for node_id in cluster.node_ids:
-        secure_node(cluster.path, cluster.config.name, node_id)
+        secure_node(cluster.path, cluster.config, node_id)
 
 
 def _cli(cluster: LocalCluster, *arguments: str) -> None:

@@ -15,7 +15,17 @@ settings: ""
 environment: []
 
 # Nodes of the cluster: 1, 3, 5, 7 or 9. To change it later, see docs/guides/adding-and-removing-nodes.md.
+# With a database: any number, at any time.
 nodes: 3
+
+# Runs nodes without volumes on PostgreSQL or CockroachDB, instead of Raft. See docs/guides/choosing-an-engine.md.
+database:
+  # A secret with the URL under the key `url`. Its other keys are files in /etc/namestore, for example
+  # for ?sslmode=verify-full&sslrootcert=/etc/namestore/ca.crt. Empty: no database.
+  secret: ""
+  schema: namestore
+  connectionsMax: 8
+  failover: stop
 
 # Build the image with deploy/Containerfile and push it to your registry.
 image:

@@ -16,7 +16,14 @@ from datetime import timedelta
 from typing import Any
 
 from namestore.client.async_client import NameStore
-from namestore.client.values import EndpointStatus, MemberState, NodeRole, NodeStatus, status_from
+from namestore.client.values import (
+    DatabaseStatus,
+    EndpointStatus,
+    MemberState,
+    NodeRole,
+    NodeStatus,
+    status_from,
+)
 from namestore.config import ClusterConfig
 from namestore.errors import NamestoreError, Unreachable
 from namestore.server.access.callers import Callers
@@ -65,6 +72,7 @@ class ClusterView:
             "nodeId": me.node_id,
             "leaderId": me.leader_id,
             "hasQuorum": me.has_quorum,
+            "database": me.database and _database(me.database),
             "revision": max(each.revision for each in found.values()),
             "nameCount": newest.name_count,
             "claimCount": newest.claim_count,
@@ -133,6 +141,16 @@ def _lags(nodes: Iterable[NodeStatus]) -> Mapping[str, int | None]:
         return {}
     leader = max(leaders, key=lambda node: node.term)
     return {leader.node_id: 0} | {peer.node_id: peer.lag_entries for peer in leader.peers}
+
+
+def _database(database: DatabaseStatus) -> dict[str, Any]:
+    return {
+        "product": database.product,
+        "address": database.address,
+        "schema": database.schema,
+        "roundTripMs": database.round_trip_ms,
+        "connections": database.connections,
+    }
 
 
 def _described(node: NodeStatus) -> dict[str, Any]:

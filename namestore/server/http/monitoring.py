@@ -89,7 +89,15 @@ METRICS = {
     "namestore_raft_peer_connected{peer}": "1 if this node is connected to the peer.",
     "namestore_raft_peer_lag_entries{peer}": "Log entries that the peer lacks. Only the leader "
     "reports them.",
+    "namestore_database_connected": "1 if this node can use its database.",
+    "namestore_database_is_writer": "1 if clients prefer this node for writes.",
+    "namestore_database_connections": "Open connections of this node to its database.",
+    "namestore_database_commit_duration_seconds": "Time to commit a batch of changes.",
+    "namestore_database_conflicts_total": "Batches that started again because of another node.",
+    "namestore_database_proposals_pending": "Names that wait for a decision at this node.",
 }
+# A node reports only the metrics of its engine.
+_OF_RAFT, _OF_DATABASE = ("namestore_raft_", "namestore_wal_"), "namestore_database_"
 
 # Values by their labels, or the only value of a metric without labels.
 _Values = Mapping[Any, float] | float
@@ -116,6 +124,7 @@ class Metrics:
         self._limits = limits
         self._callers = callers
         self._has_backup = config.backup is not None
+        self._foreign = _OF_DATABASE if config.database is None else _OF_RAFT
         shown = [each.certificate for each in (config.callers, config.tls) if each is not None]
         self._certificates = dict.fromkeys(shown)
         self._engine: EngineStatus | None = None
@@ -153,11 +162,21 @@ class Metrics:
             "namestore_call_duration_seconds": calls,
             "namestore_wal_sync_duration_seconds": syncs,
         }
+        if self._engine is not None and (database := self._engine.database):
+            durations["namestore_database_commit_duration_seconds"] = {(): database.commits}
+            values |= {
+                "namestore_database_connected": status.has_quorum,
+                "namestore_database_is_writer": status.role == cluster_pb2.LEADER,
+                "namestore_database_connections": database.connections,
+                "namestore_database_conflicts_total": database.conflicts,
+                "namestore_database_proposals_pending": self._node.writes.waiting,
+            }
         return [
             _histogram(shown, durations[name])
             if (name := _parts(shown)[0]) in durations
             else _family(shown, values.get(name, {}))
             for shown in METRICS
+            if not shown.startswith(self._foreign)
         ]
 
     def _of_calls(self) -> dict[str, _Values]:
@@ -312,6 +331,12 @@ async def _checks(access: NodeAccess) -> dict[str, str]:
     checks = {
         "started": "",
         "takes calls": "the node is stopping" if access.node.is_draining else "",
+    }
+    if status.HasField("database"):
+        return checks | {
+            "database": "" if status.has_quorum else "the node cannot use its database"
+        }
+    checks |= {
         "votes": "the node is neither a voter nor a replica yet"
         if status.role == cluster_pb2.LEARNER
         else "",

@@ -29,7 +29,9 @@ from namestore.backup.rebuild import NEWEST, RebuiltState, Until, choose, descri
 from namestore.config import BackupConfig, ClusterConfig, backup_key
 from namestore.core.backup import restore_command
 from namestore.core.commands import KeepEvents, decode_command, decode_entry, encode_command
+from namestore.core.transaction import Transaction
 from namestore.core.values import Verdict
+from namestore.engine import Engine
 from namestore.errors import (
     ConfigError,
     NamestoreError,
@@ -43,7 +45,7 @@ from namestore.raft.raft import KIND_COMMANDS
 from namestore.server.service.node import Node
 from namestore.storage.data_dir import DataDirectory, discard_restore, forget_restore, restoring
 from namestore.storage.errors import unusable
-from namestore.storage.interfaces import LogStore, StateStore
+from namestore.storage.interfaces import LogStore, StateStore, StateView
 
 # Timeout for one chunk. It is longer than an election takes.
 _CHUNK_S = 10.0
@@ -89,11 +91,31 @@ def restore(url: str, until: Until, config: ClusterConfig, node_id: str) -> None
         Unavailable: The backup cannot be read now.
     """
     key = backup_key(None if config.backup is None else config.backup.key_file)
+    if config.database is not None:
+        with tempfile.TemporaryDirectory(prefix="namestore-restore-") as folder:
+            state = asyncio.run(_rebuild(url, until, key, Path(folder)))
+            with state:
+                asyncio.run(begin(config, node_id, state))
+        return
     _check_new(config, node_id)
     with temporary(config.node(node_id).data_dir) as directory:
         state = asyncio.run(_rebuild(url, until, key, directory))
         with state, restoring(config.node(node_id).data_dir):
             asyncio.run(begin(config, node_id, state))
+
+
+async def refuse_partial_restore(node: Node) -> None:
+    """Raises `StorageError` if the node's database has only a part of a backup."""
+
+    def is_restoring(view: StateView) -> bool:
+        return Transaction(view, view.meta, view.meta.applied_index + 1, 0).is_restoring
+
+    with suppress(Unavailable):  # such a registry refuses all writes anyway
+        if await node.read_in_thread(is_restoring, time.monotonic() + _LOOK_S):
+            raise StorageError(
+                "a restore into the database is not complete; wait for it, or if it was "
+                "interrupted, run it again with --restore"
+            )
 
 
 @contextmanager
@@ -138,6 +160,15 @@ def _not_new(path: Path) -> StorageError:
         f"{path}: this directory has data, and a backup can be restored only into a new one. Use "
         "it without restoring, or first move the data directories of all nodes away",
         path=str(path),
+    )
+
+
+def _not_empty(config: ClusterConfig, node_id: str) -> StorageError:
+    if config.database is None:
+        return _not_new(config.node(node_id).data_dir)
+    return StorageError(
+        f"the schema {config.database.schema} has data, and a backup can be restored only into an "
+        "empty one. Start the node without --restore, or set another schema under [database]"
     )
 
 
@@ -216,14 +247,20 @@ async def _last_revision(url: str) -> int:
 
 
 async def begin(config: ClusterConfig, node_id: str, state: RebuiltState) -> None:
-    """Begins a cluster of one in the node's data directory, with a state. It serves no callers.
+    """Begins a cluster with a state, in the node's data directory or database. Serves no callers.
 
     Raises:
         StorageError: The node belongs to a cluster.
     """
     failures: list[Exception] = []
     alone = replace(config, nodes=(replace(config.node(node_id), replica=False),))
-    engine = open_engine(alone, node_id, on_fatal=failures.append)
+    engine: Engine
+    if config.database is None:
+        engine = open_engine(alone, node_id, on_fatal=failures.append)
+    else:
+        from namestore.database.engine import DatabaseEngine  # its driver is optional
+
+        engine = DatabaseEngine(alone, node_id, on_fatal=failures.append)
     await asyncio.to_thread(engine.start)
     try:
         if len(engine.status().members) > 1:
@@ -239,7 +276,7 @@ async def begin(config: ClusterConfig, node_id: str, state: RebuiltState) -> Non
                     await asyncio.sleep(_RETRY_S)
                     continue
                 if outcome.verdict is not Verdict.ACCEPTED:
-                    raise _not_new(config.node(node_id).data_dir)
+                    raise _not_empty(config, node_id)
                 break
     finally:
         await asyncio.to_thread(engine.stop, _STOP_S)

@@ -113,7 +113,10 @@ class MembershipChanges:
 
     def _controls(self) -> RaftControls:
         if not isinstance(self._engine, RaftControls):
-            raise InvalidRequest("this registry does not run on Raft, so it has no members")
+            raise InvalidRequest(
+                "this registry does not run on Raft, so it has no members and elects no leader; "
+                "on a database, just start or stop nodes"
+            )
         return self._engine
 
     def _reply(self, timeout: float, advice: str) -> PendingFuture[T]:

@@ -87,6 +87,7 @@ class Node:
         self._engine = engine
         self._node_id = node_id
         self._history = config.history
+        self._has_disk = config.database is None
         self._clock = clock
         self._caller_warnings = caller_warnings
         self._certificate_warnings = certificate_warnings
@@ -358,9 +359,12 @@ class Node:
         housekeeping = background.Housekeeping(self._engine, self, self._history, clock=self._clock)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(housekeeping.run())
-            tasks.create_task(self.disk.run())
             tasks.create_task(self.reads.barriers.measure())
-            tasks.create_task(background.leave_leadership(self._engine, self.disk, self.hand_over))
+            if self._has_disk:
+                tasks.create_task(self.disk.run())
+                tasks.create_task(
+                    background.leave_leadership(self._engine, self.disk, self.hand_over)
+                )
 
     async def hand_over(self, timeout: float) -> None:
         """Transfers leadership to another node, if this one leads and has peers."""

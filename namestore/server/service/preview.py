@@ -33,6 +33,9 @@ from namestore.v1 import registry_pb2 as pb
 
 # An owner who never had a name.
 _NEW_OWNER = uuid4().hex
+# A request that is never applied. A random id for each check would make a read ask for other keys
+# each time that it runs; see `RemoteState.read`.
+_NEW_REQUEST = uuid4().bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +121,8 @@ def _check(view: StateView, *, names: Sequence[str], owner: str, time_ms: int) -
     response = pb.CheckResponse(revision=view.meta.revision)
     for name in names:
         try:
-            command = register_command(pb.RegisterRequest(name=name, owner=owner))
+            request = pb.RegisterRequest(name=name, owner=owner, request_id=_NEW_REQUEST)
+            command = register_command(request)
         except InvalidName as error:
             response.results.add(
                 refusal=pb.INVALID_BY_POLICY,

@@ -4,7 +4,8 @@ A linearizable read first waits for a read barrier (`barriers.py`). A stale read
 state is older than its caller allows.
 
 Reads of many or long names, or of a page, run in a thread. Invariant: once its caller has left or
-its deadline has passed, a thread stops reading after a few more names.
+its deadline has passed, a thread stops reading after a few more names. If the state is in a
+database, every read runs in a thread.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ from namestore.core import queries
 from namestore.core.keys import name_keys
 from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.core.values import Record, StateMeta
-from namestore.engine import Engine
-from namestore.errors import InvalidRequest, Overloaded
+from namestore.engine import Engine, RemoteState
+from namestore.errors import InvalidRequest, NoDatabase, Overloaded
 from namestore.rpc import responses
 from namestore.rpc.requests import Freshness, Page, claims_token, write_token
 from namestore.server.service.admission import Admission
@@ -54,6 +55,8 @@ _PAGES_MAX = 64
 # A page ends at about this size, to stay below the 4 MiB that stock gRPC clients accept.
 _PAGE_BYTES_MAX = 2 * 1024 * 1024
 _CHECK_THREADS = 2
+# Threads that wait for a database, for names and for pages each.
+_REMOTE_THREADS = 16
 # A stale read waits this long for its `min_revision` before it asks the leader.
 _REVISION_WAIT_S, _REVISION_POLL_S = 0.05, 0.001
 # A scan checks after this many keys whether its result is still wanted.
@@ -90,6 +93,12 @@ class ReadPath:
         self._check_threads = ThreadPoolExecutor(_CHECK_THREADS, "policy-check")
         # A batch in other scripts can take seconds, and must not delay batches in ASCII.
         self._unicode_thread = ThreadPoolExecutor(1, "policy-check-unicode")
+        # A database that hangs must not occupy the threads above, or those of the loop.
+        self._remote = engine if isinstance(engine, RemoteState) else None
+        self._remote_threads = ThreadPoolExecutor(_REMOTE_THREADS, "database-read")
+        self._page_threads = (
+            None if self._remote is None else ThreadPoolExecutor(_REMOTE_THREADS, "database-page")
+        )
 
     async def read(
         self,
@@ -121,7 +130,8 @@ class ReadPath:
         deadline = self._clock() + timeout
         with self._admitted(len(names)):
             limit_s = freshness.max_staleness_s
-            if limit_s < inf and self.barriers.staleness_s >= limit_s:
+            is_fresh = self._remote is not None and bool(names)  # see `RemoteState.read`
+            if not is_fresh and limit_s < inf and self.barriers.staleness_s >= limit_s:
                 await self.catch_up(timeout)
             if self._engine.meta.revision < freshness.min_revision:
                 await self._reach(freshness.min_revision, deadline)
@@ -132,7 +142,7 @@ class ReadPath:
         now = self._clock()
         patient_until = now + min(_REVISION_WAIT_S, (deadline - now) / 2)
         # Polling costs nothing while no read waits, unlike a listener on the engine's thread.
-        while self._clock() < patient_until:
+        while self._remote is None and self._clock() < patient_until:
             await asyncio.sleep(_REVISION_POLL_S)
             if self._engine.meta.revision >= revision:
                 return
@@ -154,7 +164,13 @@ class ReadPath:
         await self.barriers.wait(timeout)
 
     async def look(
-        self, read: Read[T], deadline: float, *, names: Sequence[str], only_records: bool = False
+        self,
+        read: Read[T],
+        deadline: float,
+        *,
+        names: Sequence[str],
+        only_records: bool = False,
+        is_hint: bool = False,
     ) -> T:
         """Reads the present state, once the policies that `read` needs are compiled.
 
@@ -163,12 +179,15 @@ class ReadPath:
             deadline: When to give up, by `clock`.
             names: The names that it reads, as callers wrote them. Empty: a page.
             only_records: True if, without policies, it reads only the records of `names`.
+            is_hint: True if it reads only policies, and they may be outdated.
         """
         only = names if only_records else ()
         while True:
             try:
                 if not names:
                     return await self.read_in_thread(read, deadline)
+                if self._remote is not None:
+                    return await self._look_remotely(self._remote, read, deadline, names, is_hint)
                 if threads := self._threads_for(names):
                     work = partial(self._read_while_wanted, read, only)
                     return await self._run(work, deadline, threads)
@@ -176,6 +195,26 @@ class ReadPath:
                     return read(view)
             except NotCompiled as missing:
                 await self._run(missing.compile, deadline, self._check_threads)
+
+    async def _look_remotely(
+        self,
+        remote: RemoteState,
+        read: Read[T],
+        deadline: float,
+        names: Sequence[str],
+        is_hint: bool,
+    ) -> T:
+        def wanted(unwanted: threading.Event) -> Read[T]:
+            return lambda view: read(_WantedView(view, unwanted))
+
+        found = None
+        if is_hint and (threads := self._threads_for(names)):
+            found = await self._run(lambda e: remote.read_from_memory(wanted(e)), deadline, threads)
+        elif is_hint:
+            found = remote.read_from_memory(read)
+        if found is not None:
+            return found
+        return await self._run(lambda e: remote.read(wanted(e)), deadline, self._remote_threads)
 
     def needs_thread(self, names: Sequence[str]) -> bool:
         """Whether `look` would use a thread for these names."""
@@ -192,7 +231,9 @@ class ReadPath:
 
     async def read_in_thread(self, read: Read[T], deadline: float) -> T:
         """Runs a long read in a thread, so that other calls continue."""
-        return await self._run(partial(self._read_while_wanted, read, ()), deadline, None)
+        return await self._run(
+            partial(self._read_while_wanted, read, ()), deadline, self._page_threads
+        )
 
     @contextmanager
     def _admitted(self, names: int) -> Iterator[None]:
@@ -247,6 +288,8 @@ class ReadPath:
             async with asyncio.timeout(max(0.0, deadline - self._clock())):
                 return await result
         except TimeoutError:
+            if self._remote and not self._engine.status().serving:
+                raise NoDatabase.now() from None
             raise Overloaded("the read took too long; request less, or retry") from None
         finally:
             unwanted.set()

@@ -149,6 +149,12 @@ class StatusReport:
         if (closure := status.meta.closure) is not None:
             response.closure.missing_after.CopyFrom(timestamp(closure.missing_after_ms))
             response.closure.missing_after_revision = closure.missing_after_revision
+        if database := status.database:
+            response.database.product = database.product
+            response.database.address = database.address
+            response.database.schema = database.schema
+            response.database.round_trip_ms = database.round_trip_ms
+            response.database.connections = database.connections
         if status.heartbeat_age_ms is not None:
             heard_ms = self._wall_clock() * 1000 - status.heartbeat_age_ms
             response.last_heartbeat.CopyFrom(timestamp(int(heard_ms)))
@@ -160,6 +166,10 @@ class StatusReport:
         The configurations of two nodes may contain different addresses for good reasons. So an
         address is worth a warning only if this node cannot reach the member there.
         """
+        closure = status.meta.closure
+        closed = [] if closure is None else [f"{closed_text(closure)}; {_HOW_TO_OPEN}"]
+        if status.database is not None:
+            return (*closed, *status.warnings)
         members = {member.node_id: member for member in status.members}
         outside = [
             f"the configuration of {status.node_id} lists {node_id}, which is not a member; "
@@ -189,8 +199,6 @@ class StatusReport:
         ]
         slow = [_SLOW_DISK] if status.disk_is_slow else []
         lost = [] if status.has_quorum else [alone]
-        closure = status.meta.closure
-        closed = [] if closure is None else [f"{closed_text(closure)}; {_HOW_TO_OPEN}"]
         return (
             *closed,
             *lost,

@@ -23,8 +23,15 @@ from typing import Protocol, TypeVar
 from namestore.core import queries
 from namestore.core.queries import latest
 from namestore.core.values import Event, StateMeta
-from namestore.engine import Engine, Role
-from namestore.errors import NamestoreError, NoLeader, NoQuorum, Overloaded, RevisionCompacted
+from namestore.engine import Engine, RemoteState, Role
+from namestore.errors import (
+    NamestoreError,
+    NoDatabase,
+    NoLeader,
+    NoQuorum,
+    Overloaded,
+    RevisionCompacted,
+)
 from namestore.logs import get_logger
 from namestore.rpc.requests import Feed, watch_feed
 from namestore.rpc.responses import event_message, gathered, progress_message
@@ -205,6 +212,8 @@ class Watches:
         self._in_touch, self._in_touch_at = True, self._clock()
         after = self._engine.status()
         led = before.role is Role.LEADER and (after.role, after.term) == (Role.LEADER, before.term)
+        # On a database, every node commits, so none knows the newest revision without asking.
+        led = led and before.database is None
         exact = led and before.serving and before.applied_index >= before.commit_index
         return (before if exact else after).meta.revision + 1
 
@@ -284,6 +293,8 @@ class Watches:
 
     def _why_out_of_touch(self) -> NamestoreError:
         status = self._engine.status()
+        if status.database is not None:
+            return NoDatabase.now()
         if not status.has_quorum:
             return NoQuorum(
                 "this node is not connected to a majority of the cluster; use another one"
@@ -356,6 +367,7 @@ class EventReader:
         self._host = host
         self._engine = engine
         self._clock = clock
+        self._reads_on_loop = not isinstance(engine, RemoteState)
         self._recent: RecentEvents | None = None
         self._extending = asyncio.Lock()
         self._readers = asyncio.Semaphore(_READERS)
@@ -422,7 +434,7 @@ class EventReader:
             events = queries.events(view, first, count).events
             return [(_subject(event), event_message(event)) for event in events]
 
-        if count <= _EVENTS_ON_LOOP_MAX:
+        if count <= _EVENTS_ON_LOOP_MAX and self._reads_on_loop:
             with self._engine.view() as view:
                 events = read(view)
         else:

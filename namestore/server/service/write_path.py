@@ -87,7 +87,12 @@ class Reads(Protocol):
         ...
 
     async def look(
-        self, read: Callable[[StateView], T], deadline: float, *, names: Sequence[str]
+        self,
+        read: Callable[[StateView], T],
+        deadline: float,
+        *,
+        names: Sequence[str],
+        is_hint: bool,
     ) -> T:
         """Runs `read` on the node's state, once the policies that it needs are compiled."""
         ...
@@ -298,7 +303,7 @@ class WritePath:
         names = policy_check.written_names(part.command for part in parts)
         check = partial(_check, parts=parts, is_current=is_current)
         with self._checking(names):
-            return await self._reads.look(check, deadline, names=names)
+            return await self._reads.look(check, deadline, names=names, is_hint=not is_current)
 
     async def _propose(self, passed: Sequence[_Passed], deadline: float) -> None:
         encoded = [each.encoded for each in passed]

@@ -15,12 +15,31 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
+{{/* The number of configurations and certificates. On a database, all pods share one. */}}
+{{- define "namestore.identities" -}}
+{{- if .Values.database.secret }}1{{ else }}{{ .Values.nodes }}{{ end }}
+{{- end }}
+
 {{/* The part of cluster.toml that nodes read only when they start. */}}
 {{- define "namestore.settings" -}}
 [cluster]
 name = {{ include "namestore.name" . | quote }}
 {{- $name := include "namestore.name" . }}
 {{- $domain := printf "%s-nodes.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
+{{- if .Values.database.secret }}
+
+[database]
+url_file = "url"
+schema = {{ .Values.database.schema | quote }}
+connections_max = {{ .Values.database.connectionsMax }}
+failover = {{ .Values.database.failover | quote }}
+
+[[nodes]]
+id = "{{ $name }}-0"
+grpc = "0.0.0.0:7101"
+http = "0.0.0.0:7301"
+{{- else }}
+{{- if not (has (int .Values.nodes) (list 1 3 5 7 9)) }}{{ fail "without a database, nodes must be 1, 3, 5, 7 or 9" }}{{ end }}
 {{- range $number := until (int .Values.nodes) }}
 
 [[nodes]]
@@ -29,6 +48,7 @@ grpc = "{{ $name }}-{{ $number }}.{{ $domain }}:7101"
 raft = "{{ $name }}-{{ $number }}.{{ $domain }}:7201"
 http = "{{ $name }}-{{ $number }}.{{ $domain }}:7301"
 data_dir = "/var/lib/namestore/data"
+{{- end }}
 {{- end }}
 
 {{ .Values.settings }}

@@ -38,7 +38,7 @@ metadata:
 spec:
   ca:
     secretName: {{ $name }}-authority
-{{- range $number := until (int .Values.nodes) }}
+{{- range $number := until (int (include "namestore.identities" .)) }}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate

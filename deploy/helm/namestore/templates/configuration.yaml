@@ -10,14 +10,16 @@ metadata:
   labels:
     {{- include "namestore.labels" . | nindent 4 }}
 stringData:
-  {{- range $number := until (int .Values.nodes) }}
+  {{- range $number := until (int (include "namestore.identities" .)) }}
   {{ $name }}-{{ $number }}.toml: |
     {{- include "namestore.settings" $ | nindent 4 }}
+    {{- if not $.Values.database.secret }}
 
     [tls]
     certificate = "tls/{{ $number }}/tls.crt"
     key = "tls/{{ $number }}/tls.key"
     authority = "tls/{{ $number }}/ca.crt"
+    {{- end }}
 
     [callers]
     certificate = "tls/{{ $number }}/tls.crt"

@@ -1,15 +1,18 @@
 {{- $name := include "namestore.name" . }}
+{{- $database := .Values.database.secret }}
 apiVersion: apps/v1
-kind: StatefulSet
+kind: {{ if $database }}Deployment{{ else }}StatefulSet{{ end }}
 metadata:
   name: {{ $name }}
   labels:
     {{- include "namestore.labels" . | nindent 4 }}
 spec:
-  serviceName: {{ $name }}-nodes
   replicas: {{ .Values.nodes }}
+  {{- if not $database }}
+  serviceName: {{ $name }}-nodes
   # The first start needs all nodes. Updates still restart one at a time.
   podManagementPolicy: Parallel
+  {{- end }}
   selector:
     matchLabels:
       {{- include "namestore.selector" . | nindent 6 }}
@@ -68,15 +71,21 @@ spec:
             - --log-format=json
           env:
             - name: NODE
+              {{- if $database }}
+              value: {{ $name }}-0
+              {{- else }}
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+              {{- end }}
             {{- with .Values.environment }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
             - {name: grpc, containerPort: 7101}
+            {{- if not $database }}
             - {name: raft, containerPort: 7201}
+            {{- end }}
             - {name: http, containerPort: 7301}
           livenessProbe:
             httpGet: {path: /livez, port: http, scheme: HTTPS}
@@ -95,7 +104,9 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
+            {{- if not $database }}
             - {name: data, mountPath: /var/lib/namestore}
+            {{- end }}
             - {name: configuration, mountPath: /etc/namestore, readOnly: true}
             - {name: temporary, mountPath: /tmp}
       volumes:
@@ -108,7 +119,11 @@ spec:
             sources:
               - secret:
                   name: {{ $name }}
-              {{- range $number := until (int .Values.nodes) }}
+              {{- with $database }}
+              - secret:
+                  name: {{ . }}
+              {{- end }}
+              {{- range $number := until (int (include "namestore.identities" .)) }}
               - secret:
                   name: {{ $name }}-{{ $number }}-tls
                   items:
@@ -116,6 +131,7 @@ spec:
                     - {key: tls.crt, path: tls/{{ $number }}/tls.crt}
                     - {key: tls.key, path: tls/{{ $number }}/tls.key}
               {{- end }}
+  {{- if not $database }}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -127,3 +143,4 @@ spec:
         resources:
           requests:
             storage: {{ .Values.storage.size }}
+  {{- end }}

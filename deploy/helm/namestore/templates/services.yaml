@@ -12,6 +12,7 @@ spec:
   ports:
     - {name: grpc, port: 7101, targetPort: grpc}
     - {name: http, port: 7301, targetPort: http}
+{{- if not .Values.database.secret }}
 ---
 # Gives each node a name. Nodes need it before they are ready.
 apiVersion: v1
@@ -29,3 +30,4 @@ spec:
     - {name: grpc, port: 7101, targetPort: grpc}
     - {name: raft, port: 7201, targetPort: raft}
     - {name: http, port: 7301, targetPort: http}
+{{- end }}

@@ -61,7 +61,12 @@ function most(cluster, what) {
 }
 
 // Describes the state of the cluster in one sentence, and its consequences in another.
-function judge({ nodes, leaderId, hasQuorum }) {
+function judge({ nodes, leaderId, hasQuorum, database }) {
+  if (database) {
+    return hasQuorum
+      ? { level: "good", title: "The database is up", more: "It stores all names. Nodes keep no data, and any one of them is enough." }
+      : { level: "bad", title: "Names cannot be registered", more: "This node cannot use its database. Calls fail until it can." };
+  }
   const members = nodes.filter((node) => node.isVoter);
   const up = members.filter((node) => node.state === "serving" || node.state === "connected").length;
   const running = members.filter((node) => node.state !== "unreachable").length;
@@ -121,8 +126,8 @@ function parts(cluster, verdict) {
       figure("Failed calls", errors ? `${decimal(errors * 100)} %` : "none")),
     cluster.oldestClaimAgeSeconds >= 60 && h("p", { class: "hint" }, `${count(cluster.claimCount, "open claim")}. `,
       `The oldest name has been pending for ${count(Math.floor(cluster.oldestClaimAgeSeconds / 60), "minute")}. To list them: namestore-cli claims list`),
-    h("h2", null, "Nodes"),
-    table("Nodes", COLUMNS, cluster.nodes.map(row)),
+    h("h2", null, cluster.database ? "Database" : "Nodes"),
+    cluster.database ? table("Database", DATABASE_COLUMNS, [databaseRow(cluster)]) : table("Nodes", COLUMNS, cluster.nodes.map(row)),
     h("p", { class: "hint" }, "Response times and failed calls cover the last minute. The summary shows the slowest node. The charts start when you open this page, and show up to five minutes."),
   ];
 }
@@ -150,6 +155,23 @@ function row(node) {
     known ? (node.errorRate ? `${decimal(node.errorRate * 100)} %` : "none") : "–",
     known ? duration(node.uptimeS) : "–",
     known ? node.version : "–",
+  ];
+}
+
+const DATABASE_COLUMNS = [
+  { label: "Database" }, { label: "State" }, { label: "Schema" }, { label: "Seen from" },
+  { label: "Round trip", number: true }, { label: "Connections", number: true },
+];
+
+function databaseRow({ database, hasQuorum, nodeId }) {
+  const [level, word] = STATES[hasQuorum ? "serving" : "unreachable"];
+  return [
+    [database.product, h("small", null, database.address)],
+    h("span", { class: `state ${level}` }, word),
+    database.schema,
+    nodeId,
+    hasQuorum ? `${decimal(database.roundTripMs)} ms` : "–",
+    number(database.connections),
   ];
 }
 

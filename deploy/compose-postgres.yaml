@@ -1,0 +1,54 @@
+# Two nodes on PostgreSQL, to try the database engine in containers:
+#
+#     docker compose --file deploy/compose-postgres.yaml up --wait
+#     docker compose --file deploy/compose-postgres.yaml exec n1 namestore-cli --endpoints n1:7101,n2:7101 status
+#
+# Everyone on this machine has all rights. For production, follow docs/guides/choosing-an-engine.md.
+name: namestore-postgres
+
+x-node: &node
+  image: namestore
+  pull_policy: never # n1 builds it
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  restart: unless-stopped
+  # At least drain_timeout_ms in cluster.toml.
+  stop_grace_period: 60s
+  environment:
+    NAMESTORE_DATABASE_URL: postgresql://namestore:only-for-trying@postgres/names
+  volumes: ["./compose:/etc/namestore:ro"]
+  depends_on:
+    postgres: {condition: service_healthy}
+
+services:
+  n1:
+    <<: *node
+    pull_policy: build
+    build:
+      context: ..
+      dockerfile: deploy/Containerfile
+    hostname: n1
+    command: [--config, /etc/namestore/postgres.toml, --node, n1]
+    ports: ["127.0.0.1:7101:7101", "127.0.0.1:7301:7301"]
+  n2:
+    <<: *node
+    hostname: n2
+    command: [--config, /etc/namestore/postgres.toml, --node, n2]
+    ports: ["127.0.0.1:7102:7101", "127.0.0.1:7302:7301"]
+  postgres:
+    image: postgres:15
+    restart: unless-stopped
+    environment:
+      POSTGRES_USER: namestore
+      POSTGRES_PASSWORD: only-for-trying
+      POSTGRES_DB: names
+    healthcheck:
+      test: [CMD, pg_isready, --host, 127.0.0.1]
+      interval: 2s
+      retries: 30
+    volumes: ["postgres:/var/lib/postgresql/data"]
+
+volumes:
+  postgres:

@@ -1,0 +1,308 @@
+"""`DatabaseEngine`: connects the parts of this package, and runs their threads.
+
+| thread              | work                                                                 |
+|---------------------|----------------------------------------------------------------------|
+| `database-write`    | commits, and renews the lease                                        |
+| `database-poll`     | reads the head for barriers and feeds; closes the registry at a loss |
+| `database-deadline` | answers overdue calls; it never waits for the database               |
+
+Reads run on the threads of their callers.
+"""
+
+from __future__ import annotations
+
+import secrets
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from namestore.config import ClusterConfig, DatabaseConfig
+from namestore.core.values import StateMeta
+from namestore.database.calls import Call, Calls
+from namestore.database.connections import Connection, Failed, Pool
+from namestore.database.snapshot import Snapshot, for_callers
+from namestore.database.state import Lost, State, log_time_ms, unsafe_setting
+from namestore.database.tables import Head, Tables
+from namestore.database.url import connection_parameters
+from namestore.database.writer import Writer
+from namestore.engine import (
+    BarrierDone,
+    Changed,
+    DatabaseInfo,
+    EngineStatus,
+    ProposalDone,
+    Role,
+    Step,
+)
+from namestore.errors import ConfigError, NoDatabase
+from namestore.storage.interfaces import StateView
+
+T = TypeVar("T")
+
+# Feeds get the changes of other nodes this late.
+POLL_S = 0.1
+# A node stops serving if the database has been silent for this long.
+_SILENT_S_MAX = 3.0
+_DEADLINES_EVERY_S = 0.05
+_CLOCK_OFFSET_MS_MAX = 2000
+_STUCK = "commits do not end; check its disk and its synchronous standbys"
+
+
+class DatabaseEngine:
+    """Implements `Engine` and `RemoteState` on a database.
+
+    Args:
+        config: A configuration with `[database]`.
+        node_id: The id of this node. Safety does not depend on its being unique.
+        on_fatal: Called if the state cannot be read or changed by this release.
+    """
+
+    def __init__(
+        self, config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]
+    ) -> None:
+        self._config = config
+        self._database = config.database or DatabaseConfig()
+        self._node_id = node_id
+        self._on_fatal = on_fatal
+        self._holder = f"{node_id}/{secrets.token_hex(8)}"
+        self._proposals, self._barriers = Calls(), Calls()
+        self._stopped = threading.Event()
+        self._threads: list[threading.Thread] = []
+        # The result of the last poll: the head, when and how fast it came, or why it did not.
+        self._head: Head | None = None
+        self._heard_at = self._round_trip_s = 0.0
+        self._clock_ahead_ms = 0
+        self._problem = ""
+
+    # -- starting and stopping -------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Connects, and creates the tables if they are missing.
+
+        Raises:
+            ConfigError: The URL, a privilege or a setting of the database is wrong.
+            NoDatabase: The database cannot be reached, or refuses the connection.
+            StorageError: Another version of namestore created the tables.
+        """
+        database = self._database
+        self._pool = Pool(_parameters(self._config), database.connections_max)
+        self._polling, self._writing = self._pool.take(), self._pool.take()
+        try:
+            tables, head = _prepare(self._polling, self._config, keep=True)
+        except BaseException:
+            self._polling.close()
+            self._pool.close()
+            raise
+        self._state = State(tables, head, is_lossless=database.is_lossless)
+        bytes_max = self._config.limits.entry_bytes_max
+        self._writer = Writer(self._state, self._writing, self._proposals, self._holder, bytes_max)
+        self._head = head
+        with suppress(Failed):
+            self._writer.renew_lease()
+        self._poll()
+        for name, work, connection in (
+            ("write", self._writer.run, self._writing),
+            ("poll", self._keep_polling, self._polling),
+            ("deadline", self._keep_deadlines, None),
+        ):
+            run = partial(self._run, work, connection)
+            self._threads.append(threading.Thread(target=run, name=f"database-{name}", daemon=True))
+            self._threads[-1].start()
+
+    def stop(self, timeout: float) -> None:
+        """See `Engine.stop`."""
+        self._stopped.set()
+        self._proposals.stop()
+        self._barriers.stop()
+        deadline = time.monotonic() + min(timeout, _SILENT_S_MAX)
+        for thread in self._threads:
+            thread.join(max(0.0, deadline - time.monotonic()))
+        if self._threads:
+            self._pool.close()
+
+    def _run(self, work: Callable[[], None], connection: Connection | None) -> None:
+        try:
+            work()
+        except Exception as error:  # noqa: BLE001  # the process ends, and logs it
+            self._on_fatal(error)
+        finally:
+            if connection is not None:
+                connection.close()
+
+    # -- calls -----------------------------------------------------------------------------------
+
+    def propose(
+        self,
+        commands: Sequence[bytes],
+        timeout: float,
+        done: ProposalDone,
+        steps: list[Step] | None = None,
+    ) -> None:
+        """See `Engine.propose`."""
+        self._proposals.add(Call(time.monotonic() + timeout, done, commands, steps))
+
+    def read_barrier(self, timeout: float, done: BarrierDone) -> None:
+        """See `Engine.read_barrier`."""
+        self._barriers.add(Call(time.monotonic() + timeout, done))
+
+    def view(self, keys: Sequence[bytes] | None = None) -> Snapshot:
+        """See `Engine.view` and `RemoteState`."""
+        del keys
+        return Snapshot(self._pool, self._state)
+
+    def read(self, read: Callable[[StateView], T]) -> T:
+        """See `RemoteState.read`."""
+        with for_callers(), self._connection() as connection:
+            return self._state.read(connection, read)
+
+    def read_from_memory(self, read: Callable[[StateView], T]) -> T | None:
+        """See `RemoteState.read_from_memory`."""
+        return self._state.read_from_memory(read)
+
+    @contextmanager
+    def _connection(self) -> Iterator[Connection]:
+        connection = self._pool.take()
+        try:
+            connection.open()
+            yield connection
+        finally:
+            self._pool.give_back(connection)
+
+    def _keep_deadlines(self) -> None:
+        while not self._stopped.wait(_DEADLINES_EVERY_S):
+            for calls in (self._proposals, self._barriers):
+                for call in calls.waiting(time.monotonic()):
+                    calls.answer(call, NoDatabase.now())
+
+    # -- following the head ----------------------------------------------------------------------
+
+    def _keep_polling(self) -> None:
+        barriers = self._barriers
+        while not barriers.is_stopped:
+            barriers.arrived.wait(POLL_S)
+            barriers.arrived.clear()
+            waiting = barriers.waiting()
+            self._poll()
+            for barrier in waiting:
+                barriers.answer(barrier, NoDatabase.now() if self._problem else None)
+            if self._problem:  # callers must not make the node dial without a pause
+                self._stopped.wait(POLL_S)
+
+    def _poll(self) -> None:
+        try:
+            self._polling.open()
+            began = time.monotonic()
+            try:
+                head = self._state.head(self._polling)
+            except Lost:
+                self._state.close_registry(self._polling)
+                head = self._state.head(self._polling)
+        except Failed as error:
+            self._problem = str(error)
+            return
+        self._head, self._heard_at, self._problem = head, time.monotonic(), ""
+        self._round_trip_s = self._heard_at - began
+        # The database read its clock at some moment of the round trip.
+        ahead_ms = head.time_ms - time.time() * 1000
+        self._clock_ahead_ms = int(max(ahead_ms, min(0, ahead_ms + self._round_trip_s * 1000)))
+
+    @property
+    def meta(self) -> StateMeta:
+        """See `Engine.meta`."""
+        return StateMeta() if self._head is None else self._state.meta
+
+    def on_change(self, changed: Changed | None) -> None:
+        """See `Engine.on_change`."""
+        self._state.changed = changed
+
+    def status(self) -> EngineStatus:
+        """See `Engine.status`."""
+        head, meta = self._head, self.meta
+        silent_s = time.monotonic() - self._heard_at
+        serving = head is not None and not self._problem and silent_s < _SILENT_S_MAX
+        writer = head.writer if head is not None and serving else None
+        leads = writer == self._holder
+        database_ms = time.time_ns() // 1_000_000 + self._clock_ahead_ms
+        return EngineStatus(
+            node_id=self._node_id,
+            cluster_id="" if head is None else head.cluster_id,
+            serving=serving,
+            writer_id=writer and writer.partition("/")[0],
+            does_housekeeping=leads,
+            log_time_ms=log_time_ms(database_ms) if leads else None,
+            meta=meta,
+            warnings=() if head is None else tuple(self._warnings(serving=serving)),
+            database=self._info(),
+            role=Role.LEADER if leads else Role.FOLLOWER,
+            term=meta.applied_term,
+            commit_index=meta.applied_index,
+            applied_index=meta.applied_index,
+            last_index=meta.applied_index,
+            has_quorum=serving,
+            heartbeat_age_ms=silent_s * 1000 if self._heard_at else None,
+        )
+
+    def _info(self) -> DatabaseInfo:
+        if self._head is None:
+            return DatabaseInfo(schema=self._database.schema)
+        return DatabaseInfo(
+            product=self._polling.product,
+            address=self._polling.address,
+            schema=self._database.schema,
+            round_trip_ms=self._round_trip_s * 1000,
+            connections=sum(each.is_open for each in self._pool.connections),
+            conflicts=self._writer.conflicts,
+            commits=self._writer.commits,
+        )
+
+    def _warnings(self, *, serving: bool) -> Iterator[str]:
+        node = self._node_id
+        if not serving:
+            yield f"{node} cannot use the database: {self._problem or 'it does not answer'}"
+        elif problem := _STUCK if self._writer.is_stuck else self._writer.problem:
+            yield f"{node} cannot write to the database: {problem}"
+        if abs(self._clock_ahead_ms) > _CLOCK_OFFSET_MS_MAX:
+            yield (
+                f"the clocks of {node} and of the database differ by more than "
+                f"{_CLOCK_OFFSET_MS_MAX // 1000} s; synchronise both, with NTP for example"
+            )
+
+
+def check_database(config: ClusterConfig) -> str:
+    """Checks whether a node could start on its database, and changes nothing there.
+
+    Returns a description of the database. Raises the same errors as `DatabaseEngine.start`.
+    """
+    pool = Pool(_parameters(config), 1)
+    connection = pool.take()
+    try:
+        _prepare(connection, config, keep=False)
+    finally:
+        connection.close()
+        pool.close()
+    return f"{connection.product} at {connection.address}"
+
+
+def _parameters(config: ClusterConfig) -> Callable[[], dict[str, Any]]:
+    """Checks the URL, and returns a function that reads it again for each connection."""
+    database, insecure = config.database or DatabaseConfig(), config.allow_insecure_network
+    parameters = partial(connection_parameters, database, allow_insecure=insecure)
+    parameters()
+    return parameters
+
+
+def _prepare(connection: Connection, config: ClusterConfig, *, keep: bool) -> tuple[Tables, Head]:
+    """Connects, and checks the tables and the settings. For `keep` see `Tables.prepare`."""
+    database = config.database or DatabaseConfig()
+    try:
+        connection.open()
+        tables = Tables(database.schema, is_cockroach=connection.is_cockroach)
+        head = tables.prepare(connection, config.name, keep=keep)
+    except Failed as error:
+        raise NoDatabase(f"the database cannot be used: {error}") from None
+    if setting := unsafe_setting(head, is_lossless=database.is_lossless):
+        raise ConfigError(f"the database is not safe: {setting}")
+    return tables, head

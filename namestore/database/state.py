@@ -1,0 +1,227 @@
+"""The state in the database, as one node sees it, and whether it can be trusted.
+
+A database loses commits if an asynchronous standby is promoted, or if a backup is restored. It
+would then grant their names again.
+
+Invariant: no rows are used from a state that may lack commits, until the registry is closed.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import TypeVar
+
+from msgspec import structs
+
+from namestore.core.commands import (
+    Close,
+    Command,
+    Entry,
+    Register,
+    Repair,
+    decode_command,
+    encode_command,
+    names_count,
+    picked,
+)
+from namestore.core.state_machine import Applied, apply_entry
+from namestore.core.values import StateMeta
+from namestore.database.connections import Connection, Failed
+from namestore.database.rounds import Rounds, Rows
+from namestore.database.tables import Fetched, Head, Span, Tables
+from namestore.engine import Changed
+from namestore.logs import get_logger
+
+T = TypeVar("T")
+Position = tuple[int, int]
+
+_log = get_logger(__name__)
+
+# Together longer than the clocks of CockroachDB may differ.
+_SNAPSHOT_ATTEMPTS, _SNAPSHOT_PAUSE_S = 60, 0.01
+
+
+class Lost(Failed):
+    """The state may lack commits, and the registry is not closed yet."""
+
+
+class Overtaken(Exception):
+    """Other nodes keep committing while this one reads."""
+
+
+def unsafe_setting(head: Head, *, is_lossless: bool) -> str:
+    """Returns why the database may lose a commit that it has confirmed, with the remedy, or ""."""
+    if head.fsync != "on":
+        return "fsync is off, so a crash can lose names; run: ALTER SYSTEM SET fsync = on"
+    if head.synchronous_commit == "off" or (is_lossless and head.synchronous_commit == "local"):
+        event = "crash" if head.synchronous_commit == "off" else "failover"
+        return (
+            f"synchronous_commit is {head.synchronous_commit}, so a {event} can lose names; as the "
+            "role of the URL, run: ALTER ROLE CURRENT_USER SET synchronous_commit = on"
+        )
+    return ""
+
+
+class State:
+    """Reads and changes the state. Thread-safe. Its methods raise `Failed`.
+
+    Args:
+        tables: The tables.
+        head: A head that was read from them.
+        is_lossless: Whether the promotion of a standby loses no commit.
+
+    Attributes:
+        tables: As given.
+        meta: The newest metadata that this node has seen.
+        changed: Called when the revision has grown.
+    """
+
+    def __init__(self, tables: Tables, head: Head, *, is_lossless: bool) -> None:
+        self.tables = tables
+        self.meta = StateMeta()
+        self.changed: Changed | None = None
+        self._is_lossless = is_lossless
+        self._rounds = Rounds()
+        self._lock = threading.Lock()
+        self._last = head
+        # A statement that begins now must find at least this position. An index of 0 stands for a
+        # term that must begin, because the state went back.
+        self._floor: Position = (0, 0)
+
+    def head(self, connection: Connection) -> Head:
+        """Reads the head."""
+        return self._fetch(connection, (), {}).head
+
+    def read(self, connection: Connection, function: Callable[[Rows], T]) -> T:
+        """Runs a function without side effects on the present state."""
+        return self._rounds.run(function, self._guessed_head(), partial(self._fetch, connection))
+
+    def read_from_memory(self, function: Callable[[Rows], T]) -> T | None:
+        """See `Rounds.from_memory`."""
+        return self._rounds.from_memory(function, self._guessed_head())
+
+    def begin_snapshot(self, connection: Connection) -> Head:
+        """Begins a transaction that sees every commit that this node has seen."""
+        floor = self._floor
+        for _ in range(_SNAPSHOT_ATTEMPTS):
+            head = self.tables.begin_snapshot(connection)
+            if head.position >= floor:
+                return self._accept(head, floor)
+            connection.run("ROLLBACK")
+            time.sleep(_SNAPSHOT_PAUSE_S)
+        raise Failed("its state is older than what this node has seen")
+
+    def decide(self, connection: Connection, commands: Sequence[bytes]) -> tuple[Head, Applied]:
+        """Runs commands on the present state, for `commit`. Changes nothing.
+
+        Raises:
+            Overtaken: Two other commits happened in between, so more are likely to follow.
+        """
+        tokens = set()
+
+        def fetch(keys: Collection[bytes], spans: Mapping[Span, int]) -> Fetched:
+            fetched = self._fetch(connection, keys, spans)
+            tokens.add(fetched.head.token)
+            if len(tokens) > 2:
+                raise Overtaken
+            return fetched
+
+        def parts() -> Iterator[Callable[[Rows], object]]:
+            for command in commands:
+                for part in _split(decode_command(command)):
+                    yield partial(_apply, commands=[encode_command(part)])
+
+        return self._rounds.run(
+            partial(_apply, commands=commands), self._guessed_head(), fetch, parts
+        )
+
+    def commit(self, connection: Connection, head: Head, applied: Applied) -> bool:
+        """Stores the changes. Returns False, without effect, if another node was faster."""
+        is_done = self.tables.commit(connection, head, applied.changes)
+        if is_done:
+            self._advance(applied.meta)
+        return is_done
+
+    def close_registry(self, connection: Connection) -> None:
+        """Closes the registry in a new term, unless another node has done so."""
+        floor = self._floor
+
+        def close(rows: Rows) -> tuple[Head, Applied]:
+            term = max(rows.meta.applied_term + 1, floor[0])
+            return _apply(rows, [encode_command(Close())], term)
+
+        fetch = partial(self.tables.fetch, connection)
+        head, applied = self._rounds.run(close, self._guessed_head(), fetch)
+        if (loss := self._loss(head, floor)) and self.commit(connection, head, applied):
+            _log.error("database.may_have_lost_commits", reason=loss, revision=head.meta.revision)
+
+    def _fetch(
+        self, connection: Connection, keys: Collection[bytes], spans: Mapping[Span, int]
+    ) -> Fetched:
+        floor = self._floor
+        fetched = self.tables.fetch(connection, keys, spans)
+        self._accept(fetched.head, floor)
+        return fetched
+
+    def _accept(self, head: Head, floor: Position) -> Head:
+        """Checks a head. `floor` is from before it was read."""
+        if head.position < floor and floor[1]:
+            with self._lock:  # later commits of other nodes must not hide this
+                self._floor = max(self._floor, (floor[0] + 1, 0))
+        if loss := self._loss(head, floor):
+            raise Lost(loss)
+        if setting := unsafe_setting(head, is_lossless=self._is_lossless):
+            raise Failed(setting)
+        self._last = head
+        self._advance(head.meta)
+        return head
+
+    def _loss(self, head: Head, floor: Position) -> str:
+        """Returns why the state may lack commits, or ""."""
+        if head.position < floor:
+            return "it lacks changes that this node has seen"
+        if head.place.rpartition("/")[0] != head.written_at.rpartition("/")[0]:
+            return "its tables were restored, or copied from another database"
+        if head.place != head.written_at and not self._is_lossless:
+            return "a standby was promoted, or a backup was restored"
+        return ""
+
+    def _advance(self, meta: StateMeta) -> None:
+        with self._lock:
+            before = self.meta
+            if (meta.applied_term, meta.applied_index) < self._floor:
+                return
+            self.meta, self._floor = meta, (meta.applied_term, meta.applied_index)
+        if meta.revision != before.revision and (changed := self.changed):
+            changed()
+
+    def _guessed_head(self) -> Head:
+        return replace(self._last, meta=self.meta)
+
+
+def log_time_ms(database_ms: int) -> int:
+    """Returns the earlier of two clocks, so that one that jumps ahead expires nothing."""
+    return min(database_ms, time.time_ns() // 1_000_000)
+
+
+def _apply(rows: Rows, commands: Sequence[bytes], term: int = 0) -> tuple[Head, Applied]:
+    term = term or rows.meta.applied_term
+    entry = Entry(log_time_ms(rows.head.time_ms), commands)
+    return rows.head, apply_entry(rows, rows.meta, rows.meta.applied_index + 1, term, entry)
+
+
+def _split(command: Command) -> list[Command]:
+    """Returns a command for each name of a command. Only used to guess keys."""
+    places = range(names_count(command))
+    if len(places) == 1:
+        return [command]
+    if isinstance(command, Repair):
+        return [structs.replace(command, command=part) for part in _split(command.command)]
+    if isinstance(command, Register):
+        return [picked(command, [place]) for place in places]
+    field = command.__struct_fields__[0]
+    return [structs.replace(command, **{field: (each,)}) for each in getattr(command, field)]

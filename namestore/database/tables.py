@@ -1,0 +1,355 @@
+"""The tables in the database, and every statement on them.
+
+| table   | content                                                                       |
+|---------|-------------------------------------------------------------------------------|
+| `state` | the keys and values of the state, except its metadata                         |
+| `head`  | one row: the metadata, and a random token that every commit replaces          |
+| `lease` | the node that clients should write to, and the node that waits for its commit |
+
+Invariant: `state` changes only together with the token, and only if the token is still the one that
+was read. This alone makes commits serial. A commit is a single statement, so a node that hangs
+holds no lock.
+"""
+
+# ruff: noqa: S608  # only the checked name of the schema and fixed words are put into statements
+
+from __future__ import annotations
+
+import json
+import secrets
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Any, NamedTuple
+
+from namestore.core.keys import META_KEY
+from namestore.core.values import StateMeta, decode_meta, encode_meta
+from namestore.database.connections import Connection, Failed
+from namestore.errors import ConfigError, StorageError
+
+# The version of the tables. The state has its own, in its metadata.
+SCHEMA_VERSION = 1
+
+WRITER, TURN = "writer", "turn"
+
+# SQLSTATE codes (PostgreSQL, appendix A).
+_MISSING = ("42P01", "3F000", "3D000")
+_CREATED_MEANWHILE = ("23505", "42P06", "42P07", "42710", "40001")
+_NO_PRIVILEGE = "42501"
+_CREATE_ATTEMPTS = 3
+
+Row = tuple[bytes, bytes]
+
+
+class Span(NamedTuple):
+    """The keys with a prefix, from `start` on."""
+
+    start: bytes
+    prefix: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Head:
+    """The row of `head`, and what the database said about itself in the same statement.
+
+    Attributes:
+        token: Identifies the last commit.
+        meta: The metadata of the state.
+        time_ms: The database's clock, in milliseconds since the epoch.
+        cluster_id: Random; chosen when the tables were created.
+        written_at: The `place` of the last commit.
+        place: Identifies the database, the table and the timeline, as "database/table/timeline".
+            A restore changes one of them, and so does the promotion of a standby.
+        fsync: The setting of this name, as is the next one.
+        writer: The holder of the lease `WRITER`, or None.
+        turn: The holder of the lease `TURN`, or None.
+    """
+
+    token: bytes
+    meta: StateMeta
+    time_ms: int
+    cluster_id: str
+    written_at: str
+    place: str
+    fsync: str
+    synchronous_commit: str
+    writer: str | None
+    turn: str | None
+
+    @property
+    def position(self) -> tuple[int, int]:
+        """Grows with every commit. The term grows when the registry is closed after a loss."""
+        return self.meta.applied_term, self.meta.applied_index
+
+
+class Fetched(NamedTuple):
+    """Rows from one moment: the values of those keys that exist, and the rows of each span."""
+
+    head: Head
+    values: dict[bytes, bytes]
+    spans: dict[Span, list[Row]]
+
+
+@dataclass(frozen=True, slots=True)
+class _Dialect:
+    """The SQL that differs between the databases.
+
+    Attributes:
+        schemas: The catalogue of what `schema` names, and its column.
+        kind: What `schema` names.
+        place: See `Head.place`.
+        settings: `fsync` and `synchronous_commit`.
+        upsert: Stores the rows of a query.
+        patience: A condition that is always true, and limits the wait for a lock.
+        snapshot: Begins a transaction that reads one moment.
+    """
+
+    schemas: str
+    kind: str
+    place: str
+    settings: str
+    upsert: str
+    patience: str
+    snapshot: str
+
+
+_POSTGRES = _Dialect(
+    schemas="pg_namespace WHERE nspname",
+    kind="SCHEMA",
+    place="concat_ws('/', (pg_control_system()).system_identifier, '{head}'::regclass::oid, "
+    "left(pg_walfile_name(pg_current_wal_lsn()), 8))",
+    settings="current_setting('fsync'), current_setting('synchronous_commit')",
+    upsert="INSERT INTO {state} {rows} ON CONFLICT (k) DO UPDATE SET v = excluded.v",
+    # A commit that waits for a standby keeps its locks. Without a limit, each abandoned attempt
+    # would leave another session waiting behind it.
+    patience="set_config('lock_timeout', '2s', true) IS NOT NULL",
+    # The snapshot of a node that hangs would keep the database from removing old rows.
+    snapshot="BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; "
+    "SET LOCAL idle_in_transaction_session_timeout = '60s'",
+)
+_COCKROACH = _Dialect(
+    schemas="pg_database WHERE datname",
+    kind="DATABASE",  # release 19.2 has no schemas
+    place="crdb_internal.cluster_id()::text || '/' || '{head}'::regclass::oid::int::text || '/'",
+    settings="'on', 'on'",
+    upsert="UPSERT INTO {state} {rows}",
+    patience="true",
+    # An ordinary transaction fails if it meets a commit from within the clocks' uncertainty.
+    snapshot="BEGIN AS OF SYSTEM TIME '-1us'",
+)
+
+
+class Tables:
+    """The statements for one schema. Each method takes one round trip, and raises `Failed`.
+
+    Args:
+        schema: The name of the schema: lower-case letters, digits and underscores.
+        is_cockroach: Whether the database is CockroachDB.
+    """
+
+    def __init__(self, schema: str, *, is_cockroach: bool) -> None:
+        self._schema = schema
+        self._dialect = dialect = _COCKROACH if is_cockroach else _POSTGRES
+        self._head = head = f'"{schema}".head'
+        self._state = state = f'"{schema}".state'
+        self._lease = lease = f'"{schema}".lease'
+        self._place = dialect.place.format(head=head)
+        holder = f"SELECT holder FROM {lease} WHERE until > now() AND name ="
+        self._select_head = f"""
+            SELECT -2, token, meta, json_build_array(
+                version, (extract(epoch FROM now()) * 1000)::bigint, cluster_id, written_at,
+                {self._place}, {dialect.settings}, ({holder} '{WRITER}'), ({holder} '{TURN}')
+            )::text FROM {head} WHERE id = 1
+        """
+        rows = "SELECT unnest(%(keys)b::bytea[]), unnest(%(values)b::bytea[]) FROM moved"
+        # The place is compared as well, because a standby that lacks the newest commits may have
+        # been promoted since the read.
+        self._commit = f"""
+            WITH moved AS (
+                UPDATE {head} SET token = %(next)b, meta = %(meta)b, written_at = %(place)s
+                WHERE id = 1 AND token = %(token)b AND {self._place} = %(place)s
+                    AND {dialect.patience}
+                RETURNING 1 AS one
+            ), stored AS (
+                {dialect.upsert.format(state=state, rows=rows)} RETURNING 1
+            ), removed AS (
+                DELETE FROM {state}
+                WHERE k = ANY(%(removed)b::bytea[]) AND EXISTS (SELECT 1 FROM moved) RETURNING 1
+            )
+            SELECT count(*) FROM moved
+        """
+
+    # -- the state -------------------------------------------------------------------------------
+
+    def fetch(
+        self, connection: Connection, keys: Collection[bytes], spans: Mapping[Span, int]
+    ) -> Fetched:
+        """Reads the head, some keys, and up to a number of rows of some spans, at one moment."""
+        values: dict[str, Any] = {}
+        parts = [self._select_head]
+        if keys:
+            parts.append(self._select_keys(keys, values))
+        parts += [
+            self._select_span(number, span, limit, values)
+            for number, (span, limit) in enumerate(spans.items())
+        ]
+        rows = connection.run(" UNION ALL ".join(parts), values)
+        found: dict[Span, list[Row]] = {span: [] for span in spans}
+        in_order = list(found.values())
+        for number, key, value, _ in sorted(row for row in rows if row[0] >= 0):
+            in_order[number].append((key, value))
+        head = self._head_from([row for row in rows if row[0] == -2])
+        return Fetched(head, {row[1]: row[2] for row in rows if row[0] == -1}, found)
+
+    def commit(
+        self, connection: Connection, head: Head, changes: Mapping[bytes, bytes | None]
+    ) -> bool:
+        """Writes the changes of an entry. Returns False, without effect, if `head` is outdated."""
+        stored = {key: value for key, value in changes.items() if value is not None}
+        values = {
+            "token": head.token,
+            "place": head.place,
+            "next": secrets.token_bytes(16),
+            "meta": stored.pop(META_KEY),
+            "keys": list(stored),
+            "values": list(stored.values()),
+            "removed": [key for key, value in changes.items() if value is None],
+        }
+        return bool(connection.run(self._commit, values)[0][0])
+
+    def begin_snapshot(self, connection: Connection) -> Head:
+        """Begins a transaction for `get` and `scan`. On CockroachDB it may be slightly outdated."""
+        return self._head_from(connection.run(f"{self._dialect.snapshot}; {self._select_head}"))
+
+    def get(self, connection: Connection, keys: Collection[bytes]) -> dict[bytes, bytes]:
+        """Returns the values of those keys that exist."""
+        values: dict[str, Any] = {}
+        return {row[1]: row[2] for row in connection.run(self._select_keys(keys, values), values)}
+
+    def scan(self, connection: Connection, span: Span, limit: int) -> list[Row]:
+        """Returns the first rows of a span, in order."""
+        values: dict[str, Any] = {}
+        rows = connection.run(self._select_span(0, span, limit, values), values)
+        return [row[1:3] for row in rows]
+
+    def _select_keys(self, keys: Collection[bytes], values: dict[str, Any]) -> str:
+        values["keys"] = list(keys)
+        return f"SELECT -1, k, v, NULL::text FROM {self._state} WHERE k = ANY(%(keys)b::bytea[])"
+
+    def _select_span(self, number: int, span: Span, limit: int, values: dict[str, Any]) -> str:
+        values[f"start{number}"] = max(span)
+        condition = f"k >= %(start{number})b"
+        if stem := span.prefix.rstrip(b"\xff"):
+            values[f"end{number}"] = stem[:-1] + bytes((stem[-1] + 1,))
+            condition += f" AND k < %(end{number})b"
+        rows = f"SELECT {number}, k, v, NULL::text FROM {self._state} WHERE {condition}"
+        return f"({rows} ORDER BY k LIMIT {limit:d})"
+
+    def _head_from(self, rows: list[Any]) -> Head:
+        if not rows:
+            raise Failed(f"the table {self._head} is empty")
+        _, token, meta, facts = rows[0]
+        version, *others = json.loads(facts)
+        self._check_version(version)
+        return Head(token, decode_meta(meta), *others)
+
+    # -- leases ----------------------------------------------------------------------------------
+
+    def lease(self, connection: Connection, name: str, holder: str, duration_s: float) -> bool:
+        """Takes or renews a lease, unless another holder has it. A duration of 0 gives it up."""
+        statement = f"""
+            UPDATE {self._lease} SET holder = %(holder)s, until = now() + %(duration)b
+            WHERE name = %(name)s AND (holder = %(holder)s OR until <= now())
+                AND {self._dialect.patience}
+            RETURNING 1
+        """
+        values = {"name": name, "holder": holder, "duration": timedelta(seconds=duration_s)}
+        return bool(connection.run(statement, values))
+
+    # -- creating and checking -------------------------------------------------------------------
+
+    def prepare(self, connection: Connection, cluster: str, *, keep: bool) -> Head:
+        """Creates the tables if they are missing, and tries every privilege. Takes several trips.
+
+        Args:
+            connection: An open connection.
+            cluster: The name of the cluster.
+            keep: False undoes the creation.
+
+        Raises:
+            ConfigError: A privilege is missing, or the tables belong to another cluster.
+            StorageError: Another version of namestore created the tables.
+        """
+        attempts = _CREATE_ATTEMPTS
+        while True:
+            attempts -= 1
+            try:
+                return self._prepare(connection, cluster, keep=keep)
+            except Failed as error:
+                if error.sqlstate == _NO_PRIVILEGE:
+                    raise ConfigError(
+                        f"the database says: {error}. Let the role of the URL own the "
+                        f"{self._dialect.kind.lower()} {self._schema}, or grant it the privileges "
+                        "that the guide Choosing an engine lists"
+                    ) from None
+                if error.sqlstate not in _CREATED_MEANWHILE or not attempts:
+                    raise
+
+    def _prepare(self, connection: Connection, cluster: str, *, keep: bool) -> Head:
+        try:
+            rows = connection.run(f"SELECT version, cluster FROM {self._head}")
+        except Failed as error:
+            if error.sqlstate not in _MISSING:
+                raise
+            return self._create(connection, cluster, keep=keep)
+        for version, found in rows:
+            self._check_version(version)
+            if found != cluster:
+                raise ConfigError(
+                    f"the schema {self._schema} belongs to the cluster {found!a}, not to "
+                    f"{cluster!a}; correct name under [cluster], or schema under [database]",
+                    field="schema",
+                )
+        head = self.fetch(connection, [META_KEY], {}).head
+        # No row matches, but the database checks the privileges.
+        self.commit(connection, replace(head, token=b"none"), {META_KEY: b""})
+        self.lease(connection, "none", "", 0)
+        return head
+
+    def _create(self, connection: Connection, cluster: str, *, keep: bool) -> Head:
+        # IF NOT EXISTS would need the privilege to create schemas, even if this one exists.
+        find = f"SELECT 1 FROM {self._dialect.schemas} = %(name)s"
+        exists = connection.run(find, {"name": self._schema})
+        create_schema = "" if exists else f'CREATE {self._dialect.kind} "{self._schema}";'
+        try:
+            connection.run(f"""
+                BEGIN; {create_schema}
+                CREATE TABLE {self._head} (
+                    id int PRIMARY KEY, version int NOT NULL, cluster text NOT NULL,
+                    cluster_id text NOT NULL, token bytea NOT NULL, meta bytea NOT NULL,
+                    written_at text NOT NULL
+                );
+                CREATE TABLE {self._state} (k bytea PRIMARY KEY, v bytea NOT NULL);
+                CREATE TABLE {self._lease} (
+                    name text PRIMARY KEY, holder text NOT NULL, until timestamptz NOT NULL
+                );
+                INSERT INTO {self._lease} VALUES ('{WRITER}', '', now()), ('{TURN}', '', now())
+            """)
+            connection.run(
+                f"INSERT INTO {self._head} VALUES (1, {SCHEMA_VERSION}, %(cluster)s, %(id)s, '', "
+                f"%(meta)b, {self._place})",
+                {"cluster": cluster, "id": secrets.token_hex(16), "meta": encode_meta(StateMeta())},
+            )
+            head = self.fetch(connection, (), {}).head
+            connection.run("COMMIT" if keep else "ROLLBACK")
+        except Failed:
+            connection.roll_back()
+            raise
+        return head
+
+    def _check_version(self, version: int) -> None:
+        if version != SCHEMA_VERSION:
+            raise StorageError(
+                f"the tables in the schema {self._schema} have version {version}, but this release "
+                f"of namestore uses version {SCHEMA_VERSION}; run the release that created them"
+            )

@@ -1,0 +1,87 @@
+"""Reads and checks the URL of the database. Invariant: no message contains any part of the URL."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import Any
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict
+
+from namestore.config import DATABASE_URL_VARIABLE, DatabaseConfig, is_loopback
+from namestore.errors import ConfigError
+
+# With an unescaped @ or / in the password, libpq takes a part of it for the host or the database,
+# and repeats it in its messages.
+_URL = re.compile(r"postgres(ql)?://([^@/]*@)?[^@]*")
+
+# Parameters of libpq that the URL can override.
+_DEFAULTS = {
+    "application_name": "namestore",
+    "connect_timeout": 3,
+    # Of several hosts, use the primary. A standby would answer with outdated names.
+    "target_session_attrs": "read-write",
+    # Notice within seconds that the database's machine is gone.
+    "keepalives_idle": 2,
+    "keepalives_interval": 1,
+    "tcp_user_timeout": 5000,
+}
+
+
+def connection_parameters(config: DatabaseConfig, *, allow_insecure: bool) -> dict[str, Any]:
+    """Returns the arguments for `psycopg.connect`. It reads the file anew, for a changed password.
+
+    Raises:
+        ConfigError: The URL is missing or invalid, or would not protect traffic on the network.
+    """
+    url, source = _read(config)
+    try:
+        if not _URL.fullmatch(url):
+            raise ValueError
+        parameters = conninfo_to_dict(url)
+    except (psycopg.Error, ValueError):
+        raise ConfigError(
+            f"{source} does not have the form postgresql://user:password@host:5432/database; in "
+            "the password, write %40 for @, %2F for / and %25 for %"
+        ) from None
+    if not allow_insecure and not _is_protected(parameters):
+        raise ConfigError(
+            f"{source} names a database on another machine, but does not verify its certificate; "
+            "add ?sslmode=verify-full&sslrootcert=FILE, or set allow_insecure_network = true under "
+            "[cluster] if the network itself is private"
+        )
+    return _DEFAULTS | parameters
+
+
+def _read(config: DatabaseConfig) -> tuple[str, str]:
+    """Returns the URL, and a description of its source."""
+    if config.url:
+        return config.url, "--database"
+    if config.url_file is not None:
+        source = f"the URL in {config.url_file}"
+        try:
+            return config.url_file.read_text("utf-8", "replace").strip(), source
+        except OSError as error:
+            raise ConfigError(
+                f'[database] url_file = "{config.url_file}" cannot be read: {error.strerror}',
+                field="url_file",
+            ) from None
+    if url := os.environ.get(DATABASE_URL_VARIABLE, "").strip():
+        return url, DATABASE_URL_VARIABLE
+    raise ConfigError(
+        f"the URL of the database is missing; set url_file under [database], or the variable "
+        f"{DATABASE_URL_VARIABLE}",
+        field="url_file",
+    )
+
+
+def _is_protected(parameters: dict[str, Any]) -> bool:
+    """Whether the database is on this machine, or must present a valid certificate."""
+
+    def setting(name: str) -> str:
+        return str(parameters.get(name) or os.environ.get(f"PG{name.upper()}", ""))
+
+    hosts = (setting("hostaddr") or setting("host")).split(",")
+    is_local = all(not host or host.startswith("/") or is_loopback(host) for host in hosts)
+    return (is_local and not setting("service")) or setting("sslmode").startswith("verify-")

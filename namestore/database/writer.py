@@ -1,0 +1,174 @@
+"""Commits the proposals of one node in batches: one round trip reads, and one writes.
+
+If another node commits in between, the batch starts again. It also starts again if the outcome of
+its commit is unknown: request ids then give the first answers. Every batch replaces the head, so
+even a repeated answer waits until the standbys have it.
+
+Two leases only save wasted work; safety does not depend on them. Clients prefer the holder of
+`WRITER`. A node that keeps losing takes `TURN`, and the others wait for its commit.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import islice
+
+from namestore.core.commands import names_asked
+from namestore.database.calls import Call, Calls
+from namestore.database.connections import Connection, Failed
+from namestore.database.state import Overtaken, State
+from namestore.database.tables import TURN, WRITER
+from namestore.engine import Durations, Step
+from namestore.errors import NoDatabase
+
+_BATCH_NAMES_MAX = 2000
+_LEASE_S, _RENEW_EVERY_S = 3.0, 1.0
+_RETRY_S = 0.05
+
+_LOSSES_BEFORE_TURN = 2
+# A turn lasts for some attempts. It is all that a node that hangs can cost the others.
+_TURN_ATTEMPTS, _TURN_S_MIN, _TURN_S_MAX = 4, 0.05, 2.0
+_TURN_POLL_S_MAX = 0.005
+
+# SQLSTATE codes and classes after which a commit has certainly failed (PostgreSQL, appendix A).
+# Serialization failure, deadlock, lock timeout:
+_CONFLICTS = ("40001", "40P01", "55P03")
+# Read-only transaction, missing privilege or table, full disk, exceeded limit:
+_REFUSALS = ("25", "42", "53", "54")
+
+
+class Writer:
+    """The thread that commits. Other threads may read the attributes.
+
+    Args:
+        state: The state.
+        connection: A connection for this thread alone.
+        proposals: The proposals to commit.
+        holder: Identifies this process in the leases: the node's id, a slash, and a random part.
+        bytes_max: The size of the commands of a batch, unless one proposal is larger.
+
+    Attributes:
+        problem: Why the last attempt to write failed. Empty: it did not.
+        commits: The durations of the commits.
+        conflicts: The number of batches that started again because of another node.
+    """
+
+    def __init__(
+        self, state: State, connection: Connection, proposals: Calls, holder: str, bytes_max: int
+    ) -> None:
+        self.problem = ""
+        self.commits = Durations()
+        self.conflicts = 0
+        self._state = state
+        self._connection = connection
+        self._proposals = proposals
+        self._holder = holder
+        self._bytes_max = bytes_max
+        self._renew_at = 0.0
+        self._losses = 0
+        self._attempt_s = 0.0
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether a statement has been waiting for longer than a lease lasts."""
+        return time.monotonic() > self._renew_at + _LEASE_S
+
+    def run(self) -> None:
+        """Runs until the proposals are stopped."""
+        proposals = self._proposals
+        while not proposals.is_stopped:
+            proposals.arrived.clear()
+            try:
+                if time.monotonic() >= self._renew_at:
+                    self.renew_lease()
+                if proposals.waiting():
+                    self._write()
+                elif not proposals.is_stopped:
+                    proposals.arrived.wait(self._renew_at - time.monotonic())
+            except Failed as error:
+                self.problem = str(error)
+                time.sleep(_RETRY_S)
+        with suppress(Failed):
+            self._lease(WRITER, 0)
+
+    def renew_lease(self) -> None:
+        """Makes this node the preferred writer, unless another one is."""
+        self._renew_at = time.monotonic() + _RENEW_EVERY_S
+        self._connection.open()
+        self._lease(WRITER, _LEASE_S)
+        self.problem = ""
+
+    def _write(self) -> None:
+        """Makes one attempt to commit a batch."""
+        self._connection.open()
+        needs_turn = self._losses >= _LOSSES_BEFORE_TURN
+        turn_s = min(_TURN_S_MIN + _TURN_ATTEMPTS * self._attempt_s, _TURN_S_MAX)
+        if needs_turn and not self._lease(TURN, turn_s):
+            time.sleep(random.uniform(0, _TURN_POLL_S_MAX))
+            return
+        began = time.monotonic()
+        has_lost = not self._commit(self._batch())
+        self._attempt_s = time.monotonic() - began
+        self._losses = self._losses + 1 if has_lost else 0
+        self.conflicts += has_lost
+        if needs_turn and not has_lost:
+            self._lease(TURN, 0)
+        elif has_lost and not needs_turn:
+            time.sleep(random.uniform(0, min(self._attempt_s, _RETRY_S)))
+
+    def _batch(self) -> list[Call]:
+        batch: list[Call] = []
+        names = size = 0
+        for call in self._proposals.waiting():
+            names += sum(map(names_asked, call.commands))
+            size += sum(map(len, call.commands))
+            if batch and (names > _BATCH_NAMES_MAX or size > self._bytes_max):
+                break
+            batch.append(call)
+        return batch
+
+    def _commit(self, batch: Sequence[Call]) -> bool:
+        """Returns False if another node was in the way. Unanswered calls join the next batch."""
+        proposals = self._proposals
+        commands = [command for call in batch for command in call.commands]
+        try:
+            head, applied = self._state.decide(self._connection, commands)
+        except Overtaken:
+            return False
+        if head.turn not in (None, self._holder):
+            return False
+        term = head.meta.applied_term
+        for call in batch:
+            if call.terms and call.terms[0] != term:
+                # The registry was closed since. Its refusal would hide an earlier success.
+                proposals.answer(call, NoDatabase.now())
+        if not batch or not proposals.begin_commit(batch, term):
+            return True
+        began = time.monotonic()
+        try:
+            is_done = self._state.commit(self._connection, head, applied)
+        except Failed as error:
+            if error.sqlstate.startswith(_CONFLICTS + _REFUSALS):
+                proposals.undo_commit(batch)
+            if error.sqlstate.startswith(_REFUSALS):  # the batch must not block later ones
+                for call in batch:
+                    proposals.answer(call, NoDatabase.now())
+            raise
+        if not is_done:
+            proposals.undo_commit(batch)
+            return False
+        step = Step("commit", self._holder.partition("/")[0], began, time.monotonic())
+        self.commits.add(step.ended - began)
+        self.problem = ""
+        decisions = iter(applied.decisions)
+        for call in batch:
+            if call.steps is not None:
+                call.steps.append(step)
+            proposals.answer(call, list(islice(decisions, len(call.commands))))
+        return True
+
+    def _lease(self, name: str, duration_s: float) -> bool:
+        return self._state.tables.lease(self._connection, name, self._holder, duration_s)

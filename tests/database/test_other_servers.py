@@ -1,0 +1,48 @@
+"""The contract tests and the races on CockroachDB and through PgBouncer.
+
+Each runs in a process of its own, so that one server is started for all of its tests.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.drawn import DRAWN
+from tests.support.programs import run_program
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(900)]
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def run(needed: str, *arguments: object) -> str:
+    if shutil.which(needed, path=os.pathsep.join([*os.get_exec_path(), "/usr/sbin"])) is None:
+        pytest.skip(f"{needed} is not installed; .ci/run shows how to install it")
+    result = run_program(sys.executable, "-m", *arguments, cwd=ROOT, timeout=850)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+@pytest.mark.parametrize(
+    ("server", "files"),
+    (("cockroach", "*.py"), ("pgbouncer", "test_claims.py test_export.py test_http.py")),
+)
+def test_the_contract_holds(server: str, files: str, tmp_path: Path) -> None:
+    paths = [path for each in files.split() for path in (ROOT / "tests/contract").glob(each)]
+    options = "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/run", f"--engine={server}"
+    assert " passed" in run(server, "pytest", *options, *sorted(paths))
+
+
+def test_races_under_every_fault_find_nothing(postgres: object, tmp_path: Path) -> None:
+    """A short form of `make torture DATABASE=postgres`, with a new seed each time."""
+    del postgres  # skips the test if PostgreSQL is not installed
+    seed = random.randrange(10**9)
+    DRAWN.append(f"torture on a database: seed {seed}")
+    options = "postgres", "--minutes", 0, "--seed", seed
+    assert "no violation" in run("sh", "tests.torture.database", *options)

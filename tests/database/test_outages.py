@@ -1,0 +1,232 @@
+"""A database that hangs, crashes, fails over or is restored."""
+
+from __future__ import annotations
+
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+
+import httpx
+import pytest
+
+from namestore import NameStore, errors
+from namestore.config import DatabaseConfig
+from namestore.core.commands import Open
+from namestore.core.keys import META_KEY
+from namestore.core.values import Verdict, encode_meta
+from namestore.database.connections import Connection
+from namestore.database.tables import Tables
+from namestore.policy import PRESETS
+from tests.support.databases import DatabaseProxy, execute
+from tests.support.engines import ask, propose, running_engine, wanting
+from tests.support.eventually import eventually
+from tests.support.postgres import Postgres
+from tests.support.proxy import Proxy
+from tests.support.served_node import served_node
+
+pytestmark = pytest.mark.slow
+
+CANCEL_WAITS = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+
+
+def both(first: Postgres, second: Postgres) -> str:
+    """Returns a URL of whichever server is the primary."""
+    return f"postgresql://postgres@127.0.0.1:{first.port},127.0.0.1:{second.port}/postgres"
+
+
+def wait_for_copy(primary: Postgres, standby: Postgres) -> None:
+    token = "SELECT token FROM namestore.head"
+    eventually(lambda: standby.execute(token) == primary.execute(token), "the standby has it all")
+
+
+def test_while_the_database_hangs_every_call_ends_and_status_answers(
+    server: Postgres, tmp_path: Path
+) -> None:
+    with (
+        served_node(tmp_path, database=DatabaseConfig(url=server.url())) as node,
+        NameStore(node.endpoint, timeout=60) as names,
+        ThreadPoolExecutor(40) as threads,
+    ):
+        assert names.put_namespace("user", PRESETS["username"])
+        assert names.register("user:ann")
+        feed = names.watch()
+        server.pause()
+        calls = [
+            lambda: names.lookup("user:ann", timeout=2),
+            lambda: names.lookup("user:ann", stale=True, timeout=2),
+            lambda: names.check("user:bob", timeout=2),
+            lambda: list(names.list(stale=True, timeout=2)),
+            lambda: list(names.export(timeout=2)),
+            lambda: names.history("user:ann", timeout=2),
+            lambda: names.get_namespace("user", timeout=2),
+        ]
+        for call in [threads.submit(call) for call in calls * 5]:
+            assert isinstance(call.exception(60), errors.Unavailable)
+        eventually(lambda: not names.status()[0].node.serving, "the node notices")
+        assert "dev cannot use the database" in names.status()[0].node.warnings[0]
+        answer = httpx.put(f"{node.http}/v1/names/user:bob", json={}, timeout=60).json()
+        assert (answer["reason"], answer["retry"]) == ("NO_DATABASE", "safe")
+        assert httpx.get(f"{node.http}/livez", timeout=60).status_code == 200
+        ready = httpx.get(f"{node.http}/readyz", timeout=60)
+        assert (ready.status_code, "its database" in ready.text) == (503, True)
+        assert (
+            "namestore_database_connected 0" in httpx.get(f"{node.http}/metrics", timeout=60).text
+        )
+        server.resume()
+        assert names.register("user:bob")
+        with feed:
+            assert next(iter(feed)).record.name == "user:bob"
+
+
+def test_a_node_stops_while_the_database_hangs(server: Postgres) -> None:
+    with running_engine(server.url()) as engine:
+        server.pause()
+        waiting = propose(engine, wanting("user:ann"))
+    assert waiting.result() is errors.ShuttingDown
+
+
+def test_a_silent_connection_is_replaced(
+    postgres: Postgres, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("namestore.database.connections.STATEMENT_S_MAX", 2.0)
+    with Proxy(f"127.0.0.1:{postgres.port}") as proxy:
+        with running_engine(url.replace(str(postgres.port), str(proxy.port))) as engine:
+            proxy.swallow()
+            assert ask(engine, "user:ann") is Verdict.GRANTED
+
+
+def test_a_crash_loses_nothing_and_does_not_close_the_registry(server: Postgres) -> None:
+    with running_engine(server.url()) as engine:
+        assert ask(engine, "user:ann") is Verdict.GRANTED
+        server.kill()
+        assert ask(engine, "user:bob", timeout=0.5) is errors.NoDatabase
+        waiting = propose(engine, wanting("user:bob"))
+        server.start()
+        assert (waiting.result(), ask(engine, "user:ann")) == (Verdict.GRANTED, Verdict.TAKEN)
+
+
+def test_a_commit_counts_only_once_the_synchronous_standby_has_it(server: Postgres) -> None:
+    """If its wait is cancelled, PostgreSQL confirms the commit, and only warns."""
+    with running_engine(server.url(), failover="lossless") as engine:
+        server.set("synchronous_standby_names", "absent")
+        waiting = propose(engine, wanting("user:ann"), timeout=5)
+        while not waiting.done():
+            server.execute(CANCEL_WAITS)
+        assert (waiting.result(), engine.meta.revision) == (errors.OutcomeUnknown, 1)
+        server.set("synchronous_standby_names", "")
+
+
+def test_the_promotion_of_an_asynchronous_standby_closes_the_registry(
+    server: Postgres, tmp_path: Path
+) -> None:
+    with running_engine(server.url()) as engine:
+        assert ask(engine, "user:kept") is Verdict.GRANTED
+    with Postgres(server) as standby:
+        standby.promote()
+        with running_engine(server.url()) as engine:
+            assert ask(engine, "user:lost") is Verdict.GRANTED
+        server.kill()
+        # This node has never seen the lost name.
+        with (
+            served_node(tmp_path, database=DatabaseConfig(url=both(server, standby))) as node,
+            NameStore(node.endpoint, timeout=60) as names,
+        ):
+            assert names.lookup("user:kept")
+            refused = httpx.put(f"{node.http}/v1/names/user:lost", json={}, timeout=60)
+            assert refused.json()["reason"] == "CLUSTER_CLOSED"
+            status = names.status()[0].node
+            assert status.closure.missing_after_revision == 1
+            assert "cluster open" in status.warnings[0]
+            with pytest.raises(errors.RevisionCompacted):
+                names.watch(from_revision=3)
+            (repaired,) = names.register_many(["user:lost"], "owner", repair=True)
+            assert repaired.record.create_revision > 2
+            names.open_cluster()
+            assert not names.register("user:lost", "another")
+            assert names.register("user:new")
+        with running_engine(standby.url()) as engine:
+            assert ask(engine, "user:later") is Verdict.GRANTED
+
+
+def test_a_lossless_failover_keeps_the_registry_open(server: Postgres) -> None:
+    with running_engine(server.url()):
+        pass
+    with (
+        Postgres(server) as standby,
+        running_engine(both(standby, server), failover="lossless") as engine,
+    ):
+        assert ask(engine, "user:ann") is Verdict.GRANTED
+        wait_for_copy(server, standby)
+        server.kill()
+        standby.promote()
+        assert (ask(engine, "user:ann"), ask(engine, "user:bob")) == (
+            Verdict.TAKEN,
+            Verdict.GRANTED,
+        )
+
+
+def test_a_commit_fails_on_a_standby_that_was_promoted_since_the_read(server: Postgres) -> None:
+    """A pooler can send the two round trips of a batch to different servers."""
+    tables = Tables("namestore", is_cockroach=False)
+    with running_engine(server.url()), Postgres(server) as standby, ExitStack() as stack:
+        standby.promote()
+        old, new = (Connection(partial(dict, conninfo=each.url())) for each in (server, standby))
+        for connection in (old, new):
+            stack.enter_context(closing(connection)).open()
+        head = tables.fetch(old, (), {}).head
+        assert tables.fetch(new, (), {}).head.token == head.token
+        assert not tables.commit(new, head, {META_KEY: encode_meta(head.meta)})
+
+
+def test_tables_that_were_dumped_and_restored_close_the_registry(url: str) -> None:
+    with running_engine(url, failover="lossless") as engine:
+        assert ask(engine, "user:ann") is Verdict.GRANTED
+    execute(
+        url,
+        "ALTER TABLE namestore.head RENAME TO dumped;"
+        "CREATE TABLE namestore.head AS SELECT * FROM namestore.dumped",
+    )
+    with running_engine(url, failover="lossless") as engine:
+        assert ask(engine, "user:bob") is Verdict.CLOSED
+
+
+def test_an_older_disk_image_closes_the_registry_once(server: Postgres) -> None:
+    """Only a node that outlives the restore can notice it."""
+    data, image = server.directory / "data", server.directory / "image"
+    with (
+        DatabaseProxy(server.url(), server.port) as proxy,
+        running_engine(server.url(), "n1") as first,
+        running_engine(proxy.url, "n2") as second,
+    ):
+        server.kill()
+        shutil.copytree(data, image)
+        server.start()
+        assert ask(first, "user:lost") is Verdict.GRANTED
+        assert ask(second, "user:lost") is Verdict.TAKEN
+        proxy.cut()
+        server.kill()
+        shutil.rmtree(data)
+        image.rename(data)
+        for path in (data, *data.rglob("*")):
+            shutil.chown(path, server.directory.owner())
+        server.start()
+        assert ask(first, "user:lost") is Verdict.CLOSED
+        assert propose(first, Open()).result() is Verdict.ACCEPTED
+        proxy.heal()
+        assert ask(second, "user:new") is Verdict.GRANTED
+
+
+def test_a_write_of_unknown_outcome_stays_unknown_when_the_registry_closes(
+    postgres: Postgres, url: str
+) -> None:
+    """Its retry would be refused as not applied, although the name is granted."""
+    with DatabaseProxy(url, postgres.port) as proxy, running_engine(proxy.url) as engine:
+        proxy.answers_to_lose = 10**6
+        waiting = propose(engine, wanting("user:ann"))
+        eventually(lambda: engine.meta.revision == 1, "the commit")
+        execute(url, "UPDATE namestore.head SET written_at = 'elsewhere', token = 'another'")
+        eventually(lambda: engine.meta.closure, "the registry is closed")
+        proxy.answers_to_lose = 0
+        assert waiting.result() is errors.OutcomeUnknown
