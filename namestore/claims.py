@@ -145,7 +145,7 @@ class Claims:
     ) -> None:
         check_database(database)
         self._names = names
-        self._database = database
+        self.database = database
         self._wait = wait
 
     def change(
@@ -245,7 +245,7 @@ class Claims:
         try:
             record = self._wait(
                 self._names.claim(
-                    claim_id, self._database, owner, names=new, old_name=old, follows=follows
+                    claim_id, self.database, owner, names=new, old_name=old, follows=follows
                 )
             )
         except Exception:
@@ -268,7 +268,7 @@ class Claims:
         """Settles only the claims that rolled back: the others may be the caller's own."""
         ids = _probe_all(connection, [claim.claim_id for claim in claims])
         for part in _parts(ids[_Transaction.ROLLED_BACK]):
-            self._wait(self._names.settle(self._database, rolled_back=part))
+            self._wait(self._names.settle(self.database, rolled_back=part))
         return ids
 
     def _resolve(
@@ -280,7 +280,7 @@ class Claims:
         rolled_back = ids[_Transaction.ROLLED_BACK]
         settled: set[str] = set()
         if committed or rolled_back:
-            call = self._names.settle(self._database, committed=committed, rolled_back=rolled_back)
+            call = self._names.settle(self.database, committed=committed, rolled_back=rolled_back)
             settled.update(self._wait(call))
         if committed:
             with connection.atomic():
@@ -292,7 +292,7 @@ class Claims:
         )
 
     def _list(self) -> list[OpenClaim]:
-        claims: list[OpenClaim] = self._wait(self._names.list_claims(self._database))
+        claims: list[OpenClaim] = self._wait(self._names.list_claims(self.database))
         return claims
 
 

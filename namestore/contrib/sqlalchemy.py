@@ -388,12 +388,17 @@ class Database:
             return self._claims.sweep(_Connection(connection))
 
     def reconcile(
-        self, metadata: sa.MetaData, *, fix: bool = False, release: bool = False
+        self,
+        metadata: sa.MetaData,
+        *,
+        fix: bool = False,
+        release: bool = False,
+        shared: bool = False,
     ) -> dict[str, Report]:
         """Compares the unique columns of all tables with the registry. Also the first import.
 
-        See `namestore.reconcile.reconcile` for `fix`, `release` and the errors. Use `release` only
-        if no other database shares the namespaces.
+        See `namestore.reconcile.reconcile` for the options and the errors. `release` affects only
+        names that this database claimed.
 
         Returns:
             The report for each namespace.
@@ -403,8 +408,10 @@ class Database:
             with self._engine.connect() as connection:
                 yield from _rows(connection, fields)
 
+        own = [self._claims.database]
+        compare = partial(reconcile, fix=fix, release=release, databases=own, shared=shared)
         return {
-            namespace: reconcile(self._names, namespace, rows(fields), fix=fix, release=release)
+            namespace: compare(self._names, namespace, rows(fields))
             for namespace, fields in _by_namespace(metadata).items()
         }
 
@@ -421,7 +428,12 @@ class AsyncDatabase:
             return await connection.run_sync(lambda own: self._claims.sweep(_Connection(own)))
 
     async def reconcile(
-        self, metadata: sa.MetaData, *, fix: bool = False, release: bool = False
+        self,
+        metadata: sa.MetaData,
+        *,
+        fix: bool = False,
+        release: bool = False,
+        shared: bool = False,
     ) -> dict[str, Report]:
         """See `Database.reconcile`. The comparison runs in a thread."""
         loop, names = asyncio.get_running_loop(), NameStore._wrapping(self._names)
@@ -433,10 +445,10 @@ class AsyncDatabase:
         def rows(fields: Sequence[_Field]) -> Iterator[tuple[str, str]]:
             yield from asyncio.run_coroutine_threadsafe(read(fields), loop).result()
 
+        own = [self._claims.database]
+        compare = partial(reconcile, fix=fix, release=release, databases=own, shared=shared)
         return {
-            namespace: await asyncio.to_thread(
-                reconcile, names, namespace, rows(fields), fix=fix, release=release
-            )
+            namespace: await asyncio.to_thread(compare, names, namespace, rows(fields))
             for namespace, fields in _by_namespace(metadata).items()
         }
 

@@ -287,6 +287,11 @@ def test_an_existing_table_is_imported_and_its_rows_can_change_before(
     report = database.reconcile(Base.metadata, fix=True)["user"]
     assert [(each.name, each.fixed) for each in report.differences] == [("user:ann", True)]
     assert settled(session, names) == ["ann", "bobby", "cem"]
+    for name, where in (("lost", "eu"), ("far", "us")):
+        names.claim(name, where, name, names=[f"user:{name}"])
+        names.settle(where, committed=[name])
+    database.reconcile(Base.metadata, release=True)
+    assert ("user:lost" in names, "user:far" in names) == (False, True)
 
 
 def test_a_flush_that_could_bypass_the_protocol_is_refused(

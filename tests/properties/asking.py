@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from namestore.core.commands import (
     Change,
+    Claim,
     Command,
     Mode,
     PutNamespace,
@@ -43,6 +44,10 @@ def asked(request: Wanted | Command) -> object:
             return replace(request, name=written(request), written="", policy_version=0, by="")
         case Change():
             return replace(request, name=written(request), written="", policy_version=0, by="")
+        case Claim():
+            names = tuple(each.written or each.name for each in request.candidates)
+            old_name = request.old_written or request.old_name
+            return "claim", request.database, request.owner, names, old_name, request.follows
         case PutNamespace():
             return replace(request, by="")
         case _:

@@ -12,7 +12,9 @@ from typing import NamedTuple
 from namestore.core.commands import (
     PERMANENT,
     AbandonPolicy,
+    Candidate,
     Change,
+    Claim,
     Command,
     Confirm,
     Expire,
@@ -25,6 +27,7 @@ from namestore.core.commands import (
     Register,
     Release,
     Rename,
+    Settle,
     Update,
     Wanted,
     rows,
@@ -112,6 +115,25 @@ class Past(NamedTuple):
     end_caller: str
 
 
+class Mark(NamedTuple):
+    """A claim on one name. A row takes the name (1), gives it up (-1) or respells it (0)."""
+
+    claim: Claim
+    rows: int
+    display_name: str = ""
+    to_name: str = ""
+    to_revision: int = 0
+    committed: bool = False
+
+
+class Pending(NamedTuple):
+    """The claims on a name, and whether it was held or redirected before them."""
+
+    marks: list[Mark]
+    was_held: bool
+    left: Left | None = None
+
+
 def _scoped(request_id: bytes, name: str) -> bytes:
     """Each namespace has its own request ids."""
     return request_id + b":" + name.partition(":")[0].encode()
@@ -140,6 +162,11 @@ class RegistryModel:
         # Who gave each name to its owner, and whose command is being decided.
         self.given_by: dict[str, str] = {}
         self.by = ""
+        self.pending: dict[str, Pending] = {}
+        # By the id of each claim that is not settled: its database, new name and old name.
+        self.claims: dict[str, tuple[str, str, str]] = {}
+        # The new names of renames that have not committed.
+        self.uncounted: set[str] = set()
         self.time_ms = 1
 
     @property
@@ -180,6 +207,8 @@ class RegistryModel:
                 return [self._expire(item) for item in command.items]
             case IndexNames():
                 return [self._index(command)]
+            case Settle():
+                return [self._settle(command.database, *item) for item in command.items]
             case Register() if command.mode is not Mode.INDEPENDENT:
                 return self._register_together(list(rows(command)), command.mode)
             case Register():
@@ -212,6 +241,8 @@ class RegistryModel:
         match command:
             case Rename():
                 return self._rename(command)
+            case Claim():
+                return self._claim(command)
             case PutNamespace():
                 return self._put(command)
             case AbandonPolicy(_, namespace, version):
@@ -420,6 +451,139 @@ class RegistryModel:
         self._end(holding, "EXPIRED")
         return self._say("EXPIRED", holding)
 
+    # -- claims ----------------------------------------------------------------------------------
+
+    def _claim(self, command: Claim) -> Answer:
+        allowed = [each for each in command.candidates if each.is_allowed]
+        if command.policy_version != self.space(command.any_name).version or not all(
+            self._is_judged(each.name, each.judgements) for each in allowed
+        ):
+            return self._say("POLICY_CHANGED")
+        if command.claim_id in self.claims:
+            return self._say("REQUEST_ID_REUSED")
+        old = self.standing(command.old_name)
+        if old is not None:
+            owners = [old.owner, *(mark.claim.owner for mark in self._marks(old.name))]
+            old = old if command.owner in owners and not old.expire_ms else None
+        refusals = []
+        for candidate in allowed:
+            refusal = self._refusal_of_claim(command, candidate.name, old)
+            if refusal is None:
+                return self._grant_claim(command, candidate, old)
+            refusals.append(refusal)
+        if refusals:
+            return refusals[0]._replace(revision=self.revision)
+        return self._grant_claim(command, None, old)
+
+    def _refusal_of_claim(self, command: Claim, name: str, old: Holding | None) -> Answer | None:
+        owner = command.owner
+        if old is not None and old.name == name:
+            new_keys = tuple(key for key in self._keys(name) if key not in self.keys_of[name])
+            return self._twin(name, owner, new_keys)
+        there = self.standing(name)
+        if there is not None and not self._is_vacated(there, command):
+            return self._say("TAKEN", there)
+        leaving = old.name if old else ""
+        found = self._waits(name, owner) or self._twin(name, owner, self._keys(name), leaving)
+        if found or old or (there and there.owner == owner):
+            return found
+        return (None if there else self._full(name, 0)) or self._too_many(name, owner, 0)
+
+    def _is_vacated(self, there: Holding, command: Claim) -> bool:
+        marks = self._marks(there.name)
+        if not marks:
+            return False
+        taken = self.pending[there.name].was_held + sum(mark.rows > 0 for mark in marks)
+        sure = [m for m in marks if m.committed or m.claim.claim_id in command.follows]
+        period_ms = self.space(there.name).in_force.hold_back.period_ms(
+            self.time_ms - there.time_ms
+        )
+        waits = period_ms > 0 or self.interrupted_ms[there.name] > self.time_ms
+        is_kept_for_another = waits and marks[-1].claim.owner != command.owner
+        return taken <= sum(mark.rows < 0 for mark in sure) and not is_kept_for_another
+
+    def _grant_claim(self, command: Claim, new: Candidate | None, old: Holding | None) -> Answer:
+        name, old_name = new.name if new else "", old.name if old else ""
+        if name or old_name:
+            self.claims[command.claim_id] = command.database, name, old_name
+        if old_name not in ("", name):
+            self._mark(old_name, Mark(command, -1, to_name=name))
+        if new is None:
+            return self._say("CLAIMED")
+        mark = Mark(command, int(name != old_name), new.written or name)
+        if name in self.held:
+            self._mark(name, mark)
+            if not set(self._keys(name)) <= set(self.keys_of[name]):
+                self._give_keys(name, (*self.keys_of[name], *self._keys(name)))
+            there = self.held[name]._replace(display_name=mark.display_name)
+            is_own = there.owner == command.owner
+            return self._say("CLAIMED", there if is_own else self._holding_of(name, mark))
+        self.pending[name] = Pending([mark], False, self.left.get(name))
+        holding = self._holding_of(name, mark)
+        if old is not None:
+            self.uncounted.add(name)
+            holding = holding._replace(payload=old.payload if old.owner == command.owner else b"")
+        return self._say("CLAIMED", self._begin(holding, "REGISTERED", command))
+
+    def _holding_of(self, name: str, mark: Mark) -> Holding:
+        claim, revision = mark.claim, self.revision + 1
+        start = revision, revision, self.time_ms
+        return Holding(name, mark.display_name, claim.owner, b"", claim.request_id, *start, 0)
+
+    def _marks(self, name: str) -> list[Mark]:
+        return self.pending[name].marks if name in self.pending else []
+
+    def _mark(self, name: str, mark: Mark) -> None:
+        if name not in self.pending:
+            self.pending[name] = Pending([], was_held=True)
+            self._replace(self.held[name], "UPDATED")
+        self.pending[name].marks.append(mark)
+
+    def _settle(self, database: str, claim_id: str, committed: bool) -> Answer:
+        if claim_id not in self.claims:
+            return self._say("NAME_NOT_FOUND")
+        if self.claims[claim_id][0] != database:
+            return self._say("NOT_OWNER")
+        by, revision = self.by, 0
+        for name in dict.fromkeys(filter(None, self.claims.pop(claim_id)[1:])):
+            marks, before = self._marks(name), self.held[name]
+            (place,) = (n for n, mark in enumerate(marks) if mark.claim.claim_id == claim_id)
+            if not committed:
+                del marks[place]
+            else:
+                marks[place] = marks[place]._replace(committed=True, to_revision=revision)
+                if marks[place].rows > 0:
+                    self.uncounted.discard(name)
+            if all(mark.committed for mark in marks):
+                self._finish(before)
+            self.by, revision = by, self.held.get(name, before).revision
+        return self._say("SETTLED")
+
+    def _finish(self, holding: Holding) -> None:
+        name = holding.name
+        marks, was_held, left = self.pending[name]
+        if not marks and not was_held:
+            self._end(holding, "RELEASED")
+            if left is not None and left.redirect:
+                waits = self.left.get(name, Left("", 0, 0, "", 0))
+                self.left[name] = left._replace(owner=waits.owner, until_ms=waits.until_ms)
+        del self.pending[name]
+        if name not in self.held:
+            return
+        taken = [mark for mark in marks if mark.rows >= 0]
+        if was_held + sum(mark.rows for mark in marks) <= 0:
+            last, self.by = marks[-1], marks[-1].claim.by
+            kind = "RENAMED_AWAY" if last.to_name else "RELEASED"
+            self._end(holding, kind, last.to_name, last.to_revision)
+        elif taken and taken[-1].claim.owner != holding.owner:
+            self.by = taken[-1].claim.by
+            self._end(holding, "RELEASED")
+            self._begin(self._holding_of(name, taken[-1]), "REGISTERED", taken[-1].claim)
+        else:
+            self._give_keys(name, self.keys_of[name])
+            shown = taken[-1].display_name if taken else holding.display_name
+            self._replace(holding._replace(display_name=shown), "CONFIRMED")
+
     # -- policies --------------------------------------------------------------------------------
 
     def _put(self, command: PutNamespace) -> Answer:
@@ -462,7 +626,9 @@ class RegistryModel:
                     return twin._replace(
                         verdict="POLICY_ABANDONED", revision=self.revision, in_way=name
                     )
-                self._claim(name, judged[name])
+                self._give_keys(name, judged[name])
+                if space.pending and space.pending.names_per_owner_max:
+                    self.uncounted.discard(name)
             cursor = name
         self._tell("POLICY_ACTIVE", namespace)
         self.spaces[namespace] = Space(space.pending_version, space.pending)
@@ -524,7 +690,8 @@ class RegistryModel:
         most = self.space(name).in_force.names_per_owner_max
         namespace = name.partition(":")[0] + ":"
         # One whose reservation is over counts until it is removed.
-        has = sum(n.startswith(namespace) and h.owner == owner for n, h in self.held.items())
+        counted = (each for each in self.held.values() if each.name not in self.uncounted)
+        has = sum(each.name.startswith(namespace) and each.owner == owner for each in counted)
         return self._say("OWNER_LIMIT") if most and has + more >= most else None
 
     def _held(self, command: Change) -> Holding | Answer:
@@ -540,6 +707,8 @@ class RegistryModel:
             return self._say("NOT_OWNER", holding)
         if fence and fence != holding.revision:
             return self._say("STALE_FENCE", holding)
+        if name in self.pending:
+            return self._say("PENDING")
         return holding
 
     # -- changing --------------------------------------------------------------------------------
@@ -549,16 +718,17 @@ class RegistryModel:
         left = self.left.pop(name, None)
         self.interrupted_ms[name] = 0 if left is None else left.until_ms
         self.keys_of[name] = ()
-        self._claim(name, self._keys(name))
+        self._give_keys(name, self._keys(name))
         self.held[name] = holding
         self.since[name], self.given_by[name] = self.time_ms, self.by
         self.granted[holding.revision] = what, holding
         self._tell(kind, name, other, holding.owner)
         return holding
 
-    def _end(self, holding: Holding, kind: str, to_name: str = "") -> None:
+    def _end(self, holding: Holding, kind: str, to_name: str = "", to_revision: int = 0) -> None:
         name, policy = holding.name, self.space(holding.name).in_force
         del self.held[name]
+        self.uncounted.discard(name)
         request_id = _scoped(holding.request_id, name)
         if request_id not in self.memory:
             granted = Answer("GRANTED", holding.revision, holding)
@@ -567,7 +737,7 @@ class RegistryModel:
         self._note_past(holding, "" if kind == "EXPIRED" else self.by)
         self._tell(kind, name, to_name, holding.owner)
         period_ms = policy.hold_back.period_ms(self.time_ms - holding.time_ms)
-        if holding.expire_ms:
+        if holding.expire_ms or name in self.pending:
             period_ms = 0
         redirect = to_name if policy.redirect_after_rename else ""
         until_ms = max(self.time_ms + period_ms, self.interrupted_ms[name])
@@ -578,7 +748,7 @@ class RegistryModel:
                 until_ms if is_held_back else 0,
                 holding.revision,
                 redirect,
-                self.revision + 1 if redirect else 0,
+                (to_revision or self.revision + 1) if redirect else 0,
             )
 
     def _replace(self, holding: Holding, kind: str) -> Holding:
@@ -586,7 +756,7 @@ class RegistryModel:
         self.held[holding.name] = holding._replace(changed=self.revision)
         return self.held[holding.name]
 
-    def _claim(self, name: str, keys: Keys) -> None:
+    def _give_keys(self, name: str, keys: Keys) -> None:
         self.keys_of[name] = tuple({*self.keys_of.get(name, ()), *keys})
         for key in keys:
             names = self.keys.setdefault(place_of(name, key), [])

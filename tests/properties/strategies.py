@@ -11,6 +11,8 @@ from msgspec.structs import replace
 from namestore.core.commands import (
     PERMANENT,
     AbandonPolicy,
+    Candidate,
+    Claim,
     Command,
     Confirm,
     Expire,
@@ -22,6 +24,7 @@ from namestore.core.commands import (
     PutNamespace,
     Release,
     Rename,
+    Settle,
     Update,
     Wanted,
     member_ids,
@@ -191,6 +194,42 @@ def _owned(kind: type[Release] | type[Confirm], target: Target) -> Make:
     return lambda request_id, model: kind(**target.fields(model, request_id))
 
 
+def _claim(target: Target | None, names: list[str], owner: str, follow: bool) -> Make:
+    """`target` is the old name, and decides the owner. Names of other namespaces are left out."""
+
+    def make(request_id: bytes, model: RegistryModel) -> Command:
+        old_name, its_owner, _ = target.found(model) if target else ("", owner, 0)
+        first = old_name or names[0]
+        candidates = tuple(
+            Candidate(name, name.title() if target and target.title else "", _judged(model, name))
+            for name in names
+            if name.startswith(first[:5])
+        )
+        return Claim(
+            request_id.decode(),
+            "eu",
+            its_owner,
+            candidates,
+            old_name,
+            tuple(model.claims) if follow else (),
+            policy_version=model.space(first).version + bool(target and target.policy == "wrong"),
+            by=_caller(model),
+        )
+
+    return make
+
+
+def _settle(outcomes: list[tuple[int, bool]], database: str) -> Make:
+    """`outcomes` has places among the open claims, each with whether it has committed."""
+
+    def make(_: bytes, model: RegistryModel) -> Command:
+        ids = [*model.claims] or ["unknown"]
+        items = {ids[place % len(ids)]: committed for place, committed in outcomes}
+        return Settle(tuple(items.items()), database, _caller(model))
+
+    return make
+
+
 def _put(namespace: str, policy: Policy, right: bool) -> Make:
     def make(request_id: bytes, model: RegistryModel) -> Command:
         version = model.space(namespace).version + (not right)
@@ -248,6 +287,7 @@ _kept = st.builds(
     st.sampled_from((1, 100)),
     st.sampled_from((0, 3_600_000)),
 )
+_outcomes = st.lists(st.tuples(st.integers(0, 3), _mostly), min_size=1, max_size=3)
 _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_register, _one, _mostly, st.just(Mode.INDEPENDENT)),
     st.builds(_register, _one, _mostly, st.just(Mode.INDEPENDENT)),
@@ -268,6 +308,10 @@ _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_put, _spaces, st.sampled_from(POLICIES), _mostly),
     st.builds(_index, _spaces, st.sampled_from((9, 9, 1, 0)), _mostly),
     st.builds(_index, _spaces, st.sampled_from((9, 9, 1, 0)), _mostly),
+    st.builds(_claim, st.none(), st.lists(_names, min_size=1, max_size=2), _owners, _mostly),
+    st.builds(_claim, _targets, st.lists(_names, max_size=2), _owners, _mostly),
+    st.builds(_settle, _outcomes, st.sampled_from(("eu", "eu", "eu", "us"))),
+    st.builds(_settle, _outcomes, st.just("eu")),
     _spaces.map(_abandon),
     _mostly.map(_expire),
     _kept,

@@ -85,6 +85,12 @@ SCRIPT: tuple[Make | float | int | tuple[int, Make], ...] = (
     take("user:n", owner="kim"),
     make._put("post", Policy(names_max=1), right=True),
     take("post:b"),
+    make._claim(held("user:n"), ["user:m"], "", follow=False),
+    -1,
+    make._owned(Release, held("user:n")),
+    make._claim(held("user:m"), ["user:n"], "", follow=True),
+    make._settle([(1, True)], "us"),
+    make._settle([(1, False), (0, True)], "eu"),
 )
 
 
@@ -114,5 +120,5 @@ def test_every_rule_matches_the_model() -> None:
         machine.outcomes_are_listed_for_the_sweep()
     machine.teardown()
     # Names of other namespaces: see tests/contract/test_one_name_for_each.py.
-    assert set(Verdict) - seen == {Verdict.EXCLUDED}
+    assert set(Verdict) - seen == {Verdict.EXCLUDED, Verdict.CLOSED}
     assert {told.kind for told in machine.model.told} == set(EventKind.__members__)

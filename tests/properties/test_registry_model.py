@@ -82,6 +82,8 @@ class RegistryMachine(RuleBasedStateMachine):
         """Names, holdings, what is left of others, count, revision and log time are the model's."""
         view, model = self.registry.view(), self.model
         assert self.registry.names() == model.held.keys()
+        claims = queries.open_claims(view)
+        assert {c.claim_id: (c.database, c.name, c.old_name) for c in claims} == model.claims
         assert (view.meta.revision, view.meta.name_count) == (model.revision, len(model.held))
         for name, record in zip(NAMES, queries.lookup(view, NAMES), strict=True):
             assert as_holding(record) == self._held_at(name)
@@ -170,7 +172,11 @@ class RegistryMachine(RuleBasedStateMachine):
         }
         for name, record in records.items():
             for kind, key in record.keys:
-                assert named[keys.unique_key(kind, namespace_of(name), key)][0] == name
+                names = named[keys.unique_key(kind, namespace_of(name), key)]
+                # A claim can rename a name to its look-alike; see test_claims.py.
+                held = [records[each] for each in names if each in records]
+                assert name in names
+                assert names[0] == name or any(each.database or each.pending for each in held)
         for place, names in named.items():
             for name in names:
                 own = records[name].keys if name in records else left[name].keys

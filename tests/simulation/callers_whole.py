@@ -174,6 +174,8 @@ _WISHES = (
     (9, "release"),
     (12, "update"),
     (9, "rename"),
+    (9, "claim"),
+    (12, "settle"),
     (8, "again"),
     (16, "lookup"),
     (6, "lookup_many"),
@@ -190,6 +192,7 @@ _WITH_RECORD = (
     pb.ConfirmResponse,
     pb.UpdateResponse,
     pb.RenameResponse,
+    pb.ClaimResponse,
     pb.LookupResponse,
 )
 
@@ -214,6 +217,7 @@ class Wishes:
         self._versions: dict[str, int] = dict.fromkeys(NAMESPACES, 0)
         # The current page of a list: prefix, token of the next page, last name.
         self._reached = ("", "", "")
+        self._claims: list[str] = []  # perhaps not settled
         self._writes: list[Wish] = []
         self._first = [*NAMESPACES] if first and lives.policy >= 0 else []
 
@@ -242,6 +246,9 @@ class Wishes:
             case pb.RegisterManyResponse():
                 for one in member_results(request, answer):
                     self.learn(None, one)
+            case pb.SettleResponse():
+                ended = {*request.committed, *request.rolled_back}
+                self._claims = [each for each in self._claims if each not in ended]
             case pb.ReleaseResponse():
                 self._known.pop(request.name, None)
             case pb.ListResponse():
@@ -350,6 +357,33 @@ class Wishes:
             ),
         )
 
+    def _claim(self) -> Wish:
+        """Returns a sign-up, a rename or a deletion."""
+        rng = self._rng
+        old_name, owner, _ = self._held()
+        namespace = old_name.partition(":")[0]
+        labels = rng.sample(_LABELS[: self._lives.labels], rng.choice([0, 1, 1, 1]))
+        request = pb.ClaimRequest(
+            claim_id=self._identity().hex(),
+            database="eu",
+            owner=owner,
+            names=[f"{namespace}:{label}" for label in (*labels, *["l1"] * (rng.random() < 0.3))],
+            old_name=old_name if not labels or rng.random() < 0.5 else "",
+            follows=self._claims,
+        )
+        self._claims.append(request.claim_id)
+        return Wish(methods.METHODS[pb.ClaimRequest], request)
+
+    def _settle(self) -> Wish:
+        """Settles this caller's claims, of which the first few have committed."""
+        if not self._claims:
+            return self._lookup()
+        count = self._rng.choice([len(self._claims), self._rng.randrange(len(self._claims))])
+        request = pb.SettleRequest(
+            database="eu", committed=self._claims[:count], rolled_back=self._claims[count:]
+        )
+        return Wish(methods.METHODS[pb.SettleRequest], request)
+
     def _again(self) -> Wish:
         """Repeats an earlier request with the same request_id."""
         return self._rng.choice(self._writes[-20:]) if self._writes else self._reserve()
@@ -446,10 +480,12 @@ class Wishes:
 
 def _write_large(request: Any) -> None:
     """Capitalizes all names of a request, so that no two names become equal."""
-    for each in ("name", "from_name", "to_name"):
+    for each in ("name", "from_name", "to_name", "old_name"):
         if each in request.DESCRIPTOR.fields_by_name:
             setattr(request, each, _large(getattr(request, each)))
-    if isinstance(request, pb.RegisterManyRequest | pb.LookupManyRequest | pb.CheckRequest):
+    if isinstance(
+        request, pb.RegisterManyRequest | pb.LookupManyRequest | pb.CheckRequest | pb.ClaimRequest
+    ):
         request.names[:] = map(_large, request.names)
     if isinstance(request, pb.RegisterManyRequest):
         for one in request.requests:

@@ -21,7 +21,7 @@ from namestore.client.connection import NoAnswer, Silence
 from namestore.client.freshness import Seen
 from namestore.client.retry import Attempts
 from namestore.client.streams import ChangeFeed
-from namestore.core import batch, keys, lifecycle, queries, register, state_machine
+from namestore.core import batch, claims, keys, lifecycle, queries, register, state_machine
 from namestore.core import commands as core
 from namestore.core import policy_rollout as rollout
 from namestore.core.keys import name_key
@@ -396,6 +396,18 @@ class FreesBySlowClock(Planted):
 # -- changes ----------------------------------------------------------------------------------
 
 _held = lifecycle.held
+
+
+def _all_committed(txn: Any, command: core.Settle) -> Any:
+    return claims.settle(
+        txn, replace(command, items=tuple((id_, True) for id_, _ in command.items))
+    )
+
+
+class RollbackIgnored(Planted):
+    """A claim that rolled back is settled as committed."""
+
+    replaced = ((state_machine, "settle", _all_committed),)
 
 
 def _any_holding(txn: Any, command: Any) -> Any:

@@ -15,7 +15,7 @@ from typing import Any
 
 from namestore.client.values import NameEvent
 from namestore.core import queries
-from namestore.core.commands import AbandonPolicy, Expire, IndexNames, KeepEvents
+from namestore.core.commands import AbandonPolicy, Expire, IndexNames, KeepEvents, claim_request_id
 from namestore.core.policy import Profile
 from namestore.core.values import encode_policy
 from namestore.errors import NamestoreError
@@ -123,6 +123,8 @@ class Judge:
     def _problem_of_write(self, each: Asked) -> str:
         if isinstance(each.request, ns.PutNamespaceRequest):
             return self._problem_of_policy(each)
+        if isinstance(each.request, pb.SettleRequest):
+            return self._problem_of_settle(each)
         if _is_first(each.request) and not isinstance(each.heard, NamestoreError):
             return self._problem_of_first(each)
         if never_proposed(each.heard):
@@ -136,6 +138,24 @@ class Judge:
                 return "it was answered before it was committed"
             answers += decided.answers
         return differs(each.request, each.heard, answers)
+
+    def _problem_of_settle(self, each: Asked) -> str:
+        """Checks that the answer is that of a committed attempt. Retries are decided anew."""
+        request, heard = each.request, each.heard
+        items = tuple(
+            (claim_id, claim_id in request.committed)
+            for claim_id in (*request.committed, *request.rolled_back)
+        )
+        for decided in self._ledger.settles:
+            pairs = zip(items, decided.answers, strict=False)
+            expected = pb.SettleResponse(
+                settled=[item[0] for item, answer in pairs if answer.verdict == "SETTLED"],
+                revision=decided.answers[-1].revision,
+            )
+            is_in_time = self._committed_at[decided.index] <= each.returned
+            if getattr(decided.command, "items", ()) == items and heard == expected and is_in_time:
+                return ""
+        return "no committed entry has this answer"
 
     def _problem_of_first(self, each: Asked) -> str:
         """Checks a request for the first available name, and all its retries."""
@@ -182,8 +202,12 @@ class Judge:
         return differs(request, result, list(decided.answers))
 
     def _problem_of_unfit(self, request: Any, result: Any) -> str:
-        name = request.to_name if isinstance(request, pb.RenameRequest) else request.name
-        decided = self._ledger.decided.get(request.request_id)
+        if isinstance(request, pb.ClaimRequest):
+            name, request_id = request.names[0], claim_request_id(request.claim_id)
+        else:
+            name = request.to_name if isinstance(request, pb.RenameRequest) else request.name
+            request_id = request.request_id
+        decided = self._ledger.decided.get(request_id)
         # Refusals by policy are not remembered. Under a later policy, a retry may be granted.
         if decided is not None and decided.answers[0].revision <= result.revision:
             return "it was decided before a policy refused it"
@@ -332,7 +356,9 @@ class Judge:
             causes.add("TAKEN")
         if 0 < policy.names_max <= len(own):
             causes.add("NAMESPACE_FULL")
-        if 0 < policy.names_per_owner_max <= sum(holding.owner == owner for holding in own):
+        # The new name of a rename counts only once its claim has committed.
+        counted = [holding for holding in own if not (is_sure and _is_claimed(holding))]
+        if 0 < policy.names_per_owner_max <= sum(holding.owner == owner for holding in counted):
             causes.add("OWNER_LIMIT")
         return causes
 
@@ -371,7 +397,7 @@ class Judge:
         """Returns the position of an answer in the order of changes, or None if it is unknown."""
         if isinstance(each.request, ns.PutNamespaceRequest) and not _accepted(each.heard):
             return None
-        if not each.method.writes or never_proposed(each.heard):
+        if not each.request_ids or never_proposed(each.heard):
             return revision_of(each.heard)
         decided = [self._ledger.decided.get(request_id) for request_id in each.request_ids]
         revisions = [one.answers[0].revision for one in decided if one is not None]
@@ -416,6 +442,10 @@ class Judge:
             age_s = each.called - self._committed_at[lacking[0].index]
             if age_s > limit_s / (2 - _PACE_MAX) + 1e-6:  # the node's clock may be slightly slow
                 raise Violation("max_staleness", _told(each, f"it was {age_s:.3f} s out of date"))
+
+
+def _is_claimed(holding: Holding) -> bool:
+    return holding.request_id.startswith(claim_request_id(""))
 
 
 def _is_first(request: Any) -> bool:
@@ -494,7 +524,8 @@ def differs(request: Any, heard: Any, answers: list[Answer]) -> str:
 
 def _error_differs(error: NamestoreError, answer: Answer) -> str:
     since = "" if answer.holding is None else str(answer.holding.revision)
-    if (error.REASON, error.metadata.get("create_revision", "")) == (answer.verdict, since):
+    reason = "CHANGE_UNDER_WAY" if answer.verdict == "PENDING" else answer.verdict
+    if (error.REASON, error.metadata.get("create_revision", "")) == (reason, since):
         return ""
     return f"it was {answer}"
 
@@ -513,6 +544,8 @@ def _view(result: Any) -> tuple[object, ...]:
             verdict = "GRANTED" if result.registered else _refusal(result)
         case pb.RenameResponse():
             verdict = "RENAMED" if result.renamed else _refusal(result)
+        case pb.ClaimResponse():
+            verdict = "CLAIMED" if result.claimed else _refusal(result)
         case _:
             raise TypeError(f"no answer to a write: {result!r}")
     until_ms = milliseconds(result.until) if result.HasField("until") else 0
@@ -680,6 +713,8 @@ def _check_names(model: RegistryModel, view: Any) -> None:
     names = sorted({*model.held, *model.left, *model.past}, key=str.encode)
     _differ("revision", model.revision, view.meta.revision)
     _differ("time", model.time_ms, max(view.meta.time_ms, 1))
+    claims = {c.claim_id: (c.database, c.name, c.old_name) for c in queries.open_claims(view)}
+    _differ("claims", model.claims, claims)
     _differ("count", len(model.held), view.meta.name_count)
     held = {name: model.holds(name) for name in names}
     standing = [as_shown(holding) for holding in held.values() if holding is not None]
@@ -746,7 +781,10 @@ def _check_unique(model: RegistryModel) -> None:
         policy = model.space(name).policy
         for key in keys_of(policy, name) if policy is not None else ():
             other = owners.setdefault(place_of(name, key), name)
-            if other != name and model.holds(name) and model.holds(other):
+            # A claim can rename a name to its look-alike, and these callers have no rows that would
+            # keep their claims consistent. tests/properties/test_claims.py checks such names.
+            is_claimed = _is_claimed(model.held[name]) or _is_claimed(model.held[other])
+            if other != name and model.holds(name) and model.holds(other) and not is_claimed:
                 raise Violation("unique keys", f"{name} and {other} exclude each other")
 
 

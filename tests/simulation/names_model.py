@@ -22,6 +22,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from namestore.core.commands import (
     PERMANENT,
     Change,
+    Claim,
     Command,
     Confirm,
     IndexNames,
@@ -30,8 +31,10 @@ from namestore.core.commands import (
     Register,
     Release,
     Rename,
+    Settle,
     Update,
     Wanted,
+    claim_request_id,
     decode_command,
     decode_entry,
     register,
@@ -46,7 +49,7 @@ from namestore.rpc.policies import policy_of
 from namestore.storage.interfaces import LogEntry
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
-from tests.properties.asking import Keys, singles, written
+from tests.properties.asking import Keys, asked, singles, written
 from tests.properties.registry_model import Answer, Holding, Left, RegistryModel, Space, Told
 from tests.simulation.watch import Violation, Watch
 from tests.support.batches import member_requests, member_results
@@ -141,6 +144,7 @@ class Ledger:
 
     Attributes:
         decided: Results by request_id.
+        settles: All Settle commands that were decided. They have no request_id.
         happened: All changes, in order.
         times: By revision, the log times of its states. Reads reflect one of these states.
         spaces: By namespace, its states with their first revisions.
@@ -149,6 +153,7 @@ class Ledger:
     def __init__(self) -> None:
         self.model = _Model()
         self.decided: dict[bytes, Decided] = {}
+        self.settles: list[Decided] = []
         self.happened: list[Happened] = []
         self.times: dict[int, list[int]] = {0: [1]}
         self.spaces: dict[str, list[tuple[int, Space]]] = defaultdict(list)
@@ -175,6 +180,8 @@ class Ledger:
         answers = tuple(self.model.decide(command))
         for event in self.model.told[len(self.happened) :]:
             self._happen(index, event)
+        if isinstance(command, Settle):
+            self.settles.append(Decided(index, command, answers))
         if isinstance(command, Register) and command.mode is Mode.FIRST:
             # The log lacks the names that a policy refused, so each name has its own result.
             for wanted, answer in zip(rows(command), answers, strict=True):
@@ -301,6 +308,9 @@ def _judgements(command: Command) -> list[tuple[str, str, Any]]:
             return [(each.name, each.display_name, each.judgements) for each in rows(command)]
         case Rename():
             return [(command.to_name, command.to_written or command.to_name, command.judgements)]
+        case Claim():
+            allowed = [each for each in command.candidates if each.is_allowed]
+            return [(each.name, each.written or each.name, each.judgements) for each in allowed]
         case _:
             return []
 
@@ -458,8 +468,10 @@ class Asked:
     def request_ids(self) -> list[bytes]:
         """The request_ids that the log may contain. Empty for reads."""
         request = self.request
-        if not self.method.writes:
+        if not self.method.writes or isinstance(request, pb.SettleRequest):
             return []
+        if isinstance(request, pb.ClaimRequest):
+            return [claim_request_id(request.claim_id)]
         if not isinstance(request, pb.RegisterManyRequest):
             return [request.request_id]
         if request.mode == pb.RegisterManyRequest.ALL_OR_NOTHING:
@@ -475,6 +487,12 @@ def wishes(request: Any) -> dict[bytes, object]:
             return {request.requests[0].request_id: ("register all", names)}
         case pb.RegisterManyRequest():
             return {one.request_id: ("register", _wanted(one)) for one in request.requests}
+        case pb.SettleRequest():
+            return {}
+        case pb.ClaimRequest():
+            names, follows = tuple(request.names), tuple(request.follows)
+            content = "claim", request.database, request.owner, names, request.old_name, follows
+            return {claim_request_id(request.claim_id): content}
         case pb.RegisterRequest():
             wish: object = ("register", _wanted(request))
         case pb.ReleaseRequest():
@@ -515,6 +533,8 @@ def wished(command: Command) -> object:
             fence = command.create_revision
             names = written(command), command.to_written or command.to_name
             return "rename", *names, command.owner, fence
+        case Claim():
+            return asked(command)
         case PutNamespace(_, namespace, policy, expected):
             return "policy", namespace, decode_policy(policy), expected
         case _:
