@@ -15,6 +15,8 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from namestore.core import keys
@@ -26,9 +28,10 @@ from namestore.core.lifecycle import (
     holder,
     index,
     is_full,
+    names_with,
     owner_limit_reached,
 )
-from namestore.core.register import held_back, is_checked, keys_of, look_alike
+from namestore.core.register import exclusion, held_back, is_checked, keys_of, look_alike
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     Decision,
@@ -39,6 +42,7 @@ from namestore.core.values import (
     Outcome,
     Pending,
     Record,
+    UniqueKey,
     Verdict,
     decode_open_claim,
     decode_pending,
@@ -92,12 +96,14 @@ def _conflict(
     name, owner = candidate.name, command.owner
     own_keys = keys_of(txn.namespace_of(name), candidate.judgements)
     if old is not None and name == old.name:  # another spelling
-        return look_alike(txn, name, owner, [key for key in own_keys if key not in old.keys])
+        # A pending name also has the keys of spellings that its row does not have.
+        new_keys = [key for key in own_keys if old.pending or key not in old.keys]
+        return _look_alike(txn, command, name, new_keys, "")
     there = holder(txn, name)
     if there is not None and not _is_vacated(txn, there, command):
         return Outcome(Verdict.TAKEN, txn.revision, there)
-    found = held_back(txn, name, owner) or look_alike(
-        txn, name, owner, own_keys, leaving="" if old is None else old.name
+    found = held_back(txn, name, owner) or _look_alike(
+        txn, command, name, own_keys, "" if old is None else old.name
     )
     if found is not None or old is not None:  # a rename does not add a name
         return found
@@ -108,8 +114,25 @@ def _conflict(
     return None
 
 
+def _look_alike(
+    txn: Transaction, command: Claim, name: str, own_keys: Sequence[UniqueKey], leaving: str
+) -> Outcome | None:
+    """Like `look_alike`, which stops at `leaving` or at a hold-back of this owner.
+
+    While claims rename names to their look-alikes, further names with the key can be held.
+    """
+    if found := look_alike(txn, name, command.owner, own_keys, leaving=leaving):
+        return found
+    for key in own_keys:
+        for other in names_with(txn, keys.namespace_of(name), key):
+            record = None if other in (name, leaving) else holder(txn, other)
+            if record is not None and not _is_vacated(txn, record, command):
+                return Outcome(exclusion(name, other), txn.revision, record)
+    return None
+
+
 def _is_vacated(txn: Transaction, record: Record, command: Claim) -> bool:
-    """Whether a held name has no row if this claim commits, and is not about to be held back."""
+    """Whether a held name has no row if this claim commits, and can pass to the claim's owner."""
     if not record.pending or _has_no_room(txn, record):
         return False
     pending = _pending(txn, record.name)
@@ -120,9 +143,11 @@ def _is_vacated(txn: Transaction, record: Record, command: Claim) -> bool:
     )
     if rows_max > 0:
         return False
-    hold_back = txn.namespace_of(record.name).in_force.hold_back
+    # The holding continues, so another owner would inherit its redirects and skip its hold-back.
+    policy = txn.namespace_of(record.name).in_force
     return command.owner == pending.marks[-1].owner or not (
-        hold_back.period_ms(txn.time_ms - record.create_time_ms)
+        policy.redirect_after_rename
+        or policy.hold_back.period_ms(txn.time_ms - record.create_time_ms)
         or record.held_back_until_ms > txn.time_ms
     )
 
@@ -130,20 +155,18 @@ def _is_vacated(txn: Transaction, record: Record, command: Claim) -> bool:
 def _grant(txn: Transaction, command: Claim, new: Candidate | None, old: Record | None) -> Outcome:
     mark = Mark(command.claim_id, command.database, command.owner, rows=-1, by=command.by)
     name, old_name = new.name if new else "", old.name if old else ""
-    if old is not None and old_name != name:
-        _add_mark(txn, old, replace(mark, to_name=name))
     record = None
     if new is not None:
-        space = txn.namespace_of(name)
-        rows = 0 if old_name == name else 1
-        mark = replace(mark, rows=rows, written=new.written, keys=keys_of(space, new.judgements))
+        own_keys = keys_of(txn.namespace_of(name), new.judgements)
+        taken = replace(mark, rows=int(name != old_name), written=new.written, keys=own_keys)
         there = txn.record(name)
         if there is None:
-            record = _begin_pending(txn, name, mark, old)
+            record = _begin_pending(txn, name, taken, old)
         else:
-            there = _add_mark(txn, there, mark)
-            record = there if there.owner == mark.owner else _new_record(txn, name, mark)
-            record = replace(record, written=mark.written, database=mark.database, pending=True)
+            record = _taken_by(txn, _add_mark(txn, there, taken), taken)
+    if old is not None and old_name != name:
+        revision = 0 if record is None else record.create_revision
+        _add_mark(txn, old, replace(mark, to_name=name, to_revision=revision))
     if name or old_name:
         stored = OpenClaim(
             command.claim_id, command.database, command.owner, name, old_name, txn.time_ms
@@ -154,30 +177,35 @@ def _grant(txn: Transaction, command: Claim, new: Candidate | None, old: Record 
 
 
 def _begin_pending(txn: Transaction, name: str, mark: Mark, old: Record | None) -> Record:
-    versions = txn.namespace_of(name).versions
-    txn.put(keys.pending_key(name), encode(Pending((mark,), versions, left=txn.held_back(name))))
-    record = replace(_new_record(txn, name, mark), pending=True)
-    if old is not None:  # until the commit, the owner's count includes only the old name
-        payload = old.payload if old.owner == mark.owner else b""
-        record = replace(record, payload=payload, counts_for_owner=False)
-    return begin(txn, record, EventKind.REGISTERED)
-
-
-def _new_record(txn: Transaction, name: str, mark: Mark) -> Record:
-    revision = txn.revision + 1
-    return Record(
+    space, revision = txn.namespace_of(name), txn.revision + 1
+    pending = Pending((mark,), space.versions, left=txn.held_back(name))
+    txn.put(keys.pending_key(name), encode(pending))
+    record = Record(
         name,
         claim_request_id(mark.claim_id),
         mark.owner,
         revision,
         revision,
         txn.time_ms,
+        payload=old.payload if old is not None and old.owner == mark.owner else b"",
         written=mark.written,
         by=mark.by,
         keys=mark.keys,
-        counts_for_owner=txn.namespace_of(name).limits_owners,
+        # Until a rename commits, the owner's count includes only the old name.
+        counts_for_owner=space.limits_owners and old is None,
         database=mark.database,
+        pending=True,
     )
+    return begin(txn, record, EventKind.REGISTERED)
+
+
+def _taken_by(txn: Transaction, record: Record, mark: Mark) -> Record:
+    """The record of a held name after a row has taken it."""
+    if mark.owner != record.owner:
+        record = replace(
+            record, owner=mark.owner, owner_time_ms=txn.time_ms, payload=b"", by=mark.by
+        )
+    return replace(record, written=mark.written, database=mark.database)
 
 
 def _add_mark(txn: Transaction, record: Record, mark: Mark) -> Record:
@@ -209,10 +237,9 @@ def settle(txn: Transaction, command: Settle) -> Decision:
             _put_claim(txn, stored, None)
             txn.claim_count -= 1
             txn.has_settled = True
-            to_revision = 0
             for name in dict.fromkeys(filter(None, (stored.name, stored.old_name))):
                 commits = name == stored.name if _is_older_than_restore(txn, stored) else committed
-                to_revision = _settle_mark(txn, name, claim_id, commits, to_revision, command.by)
+                _settle_mark(txn, name, claim_id, commits, command.by)
         outcomes.append(Outcome(verdict, txn.revision))
     return tuple(outcomes)
 
@@ -226,10 +253,8 @@ def _is_older_than_restore(txn: Transaction, stored: OpenClaim) -> bool:
     return txn.restored is not None and stored.time_ms <= txn.restored.time_ms
 
 
-def _settle_mark(
-    txn: Transaction, name: str, claim_id: str, committed: bool, to_revision: int, by: str
-) -> int:
-    """Commits or removes the mark of a claim. Returns the name's latest `create_revision`."""
+def _settle_mark(txn: Transaction, name: str, claim_id: str, committed: bool, by: str) -> None:
+    """Commits or removes the mark of a claim. Finishes the name if it was the last."""
     record, pending = txn.record(name), _pending(txn, name)
     if record is None:
         raise InvariantViolation(f"the claim {claim_id} has lost its name")
@@ -238,7 +263,7 @@ def _settle_mark(
         if mark.claim_id != claim_id:
             marks.append(mark)
         elif committed:
-            marks.append(replace(mark, committed=True, to_revision=to_revision))
+            marks.append(replace(mark, committed=True))
             if mark.rows > 0:
                 record = index(txn, record, (), counted=txn.namespace_of(name).limits_owners)
     pending = replace(pending, marks=tuple(marks))
@@ -247,7 +272,6 @@ def _settle_mark(
         _finish(txn, record, pending, by)
     else:
         txn.put(keys.pending_key(name), encode(pending))
-    return (txn.record(name) or record).create_revision
 
 
 def _finish(txn: Transaction, record: Record, pending: Pending, by: str) -> None:
@@ -265,17 +289,14 @@ def _finish(txn: Transaction, record: Record, pending: Pending, by: str) -> None
     own_keys = pending.keys
     taken = next((mark for mark in reversed(pending.marks) if mark.rows >= 0), None)
     if taken is not None:
-        settled = replace(settled, written=taken.written, database=taken.database)
-        own_keys = taken.keys
+        settled, own_keys = _taken_by(txn, settled, taken), taken.keys
     space = txn.namespace_of(record.name)
     if space.versions == pending.versions and not space.pending_version:
         settled = replace(settled, keys=own_keys)  # otherwise a rollout may have added keys
-    if taken is None or taken.owner == record.owner:
+    if settled.owner == record.owner:
         change(txn, record, settled, EventKind.CONFIRMED, by)
     else:
-        end(txn, replace(record, pending=False), EventKind.RELEASED, by=taken.by)
-        new = replace(_new_record(txn, record.name, taken), keys=settled.keys)
-        begin(txn, new, EventKind.REGISTERED)
+        change(txn, record, settled, EventKind.HANDED_OVER, settled.by)
 
 
 def _restore_redirect(txn: Transaction, name: str, left: HeldBack | None) -> None:

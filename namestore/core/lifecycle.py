@@ -213,8 +213,7 @@ def index(txn: Transaction, record: Record, new: tuple[UniqueKey, ...], *, count
     indexed = replace(record, keys=merged, counts_for_owner=record.counts_for_owner or counted)
     if indexed == record:
         return record
-    _unindex_keys(txn, record.name, record.keys)
-    _index_keys(txn, record.name, merged)
+    _index_keys(txn, record.name, tuple(key for key in merged if key not in record.keys))
     if indexed.counts_for_owner and not record.counts_for_owner:
         _count(txn, indexed, 1)
     txn.put(keys.name_key(record.name), encode(indexed))

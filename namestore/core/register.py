@@ -289,7 +289,7 @@ def look_alike(
                 break
             record = None if other == name else holder(txn, other)
             if record is not None:
-                return Outcome(_exclusion(name, other), txn.revision, record)
+                return Outcome(exclusion(name, other), txn.revision, record)
             left = txn.held_back(other)
             if left is None or left.until_ms <= txn.time_ms or key not in left.keys:
                 continue
@@ -299,7 +299,7 @@ def look_alike(
     return None
 
 
-def _exclusion(name: str, other: str) -> Verdict:
+def exclusion(name: str, other: str) -> Verdict:
     """The verdict for a name that shares a unique key with another one."""
     alike = namespace_of(name) == namespace_of(other)
     return Verdict.CONFUSABLE if alike else Verdict.EXCLUDED
@@ -313,7 +313,7 @@ def _look_alike_in_request(
     for place in places:
         other = claims.keys.get(place)
         if other is not None:
-            return Outcome(_exclusion(name, other), txn.revision, in_way=other)
+            return Outcome(exclusion(name, other), txn.revision, in_way=other)
     claims.keys.update(dict.fromkeys(places, name))
     return None
 

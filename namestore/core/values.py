@@ -185,7 +185,7 @@ class Mark(Value, frozen=True):
         written: The spelling that the row takes, as in `Record`.
         keys: The unique keys of that spelling.
         to_name: The name that the row takes instead of this one; may be empty.
-        to_revision: The `create_revision` of that name, once the claim is committed.
+        to_revision: The `create_revision` of that name.
         committed: Whether the claim is settled. The mark of a claim that rolled back is removed.
     """
 

@@ -123,11 +123,26 @@ def test_another_owner_follows_a_deletion_unless_the_name_is_held_back(names: Na
     names.register("post:a", "ann", b"data")
     names.claim("1", "eu", "ann", old_name="post:a")
     names.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
+    assert names.put_namespace("post", Policy(look_alikes=True))
     names.claim("3", "eu", "ann", old_name="user:ann")
     with pytest.raises(NameTaken):
         names.claim("4", "eu", "bob", names=["user:ann"], follows=["3"])
     names.settle("eu", committed=["2", "1", "3"])
     assert (held(names), record(names, "post:a").payload) == ({"post:a": "bob"}, b"")
+    assert names.register("post:\u0430").refusal is Refusal.CONFUSABLE
+
+
+@pytest.mark.parametrize("twin", ("post:Il", "post:ll"))
+def test_a_pending_name_gives_no_right_to_the_look_alikes_of_its_earlier_spellings(
+    names: NameStore, twin: str
+) -> None:
+    """Il looks like l1 and ll. Its other spelling, il, does not."""
+    names.put_namespace("post", Policy(profile=Profile.USERNAME, look_alikes=True))
+    names.register("post:Il", "ann")
+    names.claim("1", "eu", "ann", names=["post:l1"], old_name="post:Il")
+    names.claim("2", "eu", "bob", names=["post:iL"], follows=["1"])
+    with pytest.raises(NameTaken, match="CONFUSABLE"):
+        names.claim("3", "eu", "bob", names=[twin], old_name="post:iL", follows=["1", "2"])
 
 
 def test_the_first_candidate_that_can_be_granted_is_taken(names: NameStore) -> None:

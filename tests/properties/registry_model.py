@@ -438,9 +438,11 @@ class RegistryModel:
         old = self._held(command)
         if isinstance(old, Answer):
             return old
-        if found := self._twin(command.name, command.owner, self._keys(command.name)):
+        if found := self._twin(command.name, command.owner, self._new_keys(command.name)):
             return found
         new = old._replace(display_name=command.to_written or command.name)
+        if new != old:
+            self._give_keys(old.name, self._new_keys(old.name))
         return self._say("RENAMED", self._replace(new, "UPDATED") if new != old else old)
 
     def _expire(self, item: ExpireItem) -> Answer:
@@ -478,16 +480,27 @@ class RegistryModel:
     def _refusal_of_claim(self, command: Claim, name: str, old: Holding | None) -> Answer | None:
         owner = command.owner
         if old is not None and old.name == name:
-            new_keys = tuple(key for key in self._keys(name) if key not in self.keys_of[name])
-            return self._twin(name, owner, new_keys)
+            keys = self._keys(name) if name in self.pending else self._new_keys(name)
+            return self._any_twin(command, name, keys)
         there = self.standing(name)
         if there is not None and not self._is_vacated(there, command):
             return self._say("TAKEN", there)
         leaving = old.name if old else ""
-        found = self._waits(name, owner) or self._twin(name, owner, self._keys(name), leaving)
+        found = self._waits(name, owner) or self._any_twin(command, name, self._keys(name), leaving)
         if found or old or (there and there.owner == owner):
             return found
         return (None if there else self._full(name, 0)) or self._too_many(name, owner, 0)
+
+    def _any_twin(self, command: Claim, name: str, keys: Keys, leaving: str = "") -> Answer | None:
+        if found := self._twin(name, command.owner, keys, leaving):
+            return found
+        for key in keys:
+            for other in self.keys.get(place_of(name, key), ()):
+                if other not in (name, leaving) and key in self.keys_of[other]:
+                    there = self.standing(other)
+                    if there is not None and not self._is_vacated(there, command):
+                        return self._say(_exclusion(name, other), there)
+        return None
 
     def _is_vacated(self, there: Holding, command: Claim) -> bool:
         marks = self._marks(there.name)
@@ -498,7 +511,8 @@ class RegistryModel:
         period_ms = self.space(there.name).in_force.hold_back.period_ms(
             self.time_ms - there.time_ms
         )
-        waits = period_ms > 0 or self.interrupted_ms[there.name] > self.time_ms
+        redirects = self.space(there.name).in_force.redirect_after_rename
+        waits = redirects or period_ms > 0 or self.interrupted_ms[there.name] > self.time_ms
         is_kept_for_another = waits and marks[-1].claim.owner != command.owner
         return taken <= sum(mark.rows < 0 for mark in sure) and not is_kept_for_another
 
@@ -506,29 +520,30 @@ class RegistryModel:
         name, old_name = new.name if new else "", old.name if old else ""
         if name or old_name:
             self.claims[command.claim_id] = command.database, name, old_name
+        holding = None
+        if new is not None:
+            holding = self._take(
+                name, Mark(command, int(name != old_name), new.written or name), old
+            )
         if old_name not in ("", name):
-            self._mark(old_name, Mark(command, -1, to_name=name))
-        if new is None:
-            return self._say("CLAIMED")
-        mark = Mark(command, int(name != old_name), new.written or name)
+            self._mark(old_name, Mark(command, -1, "", name, holding.revision if holding else 0))
+        return self._say("CLAIMED", holding)
+
+    def _take(self, name: str, mark: Mark, old: Holding | None) -> Holding:
+        claim = mark.claim
         if name in self.held:
             self._mark(name, mark)
-            if not set(self._keys(name)) <= set(self.keys_of[name]):
-                self._give_keys(name, (*self.keys_of[name], *self._keys(name)))
-            there = self.held[name]._replace(display_name=mark.display_name)
-            is_own = there.owner == command.owner
-            return self._say("CLAIMED", there if is_own else self._holding_of(name, mark))
+            self._give_keys(name, self._new_keys(name))
+            return _taken_by(self.held[name], mark)
         self.pending[name] = Pending([mark], False, self.left.get(name))
-        holding = self._holding_of(name, mark)
         if old is not None:
             self.uncounted.add(name)
-            holding = holding._replace(payload=old.payload if old.owner == command.owner else b"")
-        return self._say("CLAIMED", self._begin(holding, "REGISTERED", command))
-
-    def _holding_of(self, name: str, mark: Mark) -> Holding:
-        claim, revision = mark.claim, self.revision + 1
-        start = revision, revision, self.time_ms
-        return Holding(name, mark.display_name, claim.owner, b"", claim.request_id, *start, 0)
+        payload = old.payload if old and old.owner == claim.owner else b""
+        start = self.revision + 1, self.revision + 1, self.time_ms
+        holding = Holding(
+            name, mark.display_name, claim.owner, payload, claim.request_id, *start, 0
+        )
+        return self._begin(holding, "REGISTERED", claim)
 
     def _marks(self, name: str) -> list[Mark]:
         return self.pending[name].marks if name in self.pending else []
@@ -544,19 +559,19 @@ class RegistryModel:
             return self._say("NAME_NOT_FOUND")
         if self.claims[claim_id][0] != database:
             return self._say("NOT_OWNER")
-        by, revision = self.by, 0
+        by = self.by
         for name in dict.fromkeys(filter(None, self.claims.pop(claim_id)[1:])):
-            marks, before = self._marks(name), self.held[name]
+            marks = self._marks(name)
             (place,) = (n for n, mark in enumerate(marks) if mark.claim.claim_id == claim_id)
             if not committed:
                 del marks[place]
             else:
-                marks[place] = marks[place]._replace(committed=True, to_revision=revision)
+                marks[place] = marks[place]._replace(committed=True)
                 if marks[place].rows > 0:
                     self.uncounted.discard(name)
             if all(mark.committed for mark in marks):
-                self._finish(before)
-            self.by, revision = by, self.held.get(name, before).revision
+                self._finish(self.held[name])
+            self.by = by
         return self._say("SETTLED")
 
     def _finish(self, holding: Holding) -> None:
@@ -575,14 +590,14 @@ class RegistryModel:
             last, self.by = marks[-1], marks[-1].claim.by
             kind = "RENAMED_AWAY" if last.to_name else "RELEASED"
             self._end(holding, kind, last.to_name, last.to_revision)
-        elif taken and taken[-1].claim.owner != holding.owner:
+            return
+        self._give_keys(name, self.keys_of[name])
+        new = _taken_by(holding, taken[-1]) if taken else holding
+        if new.owner != holding.owner:
             self.by = taken[-1].claim.by
-            self._end(holding, "RELEASED")
-            self._begin(self._holding_of(name, taken[-1]), "REGISTERED", taken[-1].claim)
-        else:
-            self._give_keys(name, self.keys_of[name])
-            shown = taken[-1].display_name if taken else holding.display_name
-            self._replace(holding._replace(display_name=shown), "CONFIRMED")
+            self._note_past(holding, self.by)
+            self.since[name], self.given_by[name] = self.time_ms, self.by
+        self._replace(new, "CONFIRMED" if new.owner == holding.owner else "HANDED_OVER")
 
     # -- policies --------------------------------------------------------------------------------
 
@@ -626,7 +641,7 @@ class RegistryModel:
                     return twin._replace(
                         verdict="POLICY_ABANDONED", revision=self.revision, in_way=name
                     )
-                self._give_keys(name, judged[name])
+                self._give_keys(name, new)
                 if space.pending and space.pending.names_per_owner_max:
                     self.uncounted.discard(name)
             cursor = name
@@ -657,6 +672,9 @@ class RegistryModel:
             for key in keys_of(policy, name)
         }
         return tuple(sorted(both))
+
+    def _new_keys(self, name: str) -> Keys:
+        return tuple(key for key in self._keys(name) if key not in self.keys_of[name])
 
     def _waits(self, name: str, owner: str) -> Answer | None:
         left = self.left.get(name)
@@ -773,6 +791,11 @@ class RegistryModel:
 
     def _say(self, verdict: str, holding: Holding | None = None) -> Answer:
         return Answer(verdict, self.revision, holding)
+
+
+def _taken_by(holding: Holding, mark: Mark) -> Holding:
+    payload = holding.payload if holding.owner == mark.claim.owner else b""
+    return holding._replace(display_name=mark.display_name, owner=mark.claim.owner, payload=payload)
 
 
 def place_of(name: str, key: tuple[int, str]) -> tuple[str, int, str]:

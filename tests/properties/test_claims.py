@@ -54,7 +54,7 @@ class Applications(RuleBasedStateMachine):
             profile=Profile.USERNAME,
             look_alikes=look_alikes,
             hold_back=HoldBack.fixed(seconds),
-            redirect_after_rename=True,
+            redirect_after_rename=seconds > 0,
             names_per_owner_max=1,
         )
         policy_check.compiled(encode_policy(policy))
