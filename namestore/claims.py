@@ -164,7 +164,7 @@ class Claims:
 
         Raises:
             NameTaken: No candidate can be granted; `result.message` says why.
-            InvalidName: A candidate is invalid in every namespace.
+            InvalidName: A candidate is malformed, or the policy finds all of them invalid.
             ConfigError: The database is not one of `VENDORS`.
             NamestoreError: The registry did not answer. Roll back; trying again is safe.
         """

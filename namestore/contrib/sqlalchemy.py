@@ -47,7 +47,7 @@ class NameRefused(sa.exc.IntegrityError):
     Attributes:
         attribute: The name of the mapped attribute, such as "username".
         message: An explanation that an application can show to its user. It hides the holder.
-        refusal: The reason. None: the name is invalid in every namespace.
+        refusal: The reason. None: the name is invalid.
     """
 
     def __init__(self, attribute: str, error: NameTaken | InvalidName) -> None:

@@ -138,11 +138,12 @@ def test_a_pending_name_gives_no_right_to_the_look_alikes_of_its_earlier_spellin
 ) -> None:
     """Il looks like l1 and ll. Its other spelling, il, does not."""
     names.put_namespace("post", Policy(profile=Profile.USERNAME, look_alikes=True))
-    names.register("post:Il", "ann")
-    names.claim("1", "eu", "ann", names=["post:l1"], old_name="post:Il")
+    names.register("post:l1", "ann")
+    names.claim("0", "eu", "ann", names=["post:Il"], old_name="post:l1")
+    names.claim("1", "eu", "ann", names=["post:l1"], old_name="post:Il", follows=["0"])
     names.claim("2", "eu", "bob", names=["post:iL"], follows=["1"])
     with pytest.raises(NameTaken, match="CONFUSABLE"):
-        names.claim("3", "eu", "bob", names=[twin], old_name="post:iL", follows=["1", "2"])
+        names.claim("3", "eu", "bob", names=[twin], old_name="post:iL", follows=["0", "1", "2"])
 
 
 def test_the_first_candidate_that_can_be_granted_is_taken(names: NameStore) -> None:

@@ -37,6 +37,7 @@ VIEWS = {
     "name/user:paypal": "Held by",
     "name/user:paypa1": "It would be refused",
     "name/user:free": "Free",
+    "name/user:joining": "Pending for",
     "policies": "Another namespace",
     "policies/user": "Try names",
     "changes": "Pause",
@@ -69,6 +70,7 @@ def guarded(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> I
                 names.put_namespace("user", policy)
                 assert names.register("user:paypal", owner="account-17")
                 assert names.register("post:al\u200bice", owner="account-18")
+                names.claim("c1", "eu", "account-19", names=["user:joining"])
                 names.register_many([f"page:{each}" for each in range(60)])
             yield node
 
