@@ -34,7 +34,7 @@ The first level says whether the request was applied:
     │   └── NotInstalled        an optional package is missing
     ├── StorageError            the data directory cannot be used
     │   ├── DirectoryInUse
-    │   ├── DiskDamaged         damaged, foreign or newer data
+    │   ├── DiskDamaged         a file differs from what was written
     │   ├── StateDiverged       the state differs from that of the other nodes
     │   └── DiskFailed          a write or sync failed; the process must stop
     ├── MemberRemoved           this node was removed from its cluster; the process stops

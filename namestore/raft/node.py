@@ -90,6 +90,7 @@ from namestore.raft.messages import (
 from namestore.raft.proposals import Proposal, Proposals, why_unavailable
 from namestore.raft.raft import Raft
 from namestore.raft.read_index import Read, ReadIndex
+from namestore.raft.scrubber import Scrubber
 from namestore.raft.settings import Identity, Seams, Settings, bounds, initial_membership, timing
 from namestore.raft.snapshots import LogCompaction, SnapshotReceiver, SnapshotSender
 from namestore.raft.transport.tcp import SingleNodeTransport, TcpTransport
@@ -255,6 +256,7 @@ class RaftNode(pysyncobj.SyncObj):
         self.snapshots = SnapshotSender(raft, settings)
         self.arrivals = SnapshotReceiver(raft, settings, self._installed)
         self.compaction = LogCompaction(settings, self.snapshots.droppable_through)
+        self.scrubber = Scrubber(settings, self.snapshots.droppable_through)
         self.checksums = Checksums(raft, seams.state)
         self.apply = Applier(raft, self.proposals, self.checksums, seams.state, seams.clock)
         raft.leadership_changed = self._leadership_changed
@@ -408,6 +410,7 @@ class RaftNode(pysyncobj.SyncObj):
             self.arrivals.advance(now)
             self.snapshots.advance(now)
             self.checksums.advance(now)
+            self.scrubber.advance(now)
         self.proposals.advance(now)
         if raft.is_leader:
             raft.replicate(now)
@@ -755,7 +758,8 @@ class RaftEngine(NodeCalls):
         self._directory = DataDirectory.open(node.data_dir, config.name, node.id)
         try:
             check_not_diverged(node.data_dir)
-            log, state = self._directory.open_log(), self._directory.open_state()
+            state = self._directory.open_state()
+            log = self._directory.open_log()
             reconcile(log, state)
             self._transport = self._make_transport()
             seams = Seams(

@@ -28,6 +28,7 @@ class Timing:
         election_max: The longest election timeout.
         rest: The time without writes after which the state store may compact its files.
         compare: The interval between two comparisons of the running checksums.
+        verify: The pause between two passes of the verification of files.
     """
 
     heartbeat: float = 0.1
@@ -35,6 +36,7 @@ class Timing:
     election_max: float = 1.2
     rest: float = 10.0
     compare: float = 1.0
+    verify: float = 10.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -106,9 +106,9 @@ class DataDirectory:
 
         Raises:
             DirectoryInUse: Another process uses it.
-            DiskDamaged: It belongs to another node, is incomplete, or another version wrote it.
-            StorageError: It is unusable: not a directory, read-only, full, or with files that
-                namestore did not create.
+            DiskDamaged: It is incomplete, or its identity is damaged.
+            StorageError: It is unusable: not a directory, read-only, full, of another node or
+                version, or with files that namestore did not create.
         """
         try:
             _refuse_foreign_files(path)
@@ -125,8 +125,12 @@ class DataDirectory:
             raise
 
     def open_log(self) -> Wal:
-        """Opens and verifies the log; see `Wal.open`. Call it once."""
-        self._log = Wal.open(self.path / _LOG)
+        """Opens and verifies the log; see `Wal.open`. Call it once.
+
+        If the state is open, damage to entries that it contains does not matter.
+        """
+        durable_index = 0 if self._state is None else self._state.durable_index
+        self._log = Wal.open(self.path / _LOG, durable_index=durable_index)
         return self._log
 
     def open_state(self, limits: StateLimits | None = None) -> RocksState:
@@ -307,8 +311,10 @@ def _owner_of(identity: Path) -> tuple[str, str] | None:
     """The cluster and node id, or None if unreadable: a damaged directory may be wiped."""
     try:
         body = json.loads(identity.read_bytes())
+        if body.pop("checksum") != _checksum(body):
+            return None
         return str(body["cluster_name"]), str(body["node_id"])
-    except (OSError, ValueError, KeyError, TypeError):
+    except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return None
 
 
@@ -397,7 +403,7 @@ def _identify(path: Path, cluster_name: str, node_id: str) -> _Identity:
 
 def _check_owner(file: Path, found: tuple[str, str], expected: tuple[str, str]) -> None:
     if found != expected:
-        raise DiskDamaged(
+        raise StorageError(
             f"{file}: this is the data of node {found[1]!r} of cluster {found[0]!r}, not of node "
             f"{expected[1]!r} of cluster {expected[0]!r}. Correct data_dir in the configuration, "
             "or remove the directory if its data is no longer needed",

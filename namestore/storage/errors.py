@@ -38,18 +38,18 @@ def diverged(finding: str) -> StateDiverged:
     )
 
 
-def newer_format(path: Path, found: object, known: int) -> DiskDamaged:
+def newer_format(path: Path, found: object, known: int) -> StorageError:
     """The error for a file that a later version of namestore wrote."""
-    return DiskDamaged(
+    return StorageError(
         f"{path}: written in format {found}, but this version of namestore reads only format "
         f"{known}. Start the node with the version that wrote it, or a newer one",
         path=str(path),
     )
 
 
-def older_format(path: Path) -> DiskDamaged:
+def older_format(path: Path) -> StorageError:
     """The error for a file that a version from before the first release wrote."""
-    return DiskDamaged(
+    return StorageError(
         f"{path}: written by a pre-release version of namestore, whose format this version does "
         "not read. Nothing was changed. To keep the names, export them with the version that wrote "
         "them and import them into a new cluster; otherwise use an empty directory",

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,6 +21,7 @@ _MODE = 0o600
 _PREALLOCATED_BYTES = 256 * 1024
 # The errors of file systems that do not support fallocate.
 _NO_FALLOCATE = (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOSYS)
+_READ_BYTES = 1024 * 1024
 
 
 def sync_directory(directory: Path) -> None:
@@ -38,6 +40,28 @@ def sync_file(path: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def checksum_of(path: Path, size: int, *, cached: bool = False) -> int | None:
+    """Returns the CRC-32 of the first `size` bytes of a file; None if they are lost.
+
+    Reads from the disk, not from the system's cache, unless `cached` is set.
+
+    Raises:
+        OSError: The file cannot be read for another reason, such as too many open files.
+    """
+    checksum = 0
+    try:
+        with path.open("rb", buffering=0) as file:
+            if not cached and hasattr(os, "posix_fadvise"):
+                os.posix_fadvise(file.fileno(), 0, size, os.POSIX_FADV_DONTNEED)
+            while size and (data := file.read(min(size, _READ_BYTES))):
+                checksum, size = zlib.crc32(data, checksum), size - len(data)
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.EIO):
+            raise
+        return None
+    return None if size else checksum
 
 
 def write_atomically(path: Path, data: bytes) -> None:
@@ -81,6 +105,10 @@ class WalFiles(Protocol):
 
     def read_at(self, name: str, offset: int, size: int) -> bytes:
         """Reads up to `size` bytes; fewer at the end of the file."""
+        ...
+
+    def checksum(self, name: str, size: int) -> int | None:
+        """See `checksum_of`. Thread-safe."""
         ...
 
     def create(self, name: str, data: bytes) -> None:
@@ -134,6 +162,10 @@ class DirectoryFiles:
     def read_at(self, name: str, offset: int, size: int) -> bytes:
         """See `WalFiles.read_at`."""
         return os.pread(self._descriptor(name), size, offset)
+
+    def checksum(self, name: str, size: int) -> int | None:
+        """See `WalFiles.checksum`."""
+        return checksum_of(self._directory / name, size)
 
     def create(self, name: str, data: bytes) -> None:
         """See `WalFiles.create`."""

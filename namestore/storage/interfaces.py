@@ -150,6 +150,28 @@ class LogStore(Protocol):
         """
         ...
 
+    def verify(self) -> int:
+        """Reads the next file back from the disk. Thread-safe, for one thread at a time.
+
+        Returns:
+            The number of bytes read; 0 at the end of a pass.
+
+        Raises:
+            DiskDamaged: The file differs from what was written. The log stays usable; `rewrite`
+                repairs it.
+            OSError: The file cannot be read for another reason.
+        """
+        ...
+
+    def rewrite(self) -> None:
+        """Syncs the log, writes all of it to a new file, and removes the old files.
+
+        Raises:
+            DiskDamaged: An entry is damaged, and not in memory any more.
+            DiskFailed: As in `sync`.
+        """
+        ...
+
     def close(self) -> None:
         """Marks the log and closes its files. Idempotent. Raises the same errors as `sync`."""
         ...
@@ -223,7 +245,10 @@ class StateStore(StateReader, Protocol):
 
     @property
     def known_damage(self) -> str:
-        """Damage that an earlier process found, with the remedy. The other data is usable."""
+        """Damage that `verify` or an earlier process found, with the remedy.
+
+        The other data is usable.
+        """
         ...
 
     def write(self, changes: Mapping[bytes, bytes | None], meta: StateMeta) -> None:
@@ -240,6 +265,10 @@ class StateStore(StateReader, Protocol):
 
     def flush(self) -> None:
         """Makes all changes so far durable and raises `durable_index`."""
+        ...
+
+    def verify(self) -> int:
+        """Like `LogStore.verify`, but reports damage in `known_damage` instead of raising."""
         ...
 
     def tidy(self) -> None:

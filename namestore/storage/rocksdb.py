@@ -8,6 +8,7 @@ wait for the disk.
 from __future__ import annotations
 
 import resource
+import struct
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -49,6 +50,10 @@ _ROW_CACHE_BYTES = 8 * 1024 * 1024
 _OPEN_FILES_MIN = 512
 _ZSTD_LEVEL = 1
 _RAW_DEFLATE = -14  # RocksDB's default window bits; zlib only
+
+_MANIFEST_HEAD = struct.Struct("<IHB")
+_MANIFEST_BLOCK_BYTES = 32 * 1024
+_MANIFEST_TYPE_MAX = 4
 
 _BINDING_NOTE = "rocksdict-config.json"
 # A file beside the database's files, with a description of damage that was found in them.
@@ -153,6 +158,7 @@ def open_database(directory: Path, limits: StateLimits, create: bool = False) ->
         DiskDamaged: There is no usable state.
         StorageError: The files cannot be opened.
     """
+    _check_manifest(directory)
     try:
         # rocksdict rewrites this file whenever it opens the database, without a sync. It fails if a
         # crash has left the file incomplete.
@@ -166,6 +172,41 @@ def open_database(directory: Path, limits: StateLimits, create: bool = False) ->
         if _means_damage(error):
             raise damaged(directory, f"it cannot be opened as a state: {error}") from error
         raise unusable(directory, "open the state", error) from error
+
+
+def _manifest_name(directory: Path) -> str:
+    return (directory / "CURRENT").read_text(errors="replace").strip()
+
+
+def _check_manifest(directory: Path) -> None:
+    """Refuses a manifest with a record of an unexpected type, on which RocksDB would hang.
+
+    The format is that of RocksDB's log files: blocks of records, each with a header of a checksum,
+    a size and a type. RocksDB finds all other damage itself.
+    """
+    try:
+        path = directory / _manifest_name(directory)
+        data = path.read_bytes()
+    except (OSError, ValueError):
+        return
+    for block in range(0, len(data), _MANIFEST_BLOCK_BYTES):
+        at, end = block, min(len(data), block + _MANIFEST_BLOCK_BYTES)
+        while at + _MANIFEST_HEAD.size <= end:
+            _, size, kind = _MANIFEST_HEAD.unpack_from(data, at)
+            if kind > _MANIFEST_TYPE_MAX:
+                raise damaged(path, f"the record at byte {at} has the unknown type {kind}")
+            if not kind:  # zeros: RocksDB skips the rest of the block
+                break
+            at += _MANIFEST_HEAD.size + size
+
+
+def live_files(database: Rdict, directory: Path) -> set[str]:
+    """The names of the tables that the database uses now, and of its manifest."""
+    with translated_errors(directory, "listing the files of the state"):
+        names = {Path(file["name"]).name for file in database.live_files()}
+    with suppress(OSError):
+        names.add(_manifest_name(directory))
+    return names
 
 
 def write(
@@ -271,6 +312,7 @@ def verify_checkpoint(directory: Path) -> None:
         DiskDamaged: A block does not match its checksum.
         DiskFailed: The disk failed.
     """
+    _check_manifest(directory)
     options = _options(_VERIFY_LIMITS, create=False)
     with translated_errors(directory, "reading a snapshot"):
         database = Rdict(str(directory), options, {"default": options}, AccessType.read_only())
@@ -400,6 +442,12 @@ def translated_errors(directory: Path, doing: str) -> Iterator[None]:
         raise _translated(error, directory, doing) from error
 
 
+def note_damage(directory: Path, finding: str) -> None:
+    """Records damage in this database for later processes."""
+    with suppress(OSError):  # the next process will find the damage again
+        write_atomically(directory / _DAMAGE_NOTE, finding.encode())
+
+
 def noted_damage(directory: Path) -> str:
     """The description of damage that was found in this database before; empty if there is none."""
     try:
@@ -412,8 +460,7 @@ def _translated(error: Exception, directory: Path, doing: str) -> DiskDamaged | 
     """The error to raise. Also records damage for the next time the database is opened."""
     if not _means_damage(error):
         return failed(directory, doing, error)
-    with suppress(OSError):  # the next process will find the damage again
-        write_atomically(directory / _DAMAGE_NOTE, str(error).encode())
+    note_damage(directory, str(error))
     return damaged(directory, f"{doing} failed: {error}")
 
 

@@ -40,6 +40,7 @@ from namestore.errors import (
 from namestore.logs import get_logger
 from namestore.storage import rocksdb
 from namestore.storage.errors import damaged, failed, newer_format, release_frames, unusable
+from namestore.storage.file_checksums import FileChecksums
 from namestore.storage.files import (
     creating_directory,
     sync_directory,
@@ -60,6 +61,7 @@ _CHANGE_OVERHEAD_BYTES = 48
 _VIEW_ENDS = (OUTCOME_PREFIX, b"\xff")
 # Compacting tombstones rewrites the files that contain them, which keeps a processor busy.
 _TOMBSTONE_PAUSE_S = 600.0
+_RECORD_AT_CLOSE_S_MAX = 0.5
 
 _log = get_logger(__name__)
 
@@ -116,8 +118,8 @@ class RocksState:
             limits: The memory limits.
 
         Raises:
-            DiskDamaged: The state is damaged or missing, or a later version wrote it.
-            StorageError: The files cannot be opened.
+            DiskDamaged: The state is damaged or missing.
+            StorageError: The files cannot be opened, or a later version wrote them.
         """
         limits = limits or StateLimits()
         generation = _open_current(root, limits)
@@ -202,6 +204,17 @@ class RocksState:
             rocksdb.flush(generation.database, generation.directory)
             self._set_durable(generation, index)
 
+    def verify(self) -> int:
+        """See `StateStore.verify`."""
+        with self._held() as generation, generation.verifying:
+            if generation.known_damage:
+                return 0
+            generation.checksums.record_new(generation.live_files)
+            size, finding = generation.checksums.verify_next(generation.live_files)
+            if finding:
+                generation.note_damage(finding)
+            return size
+
     def tidy(self) -> None:
         """See `StateStore.tidy`. Compacts new files, unless the database is known to be damaged."""
         with self._held() as generation:
@@ -219,8 +232,15 @@ class RocksState:
             self.flush()
             rocksdb.checkpoint(generation.database, generation.directory, target)
 
+        def verify(target: Path) -> None:
+            try:
+                rocksdb.verify_checkpoint(target)
+            except DiskDamaged:  # the checkpoint shares its files with the state
+                generation.note_damage("a snapshot of it cannot be read")
+                raise
+
         with self._recording_failure():
-            return self._checkpoints.take(generation.meta, write, rocksdb.verify_checkpoint)
+            return self._checkpoints.take(generation.meta, write, verify)
 
     def install(self, directory: Path) -> None:
         """See `StateStore.install`."""
@@ -249,6 +269,9 @@ class RocksState:
         try:
             if self._failure is None:
                 self.flush()
+                generation = self._generation
+                with generation.verifying:
+                    generation.checksums.record_new(generation.live_files, _RECORD_AT_CLOSE_S_MAX)
         finally:
             self._closed = True
             self._close_database()
@@ -335,6 +358,7 @@ class Generation:
         durable_index: See `StateStore.durable_index`.
         installed_index: See `StateStore.installed_index`.
         known_damage: See `StateStore.known_damage`.
+        checksums: The checksums of its files. Hold `verifying` to use them.
     """
 
     def __init__(
@@ -346,6 +370,8 @@ class Generation:
         self.durable_index = meta.applied_index
         self.installed_index = installed_index
         self.known_damage = _known_damage(directory)
+        self.checksums = FileChecksums(directory, self.live_files())
+        self.verifying = threading.Lock()
         self._lock = threading.Lock()
         self._holders = 0
         self._retired = False
@@ -362,15 +388,16 @@ class Generation:
             installed_index: The index from CURRENT; None for a snapshot that is being installed.
 
         Raises:
-            DiskDamaged: It cannot be opened, or a later version wrote it.
+            DiskDamaged: It is damaged.
+            StorageError: It cannot be opened, or a later version wrote it.
         """
         database = rocksdb.open_database(directory, limits)
         try:
             (data,) = rocksdb.get_many(database, directory, [META_KEY])
             meta = decode_meta(data)
-        except InvariantViolation as error:
+        except InvariantViolation as error:  # its checksum matches, so another version wrote it
             database.close()
-            raise damaged(directory, error.message) from error
+            raise StorageError(f"{directory}: {error.message}", path=str(directory)) from error
         except (ValueError, TypeError) as error:
             database.close()
             raise damaged(directory, f"its position in the log cannot be read: {error}") from error
@@ -380,6 +407,15 @@ class Generation:
         if installed_index is None:
             installed_index = meta.applied_index
         return cls(directory, database, meta, installed_index)
+
+    def live_files(self) -> set[str]:
+        """See `rocksdb.live_files`."""
+        return rocksdb.live_files(self.database, self.directory)
+
+    def note_damage(self, finding: str) -> None:
+        """Records damage, also for later processes."""
+        rocksdb.note_damage(self.directory, finding)
+        self.known_damage = damaged(self.directory, finding).message
 
     def hold(self) -> bool:
         """Keeps the files until `release`. Returns False if the generation is already retired."""

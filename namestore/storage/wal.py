@@ -11,6 +11,8 @@ or a committed entry, or to leave a gap.
 from __future__ import annotations
 
 import errno
+import sys
+import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -66,15 +68,20 @@ class Wal:
         directory: The directory of the log, for error messages.
         files: The files of the log. `close` closes them.
         limits: The limits for memory and segments.
+        durable_index: See `open`.
     """
 
-    def __init__(self, directory: Path, files: WalFiles, limits: WalLimits) -> None:
+    def __init__(
+        self, directory: Path, files: WalFiles, limits: WalLimits, durable_index: int = 0
+    ) -> None:
         self._directory = directory
         self._files = files
         self._failure = ""
-        recovered = recover(files, directory)
+        recovered = recover(files, directory, durable_index)
         segments = Segments(files, directory, recovered, limits.segment_bytes)
         segments.rewrite_mark()
+        if recovered.is_shortened:
+            segments.append(recovered.meta, ())
         # None after a failure or `close`.
         self._segments: Segments | None = segments
         self.term, self.voted_for, self.commit_index = recovered.meta[:3]
@@ -102,16 +109,22 @@ class Wal:
         create_wal(directory)
 
     @classmethod
-    def open(cls, directory: Path, limits: WalLimits | None = None) -> Self:
+    def open(cls, directory: Path, limits: WalLimits | None = None, durable_index: int = 0) -> Self:
         """Opens and verifies an existing log.
 
+        Args:
+            directory: The directory of the log.
+            limits: The limits for memory and segments.
+            durable_index: The last entry that the state contains durably. If older entries are
+                damaged, the log drops them.
+
         Raises:
-            DiskDamaged: The log is damaged or missing, or a later version wrote it.
-            StorageError: The files cannot be opened.
+            DiskDamaged: The log is damaged or missing.
+            StorageError: The files cannot be opened, or a later version wrote them.
         """
         files = DirectoryFiles(directory)
         try:
-            return cls(directory, files, limits or WalLimits())
+            return cls(directory, files, limits or WalLimits(), durable_index)
         except OSError as error:
             files.close()
             if error.errno == errno.EIO:
@@ -276,6 +289,18 @@ class Wal:
         with self._failing("writing the high-water mark of the log"):
             segments.mark()
 
+    def verify(self) -> int:
+        """See `LogStore.verify`."""
+        return (self._segments or self._refuse()).verify_next()
+
+    def rewrite(self) -> None:
+        """See `LogStore.rewrite`."""
+        segments = self._segments or self._refuse()
+        self.sync()
+        entries = self.entries(self.first_index, sys.maxsize)
+        with self._failing("rewriting the log"):
+            segments.append(self._meta(), entries, new_segment=True)
+
     def close(self) -> None:
         """See `LogStore.close`."""
         segments, self._segments = self._segments, None
@@ -328,6 +353,7 @@ class Segments:
         self._checksum = recovered.checksum
         self._marked = recovered.marked
         self._segment_bytes = segment_bytes
+        self._verified = ""  # the last segment that this pass has verified
 
     def far_back(self, size_bytes: int) -> tuple[int, int]:
         """See `LogStore.far_back`. Cuts only at the end of a segment."""
@@ -338,12 +364,15 @@ class Segments:
             behind += segment.size
         return 0, behind
 
-    def append(self, meta: WalMeta, added: Sequence[LogEntry]) -> None:
+    def append(
+        self, meta: WalMeta, added: Sequence[LogEntry], *, new_segment: bool = False
+    ) -> None:
         """Writes and syncs one record with new entries and metadata.
 
         Args:
             meta: The metadata after this record.
             added: The new entries; the last one has the index `meta.last_index`.
+            new_segment: Whether to begin a new segment, even if the newest one has room.
 
         Raises:
             OSError: The write failed. The record may or may not be on the disk.
@@ -351,9 +380,11 @@ class Segments:
         sequence = self._sequence + 1
         data, checksum, offsets = encode_record(self._log_id, sequence, self._checksum, meta, added)
         newest = self._segments[-1]
-        if newest.size + len(data) > self._segment_bytes:
+        if new_segment or newest.size + len(data) > self._segment_bytes:
             head = encode_segment_head(self._log_id, sequence)
-            newest = Segment(segment_name(sequence), len(head))
+            newest = Segment(
+                segment_name(sequence), len(head), written=(len(head), zlib.crc32(head))
+            )
             self._files.create(newest.name, head + data)
             self._segments.append(newest)
         else:
@@ -361,7 +392,21 @@ class Segments:
         self._sequence, self._checksum = sequence, checksum
         index_entries(self._segments, meta.last_index, [newest.size + at for at in offsets])
         newest.size += len(data)
+        if (so_far := newest.written[1]) >= 0:
+            newest.written = newest.size, zlib.crc32(data, so_far)
         self._drop_before(meta.first_index)
+
+    def verify_next(self) -> int:
+        """See `LogStore.verify`."""
+        segment = next((each for each in self._segments[:] if each.name > self._verified), None)
+        self._verified = "" if segment is None else segment.name
+        if segment is None:
+            return 0
+        size, checksum = segment.written
+        # A segment leaves the list before its file is removed.
+        if self._files.checksum(segment.name, size) != checksum and segment in self._segments[:]:
+            raise damaged(self._directory / segment.name, "it does not match its checksum")
+        return size
 
     def mark(self) -> None:
         """Writes the high-water mark to the older of its two places.

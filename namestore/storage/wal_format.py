@@ -37,6 +37,7 @@ import struct
 import zlib
 from array import array
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -55,6 +56,7 @@ MARK = "mark"
 MARK_PLACES = (0, 4096)
 
 _SUFFIX = ".wal"
+_SECTOR_BYTES = 512
 _SEGMENT_HEAD = struct.Struct(">8sIIQQ")
 _RECORD_HEAD = struct.Struct(">4sIQIIIII")
 _ENTRY_HEAD = struct.Struct(">IIQ")
@@ -145,7 +147,7 @@ def decode_segment_head(data: bytes) -> tuple[int, int]:
     return log_id, sequence
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Segment:
     """One segment file and the positions of its valid entries.
 
@@ -154,12 +156,15 @@ class Segment:
         size: The number of bytes written. Preallocated zeros may follow.
         first_index: The index of the first entry in `offsets`.
         offsets: The offsets of consecutive entries.
+        written: A size, and the CRC-32 of that many bytes as they were written; -1 if they are
+            known to be damaged. One value, because another thread reads it.
     """
 
     name: str
     size: int
     first_index: int = 1
     offsets: array[int] = field(default_factory=lambda: array("Q"))
+    written: tuple[int, int] = (0, 0)
 
     @property
     def end_index(self) -> int:
@@ -269,8 +274,8 @@ def decode_record(log_id: int, data: bytes, at: int) -> WalRecord:
     return WalRecord(head.sequence, head.checksum, head.previous, head.meta, offsets, end)
 
 
-def find_record_after(log_id: int, data: bytes, at: int, sequence: int) -> int | None:
-    """Searches for a record header after `at` with the number `sequence` or a higher one.
+def find_record_after(log_id: int, data: bytes, at: int, sequence: int) -> tuple[int, int] | None:
+    """Returns the offset and number of the next record after `at` numbered `sequence` or higher.
 
     It verifies only the header. That is enough to prove that all earlier records were once
     complete, because a record is written only after the previous one is durable.
@@ -281,8 +286,29 @@ def find_record_after(log_id: int, data: bytes, at: int, sequence: int) -> int |
         except BadRecord:
             continue
         if found >= sequence:
-            return found
+            return at, found
     return None
+
+
+def may_be_torn(log_id: int, data: bytes, at: int) -> bool:
+    """Whether an interrupted write explains the invalid record at `at`, or the header at 0.
+
+    A disk writes whole sectors, and the log only writes over zeros. So a torn write leaves a file
+    that ends early, or a sector in which the record has only zeros.
+    """
+    end = at + (_RECORD_HEAD.size if at else SEGMENT_HEAD_BYTES)
+    if data[at:end].count(0) >= end - at - 1:
+        return True  # no record begins here
+    if at and end <= len(data):
+        meta_bytes: int = _RECORD_HEAD.unpack_from(data, at)[5]
+        end += meta_bytes if meta_bytes <= _META_BYTES_MAX else 0
+        with suppress(BadRecord):
+            end += _decode_record_head(log_id, data, at).size
+    starts = at, *range(at - at % _SECTOR_BYTES + _SECTOR_BYTES, end, _SECTOR_BYTES)
+    return end > len(data) or not all(
+        data[start : start - start % _SECTOR_BYTES + _SECTOR_BYTES].strip(b"\x00")
+        for start in starts
+    )
 
 
 class _RecordHead(NamedTuple):

@@ -1,25 +1,30 @@
 """Opens a WAL after a restart, and distinguishes torn writes from damage.
 
 A crash can leave the newest record incomplete. That record was never acknowledged, so the recovery
-cuts it off. Any other difference from what was written is damage. The node must then not take part,
-because it may have acknowledged the missing data. Two facts distinguish the cases:
+cuts it off. Any other difference from what was written is damage. Three facts tell them apart:
 
 - The log writes a record only after the previous one is durable. A bad record that is followed by
   another one is therefore damage.
 - The high-water mark names a record that was durable, usually the newest one of a heartbeat ago. If
   the log ends before that record, its end is lost.
+- A torn write leaves whole sectors unwritten. It does not flip bits.
 
-The recovery cannot detect the loss of durable records after the mark if no part of them is
-readable.
+Damage does not matter if the newest record is intact, which has the term and the vote, and if the
+state contains all entries up to the first one after the damage. The log then begins there.
+Otherwise the node must not take part, because it may have acknowledged the missing data.
+
+The recovery cannot detect the loss of whole sectors of the last record, if it is after the mark.
 """
 
 from __future__ import annotations
 
 import secrets
+import zlib
 from dataclasses import dataclass
 from pathlib import Path
 
 from namestore.errors import DiskDamaged
+from namestore.logs import get_logger
 from namestore.storage.errors import damaged, newer_format, unusable
 from namestore.storage.files import DirectoryFiles, WalFiles, creating_directory
 from namestore.storage.wal_format import (
@@ -31,6 +36,8 @@ from namestore.storage.wal_format import (
     NewerFormat,
     Segment,
     WalMeta,
+    WalRecord,
+    decode_entry,
     decode_mark,
     decode_record,
     decode_segment_head,
@@ -41,11 +48,14 @@ from namestore.storage.wal_format import (
     index_entries,
     is_segment,
     marked_places,
+    may_be_torn,
     segment_name,
     verify_meta,
 )
 
 _FIRST = 1
+
+_log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +68,8 @@ class RecoveredWal:
         sequence: The sequence number of the newest record.
         checksum: The checksum of the newest record.
         marked: The sequence number in each place of the mark; 0 if it is unreadable.
-        meta: The metadata of the newest record.
+        meta: The metadata of the newest record, or, if `is_shortened`, of the usable entries.
+        is_shortened: Whether damaged entries were left out. The files do not say so yet.
     """
 
     log_id: int
@@ -67,6 +78,7 @@ class RecoveredWal:
     checksum: int
     marked: dict[int, int]
     meta: WalMeta
+    is_shortened: bool
 
 
 def create_wal(directory: Path) -> None:
@@ -94,19 +106,20 @@ def write_empty(files: WalFiles, log_id: int) -> None:
     files.create(MARK, mark.ljust(MARK_PLACES[1], b"\x00") + mark)
 
 
-def recover(files: WalFiles, directory: Path) -> RecoveredWal:
+def recover(files: WalFiles, directory: Path, durable_index: int) -> RecoveredWal:
     """Verifies all valid data of a log, and cuts off a torn end.
 
     Args:
         files: The files of the log.
         directory: The directory of the log, for error messages.
+        durable_index: The last entry that the state contains durably.
 
     Raises:
-        DiskDamaged: The log differs from what was written, or a later version wrote it. The files
-            are unchanged.
+        DiskDamaged: The log differs from what was written. The files are unchanged.
+        StorageError: A later version wrote it.
         OSError: The files cannot be read, or the torn end cannot be cut off.
     """
-    return _Recovery(files, directory).run()
+    return _Recovery(files, directory).run(durable_index)
 
 
 class _Recovery:
@@ -126,24 +139,30 @@ class _Recovery:
         # The files with invalid data, and the size to keep. They are cut only after everything else
         # has been verified.
         self._superfluous: dict[str, int] = {}
+        # The newest damage, and whether a valid record follows it.
+        self._damage: DiskDamaged | None = None
+        self._is_past_damage = True
+        self._damaged_names: set[str] = set()
 
-    def run(self) -> RecoveredWal:
+    def run(self, durable_index: int) -> RecoveredWal:
         segment_names = [name for name in self._files.names() if is_segment(name)]
         if not segment_names:
             raise damaged(self._directory, "the log is missing, although the node has run before")
         self._read_mark()
         for name in segment_names:
             self._read_segment(name, newest=name == segment_names[-1])
+        if self._damage is not None and not self._is_past_damage:
+            raise self._damage
         self._leave_out_empty()
         if self._sequence < self._marked:
             raise self._damaged(
                 segment_names[-1],
                 f"the log ends with record {self._sequence}, but record {self._marked} was durable",
             )
-        self._check_entries()
+        meta = self._usable_entries(durable_index)
         self._settle()
-        newest = self._sequence, self._checksum
-        return RecoveredWal(self._log_id, self._segments, *newest, self._places, self._meta)
+        newest = self._sequence, self._checksum, self._places
+        return RecoveredWal(self._log_id, self._segments, *newest, meta, meta != self._meta)
 
     def _settle(self) -> None:
         """Removes invalid data, and makes the newest record durable.
@@ -153,6 +172,8 @@ class _Recovery:
         therefore writes the record again.
         """
         for name, size in self._superfluous.items():
+            # A torn write, or a segment that is obsolete.
+            _log.warning("log.cut", file=str(self._directory / name), kept_bytes=size)
             if size:
                 self._files.cut(name, size)
             else:
@@ -178,13 +199,18 @@ class _Recovery:
         except NewerFormat as error:
             raise newer_format(self._directory / name, error.found, WAL_FORMAT) from error
         except BadRecord as error:
-            self._end_at(name, data, 0, newest, error)
-            return
+            if name == segment_name(self._sequence + 1) and self._cuts_off(name, data, 0, newest):
+                return
+            self._note_damage(name, error)
+            first = int(Path(name).stem)
         if first != self._sequence + 1:
             self._forget_older()
-        self._segments.append(Segment(name, SEGMENT_HEAD_BYTES))
+        segment = Segment(name, SEGMENT_HEAD_BYTES)
+        self._segments.append(segment)
         self._sequence = first - 1
-        self._read_records(name, data, newest)
+        self._read_records(segment, data, newest)
+        checksum = zlib.crc32(memoryview(data)[: segment.size])
+        segment.written = segment.size, -1 if name in self._damaged_names else checksum
 
     def _check_head(self, name: str, data: bytes) -> int:
         log_id, first = decode_segment_head(data)
@@ -194,41 +220,63 @@ class _Recovery:
             raise self._damaged(name, f"it begins with record {first}")
         return first
 
-    def _read_records(self, name: str, data: bytes, newest: bool) -> None:
-        segment = self._segments[-1]
+    def _read_records(self, segment: Segment, data: bytes, newest: bool) -> None:
         while segment.size < len(data):
             if not data[segment.size] and not data[segment.size :].strip(b"\x00"):
                 return  # only preallocated zeros remain
             try:
                 record = decode_record(self._log_id, data, segment.size)
-                if record.sequence != self._sequence + 1:
-                    raise BadRecord(f"record {record.sequence} follows record {self._sequence}")
-                if self._checksum and record.previous != self._checksum:
-                    raise BadRecord(
-                        f"record {record.sequence} was written after a different record"
-                    )
             except BadRecord as error:
-                self._end_at(name, data, segment.size, newest, error)
-                return
+                if self._cuts_off(segment.name, data, segment.size, newest):
+                    return
+                self._note_damage(segment.name, error)
+                if not self._skip_to_next_record(segment, data):
+                    return
+                continue
+            self._check_follows(segment.name, record)
             index_entries(self._segments, record.meta.last_index, record.offsets)
             begin = segment.size if segment.size > SEGMENT_HEAD_BYTES else 0
             self._end = begin, data[begin : record.end]
             self._sequence, self._checksum = record.sequence, record.checksum
             self._meta, segment.size = record.meta, record.end
+            self._is_past_damage = True
 
-    def _end_at(self, name: str, data: bytes, size: int, newest: bool, error: BadRecord) -> None:
-        """Handles invalid data from `size` on: cuts off a torn write, or raises for damage."""
+    def _check_follows(self, name: str, record: WalRecord) -> None:
+        if record.sequence != self._sequence + 1:
+            raise self._damaged(name, f"record {record.sequence} follows record {self._sequence}")
+        if self._checksum and record.previous != self._checksum:
+            finding = f"record {record.sequence} was written after a different record"
+            raise self._damaged(name, finding)
+
+    def _cuts_off(self, name: str, data: bytes, size: int, newest: bool) -> bool:
+        """Whether the invalid data from `size` on is a torn write. `_settle` then removes it."""
         expected = self._sequence + 1
-        was_durable = (
-            not newest
-            or expected <= self._marked
-            or find_record_after(self._log_id, data, size, expected) is not None
+        is_torn = (
+            newest
+            and expected > self._marked
+            and may_be_torn(self._log_id, data, size)
+            and find_record_after(self._log_id, data, size, expected) is None
         )
-        if was_durable:
-            raise self._damaged(name, f"{error}, although it was durable") from error
-        if not size and name != segment_name(expected):
-            raise self._damaged(name, str(error)) from error
-        self._superfluous[name] = size
+        if is_torn:
+            self._superfluous[name] = size
+        return is_torn
+
+    def _note_damage(self, name: str, error: BadRecord) -> None:
+        if self._is_past_damage:
+            self._damage = self._damaged(name, f"{error}, although it was durable")
+        self._is_past_damage = False
+        self._damaged_names.add(name)
+
+    def _skip_to_next_record(self, segment: Segment, data: bytes) -> bool:
+        """Continues after damage, if the segment has another record."""
+        found = find_record_after(self._log_id, data, segment.size, self._sequence + 1)
+        if found is None:
+            return False
+        # The lost records may have replaced any earlier entry.
+        for each in self._segments:
+            del each.offsets[:]
+        segment.size, self._sequence, self._checksum = found[0], found[1] - 1, 0
+        return True
 
     def _leave_out_empty(self) -> None:
         """Drops an empty newest segment, whose creation was interrupted by a crash."""
@@ -243,28 +291,35 @@ class _Recovery:
     def _forget_older(self) -> None:
         """Drops the segments before a gap. They had been removed, but a crash restored some.
 
-        If one of their entries is still valid, `_check_entries` reports it as missing.
+        If one of their entries is still needed, `_usable_entries` reports it as missing.
         """
         self._superfluous.update((segment.name, 0) for segment in self._segments)
         self._segments.clear()
         self._checksum = 0
 
-    def _check_entries(self) -> None:
-        """Checks that no entry is missing between the first and the last one."""
-        last = self._segments[-1].name
+    def _usable_entries(self, durable_index: int) -> WalMeta:
+        """Returns the metadata without lost entries. Raises if the state does not contain them."""
+        meta, last = self._meta, self._segments[-1].name
         try:
-            verify_meta(self._meta)
+            verify_meta(meta)
         except BadRecord as error:
             raise self._damaged(last, str(error)) from error
-        expected = self._meta.first_index
-        for segment in self._segments:
-            if segment.first_index <= expected < segment.end_index:
-                expected = segment.end_index
-        if expected <= self._meta.last_index:
-            raise self._damaged(
-                last,
-                f"entry {expected} is missing, but the log continues to {self._meta.last_index}",
+        oldest, holder = meta.last_index + 1, self._segments[-1]
+        for segment in reversed(self._segments):
+            if segment.first_index < oldest <= segment.end_index:
+                oldest, holder = segment.first_index, segment
+        if oldest <= meta.first_index:
+            return meta
+        if oldest > min(durable_index, meta.last_index):
+            raise self._damage or self._damaged(
+                last, f"entry {oldest - 1} is missing, but the log continues to {meta.last_index}"
             )
+        # A log knows the term before its first entry, so the oldest readable entry is dropped, too.
+        data = self._files.read(holder.name)
+        base_term = decode_entry(oldest, data, holder.offsets[0], len(data)).term
+        _log.warning("log.damaged_entries_dropped", first=meta.first_index, last=oldest)
+        commit_index = max(meta.commit_index, oldest)
+        return meta._replace(first_index=oldest + 1, base_term=base_term, commit_index=commit_index)
 
     def _damaged(self, name: str, finding: str) -> DiskDamaged:
         return damaged(self._directory / name, finding)

@@ -33,7 +33,7 @@ from namestore.storage.wal_format import (
 _HERE = Path(__file__).parent / "storage"
 _DIRECTORY = _HERE / "directory-1.tar.gz"
 # What processes leave beside the data.
-_NOT_DATA = ("LOCK", "LOG*", "OPTIONS*", "snapshots", "rocksdict-config.json")
+_NOT_DATA = ("CHECKSUMS", "LOCK", "LOG*", "OPTIONS*", "snapshots", "rocksdict-config.json")
 
 _LOG_ID = 0x0123456789ABCDEF
 _SEQUENCE = 2**40 + 5

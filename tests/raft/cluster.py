@@ -221,7 +221,7 @@ class Cluster:
             clock=lambda: self.now,
             wall_clock_ms=lambda: int(self.now * 1000) + self.skew_ms.get(node, 0),
             rng=random.Random(self._lives),
-            background=lambda job, done: self.jobs[node].append(lambda: done(job())),
+            background=lambda job, done: self.jobs[node].append(lambda: done(_result_of(job))),
             incoming=disk.incoming,
         )
         formats = self.formats.get(node, THIS_RELEASE)
@@ -522,6 +522,14 @@ class Cluster:
         """As `elect`, and everybody has heard of it."""
         self.elect(node)
         self.settle()
+
+
+def _result_of(job: Callable[[], Any]) -> Any:
+    """Runs a background job. As on a real node, its error is its result."""
+    try:
+        return job()
+    except NamestoreError as error:
+        return error
 
 
 def led_by_a(nodes: str = "abc", bounds: Bounds | None = None, members: str = "") -> Cluster:

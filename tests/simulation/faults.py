@@ -314,9 +314,10 @@ class Operators:
     # -- starting tasks ---------------------------------------------------------------------
 
     def look_around(self) -> None:
-        """Starts to repair broken nodes. Called regularly."""
+        """Replaces nodes that know of their damage, as their self-repair does. Called regularly."""
         for host in self.hosts:
-            if host.ended == "damaged" and host.node_id not in self.busy:
+            knows = host.ended == "damaged" or (host.running and host.state.known_damage)
+            if knows and host.node_id not in self.busy:
                 self.replace(host)
             elif host.running and self._needs_new_file(host):
                 host.switch_off()

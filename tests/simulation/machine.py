@@ -42,8 +42,8 @@ _TURN_EVERY_MIN_S = 0.0005
 _PACES = (0.98, 1.02)
 # Twice the number of file changes while a log is opened, so half of the planned kills happen.
 _OPENING_CHANGES = 13
-# Runs are short, and few have ten seconds without a write.
-_TIMING = Timing(rest=2.0)
+# Runs are short, and few have ten seconds without a write, or after damage.
+_TIMING = Timing(rest=2.0, verify=3.0)
 _TABLE = frozenset({"entries", "commands", "decisions", "data", "files"})
 
 
@@ -581,8 +581,8 @@ class Drive:
         """
         if self._unreadable:
             raise DiskDamaged(f"identity: does not match its checksum. {REMEDY}")
-        self.log.reopen(doom)
         self.state.reopen()
+        self.log.reopen(doom, self.state.durable_index)
         if full:
             self.fill()
 

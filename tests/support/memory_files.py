@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import random
+import zlib
 
 _SECTOR_BYTES = 512
 _ROOM_BYTES = 700
@@ -73,6 +74,10 @@ class MemoryFiles:
 
     def read_at(self, name: str, offset: int, size: int) -> bytes:
         return bytes(self._content(name)[offset : offset + size])
+
+    def checksum(self, name: str, size: int) -> int | None:
+        data = self.contents.get(name, b"")[:size]
+        return zlib.crc32(data) if len(data) == size else None
 
     def create(self, name: str, data: bytes) -> None:
         self._may_change()
@@ -167,4 +172,5 @@ def _tear(content: bytearray, offset: int, data: bytes, rng: random.Random) -> N
             content[place:sector_end] = data[place - offset : sector_end - offset]
         place = sector_end
     if not any(content[end:]) and rng.random() < 0.5:
-        del content[rng.randrange(offset, len(content) + 1) :]
+        size = rng.randrange(offset, len(content) + 1)
+        del content[max(offset, size - size % _SECTOR_BYTES) :]

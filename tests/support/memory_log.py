@@ -41,6 +41,7 @@ class MemoryLog(Wal):
         # The data that the last sync was making durable.
         self._begun: tuple[WalMeta, Sequence[LogEntry]] = WalMeta(), ()
         self.lost = ""
+        self._is_damaged = False
         self.reopen()
 
     # -- for tests --------------------------------------------------------------------------
@@ -70,11 +71,12 @@ class MemoryLog(Wal):
         self._segments = None
         return doing if self.disk.ended else ""
 
-    def reopen(self, doom: tuple[int, random.Random] | None = None) -> None:
+    def reopen(self, doom: tuple[int, random.Random] | None = None, durable_index: int = 0) -> None:
         """Opens the log like a new process.
 
         Args:
             doom: Makes the process die during this change; see `MemoryFiles.end_at`.
+            durable_index: See `Wal.open`.
 
         Raises:
             DiskDamaged: The log is damaged.
@@ -84,11 +86,11 @@ class MemoryLog(Wal):
         self.disk.begin()
         if doom is not None:
             self.disk.end_at(*doom)
-        super().__init__(_PATH, self.disk, self._limits)
+        super().__init__(_PATH, self.disk, self._limits, durable_index)
         self.disk.begin()
         # An interrupted sync may have succeeded.
         found = self.entries(self.first_index, 1 << 62)
-        self.lost = self._compare(found)
+        self.lost = self._compare(found, durable_index)
         self._begun = self._meta(), ()
         self._note_durable(found)
         self._note_mark()
@@ -100,6 +102,7 @@ class MemoryLog(Wal):
         Records after the mark stay intact, unless everything after the damage is hit, too, because
         damage there looks like a torn write.
         """
+        self._is_damaged = True
         kind = rng.choice(["bit", "bit", "bit", "zeroes", "cut", "gone"])
         newest, covered = self._marked
         there = self.disk.names()
@@ -174,6 +177,12 @@ class MemoryLog(Wal):
         if dirty:
             self._note_durable(self._begun[1])
 
+    def rewrite(self) -> None:
+        self.sync()
+        self._begun = self._meta(), ()
+        super().rewrite()
+        self._note_durable(())
+
     def mark(self) -> None:
         super().mark()
         self._note_mark()
@@ -194,12 +203,14 @@ class MemoryLog(Wal):
             added = self._tail.run(self.synced_index + 1, self.last_index + 1)
             self._begun = self._meta(), added
 
-    def _compare(self, found: Sequence[LogEntry]) -> str:
+    def _compare(self, found: Sequence[LogEntry], durable_index: int) -> str:
         meta, written = self._meta(), self._written
         begun = written | {entry.index: entry for entry in self._begun[1]}
         # Both match if the sync only replaced an entry.
         may_be = [
-            known for of, known in ((self._durable, written), (self._begun[0], begun)) if of == meta
+            known
+            for of, known in ((self._durable, written), (self._begun[0], begun))
+            if of == meta or (self._is_damaged and _is_shortened(of, meta, durable_index))
         ]
         if not may_be:
             return f"{self._durable} was durable, and {meta} is found"
@@ -220,3 +231,13 @@ class MemoryLog(Wal):
         newest = self._segments._segments[-1]
         if min(self._segments._marked.values()) == self._segments._sequence:
             self._marked = newest.name, newest.size
+
+
+def _is_shortened(before: WalMeta, after: WalMeta, durable_index: int) -> bool:
+    """Whether a log has only lost entries that the state contains."""
+    dropped = after.first_index - 1
+    return before.first_index <= dropped <= durable_index and after == before._replace(
+        first_index=after.first_index,
+        base_term=after.base_term,
+        commit_index=max(before.commit_index, dropped),
+    )

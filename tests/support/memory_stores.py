@@ -138,6 +138,7 @@ class MemoryState:
         self._failed = self._closed = False
         self._table = self._durable = _Table({}, [], StateMeta())
         self._installed_index = 0
+        self._known_damage = ""
         self._newest_checkpoint = (0, 0)
         # Changes since the last flush. A crash keeps the first few of them.
         self._unflushed: list[tuple[Mapping[bytes, bytes | None], StateMeta]] = []
@@ -210,7 +211,12 @@ class MemoryState:
 
     @property
     def known_damage(self) -> str:
-        return ""
+        return self._known_damage
+
+    def verify(self) -> int:
+        if self._durable.unreadable:
+            self._known_damage = damaged(Path("/memory/state"), "a table is damaged").message
+        return 0
 
     def write(self, changes: Mapping[bytes, bytes | None], meta: StateMeta) -> None:
         self._check_usable()
@@ -262,7 +268,7 @@ class MemoryState:
         del self.disk.directories[directory]
         self._table = self._durable = table
         self._shared, self._unflushed = True, []
-        self._installed_index = table.meta.applied_index
+        self._installed_index, self._known_damage = table.meta.applied_index, ""
 
     def close(self) -> None:
         if not self._closed and not self._failed:

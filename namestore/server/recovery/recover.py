@@ -124,7 +124,7 @@ def _newest_state(
     old: DataDirectory, backup: BackupConfig | None, directory: Path
 ) -> Iterator[RebuiltState]:
     """Rebuilds the state from the backup if that has entries that the node lacks, else its own."""
-    log, state = old.open_log(), old.open_state()
+    state, log = old.open_state(), old.open_log()
     reconcile(log, state)
     if backup is not None and (newer := asyncio.run(_from_backup(backup, log, state, directory))):
         with newer:

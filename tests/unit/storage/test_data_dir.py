@@ -141,7 +141,7 @@ def test_one_process_uses_a_directory(used: Path) -> None:
     held.close()
     text = (used / "LOCK").read_bytes()
     assert (text[:32].strip(), text[32:]) == (str(os.getpid()).encode(), b"namestore\n")
-    with pytest.raises(DiskDamaged):
+    with pytest.raises(StorageError):
         _open(used, node="n2")
     _open(used).close()  # a refused opening leaves no lock
 
@@ -187,7 +187,7 @@ def test_a_disk_that_fails_while_closing_leaves_no_lock(
 def test_data_of_another_node_is_refused(used: Path, cluster: str, node: str) -> None:
     """It is data_dir that is wrong, not the disk: it must not be wiped either."""
     for refused in (_open, check_wipeable):
-        with pytest.raises(DiskDamaged, match="'n1' of cluster 'home'") as caught:
+        with pytest.raises(StorageError, match="'n1' of cluster 'home'") as caught:
             refused(used, cluster, node)
         assert repr(node) in caught.value.message
         assert "data_dir" in caught.value.message
@@ -241,7 +241,7 @@ def test_a_directory_of_another_version_is_refused_and_kept(
     """The version that wrote it can still read all of it, so wiping is no remedy."""
     _rewrite_identity(used, **changes)
     before = {p: p.read_bytes() for p in used.rglob("*") if p.is_file() and p.name != "LOCK"}
-    with pytest.raises(DiskDamaged, match=finding) as caught:
+    with pytest.raises(StorageError, match=finding) as caught:
         _open(used)
     assert "wipe" not in caught.value.message
     assert {

@@ -19,7 +19,7 @@ import pytest
 
 from namestore.core.keys import META_KEY
 from namestore.core.values import StateMeta, encode_meta
-from namestore.errors import DiskDamaged, DiskFailed, Overloaded
+from namestore.errors import DiskDamaged, DiskFailed, Overloaded, StorageError
 from namestore.storage import rocksdb, state_store
 from namestore.storage.interfaces import Checkpoint
 from namestore.storage.rocksdb import (
@@ -173,6 +173,61 @@ def test_damage_does_not_spread_to_other_nodes(home: Path, state: RocksState) ->
     _flip(_table(home), 3000)
     with pytest.raises(DiskDamaged, match="--wipe-and-rejoin"):
         state.checkpoint().files()
+    assert state.known_damage
+
+
+def _verify_all(state: RocksState) -> str:
+    while state.verify():
+        pass
+    return state.known_damage
+
+
+def test_damage_while_the_node_was_stopped_is_found_without_a_read(home: Path) -> None:
+    _flip(_table(home), 3000)
+    for _ in range(2):  # the second process knows it from the first
+        state = _open(home)
+        assert _table(home).name in _verify_all(state)
+        state.close()
+
+
+@pytest.mark.parametrize("pattern", ("*.sst", "MANIFEST-*"))
+def test_damage_is_found_although_the_data_is_cached(
+    home: Path, state: RocksState, pattern: str
+) -> None:
+    _write(state, 4, names=1000)
+    state.flush()
+    assert len(list(state.scan(b"n", b"n"))) == 1000
+    assert _verify_all(state) == ""
+    path = max((home / "state" / "1").glob(pattern))
+    _flip(path, path.stat().st_size - 30)
+    assert path.name in _verify_all(state)
+    assert state.get_many([b"n00007"]) == [b"4"]
+
+
+def test_files_that_a_compaction_removes_are_not_damage(state: RocksState) -> None:
+    for index in range(4, 4 + 2 * rocksdb.COMPACTED_FILES_IDLE):
+        _write(state, index, names=10)
+        state.flush()
+        state.verify()
+        state.tidy()
+    assert _verify_all(state) + _verify_all(state) == ""
+
+
+def test_damaged_checksums_are_computed_again(home: Path) -> None:
+    _flip(home / "state" / "1" / "CHECKSUMS", -1)
+    state = _open(home)
+    assert _verify_all(state) == ""
+    state.close()
+
+
+def test_a_manifest_on_which_rocksdb_would_hang_is_refused(home: Path) -> None:
+    """One bit turns the type of its second record into one that RocksDB skips for ever."""
+    path = next((home / "state" / "1").glob("MANIFEST-*"))
+    data = bytearray(path.read_bytes())
+    data[7 + int.from_bytes(data[4:6], "little") + 6] ^= 4
+    path.write_bytes(data)
+    with pytest.raises(DiskDamaged, match="unknown type 5"):
+        _open(home)
 
 
 def _write_current(home: Path, body: bytes) -> None:
@@ -209,10 +264,10 @@ def test_a_state_of_a_newer_version_is_refused(home: Path) -> None:
     meta = StateMeta(applied_index=4, applied_term=1)
     state.write({META_KEY: b"\x92\x63" + encode_meta(meta)[2:]}, meta)
     state.close()
-    with pytest.raises(DiskDamaged, match="format 99"):
+    with pytest.raises(StorageError, match="format 99"):
         _open(home)
     _write_current(home, b"2 1 0 extra")
-    with pytest.raises(DiskDamaged, match="or a newer one"):
+    with pytest.raises(StorageError, match="or a newer one"):
         _open(home)
 
 

@@ -218,9 +218,9 @@ def test_a_newer_format_is_refused(directory: Path, monkeypatch: pytest.MonkeyPa
         head = encode_segment_head(_log_id(directory), 1)
     path = _segments(directory)[0]
     path.write_bytes(head + path.read_bytes()[len(head) :])
-    with pytest.raises(DiskDamaged, match=f"format {WAL_FORMAT + 1}") as raised:
+    with pytest.raises(StorageError, match=f"format {WAL_FORMAT + 1}") as raised:
         Wal.open(directory)
-    assert "--wipe-and-rejoin" not in raised.value.message
+    assert not isinstance(raised.value, DiskDamaged)
 
 
 def test_an_entry_that_is_damaged_while_the_log_is_open(directory: Path) -> None:
@@ -235,10 +235,99 @@ def test_an_entry_that_is_damaged_while_the_log_is_open(directory: Path) -> None
     log.close()
 
 
+@pytest.mark.parametrize("durable_index", (0, 30, 60))
+def test_only_entries_that_the_state_contains_may_be_lost(
+    directory: Path, durable_index: int
+) -> None:
+    """After any damage, the log is refused, or has its vote and all entries after the state."""
+    rng, shortened = random.Random(durable_index), 0
+    sound = _in_memory(directory).contents
+    for _ in range(200):
+        files, name = MemoryFiles(), rng.choice(sorted(set(sound) - {MARK}))
+        files.contents = {each: bytearray(data) for each, data in sound.items()}
+        content, place = files.contents[name], rng.randrange(len(sound[name]))
+        kind = rng.choice(("bit", "bit", "zeros", "cut", "gone"))
+        if kind == "gone":
+            del files.contents[name]
+        elif kind == "bit":
+            content[place] ^= 1 << rng.randrange(8)
+        else:
+            content[place : place + 512 if kind == "zeros" else None] = bytes(
+                512 * (kind == "zeros")
+            )
+        try:
+            log = Wal(directory, files, _LIMITS, durable_index)
+        except DiskDamaged:
+            continue
+        first = log.first_index
+        shortened += first > 1
+        assert first - 1 <= durable_index
+        # The next process needs no help from the state.
+        for each in (log, Wal(directory, files, _LIMITS)):
+            assert (each.term, each.voted_for, each.commit_index) == (73, "n1", 60)
+            assert each.entries(first, 10**9) == _ENTRIES[first - 1 :]
+            assert each.term_at(first - 1) == min(1, first - 1)
+    assert (shortened > 10) == (durable_index > 0)
+
+
+def test_a_replaced_entry_does_not_return_if_its_replacement_is_damaged() -> None:
+    log = MemoryLog()
+    for entry in (*_ENTRIES[:3], LogEntry(b"replacement", 3, 2), LogEntry(b"next", 4, 2)):
+        log.truncate_from(entry.index)
+        log.append([entry])
+        log.sync()
+    content = log.disk.contents[segment_name(1)]
+    content[content.index(b"replacement")] ^= 1
+    with pytest.raises(DiskDamaged, match="entry 3"):
+        Wal(Path("log"), log.disk, _LIMITS, durable_index=2)
+
+
+def _verify_all(log: Wal) -> None:
+    while log.verify():
+        pass
+
+
+@pytest.mark.parametrize("segment", (0, -1))
+@pytest.mark.parametrize("is_gone", (False, True))
+def test_an_open_log_finds_damage_and_repairs_it_from_memory(
+    directory: Path, segment: int, is_gone: bool
+) -> None:
+    log = Wal.open(directory, _LIMITS)
+    added = LogEntry(b"x", 81, 1)
+    log.append([added])
+    log.sync()
+    _verify_all(log)
+    path = _segments(directory)[segment]
+    if is_gone:
+        path.unlink()
+    else:
+        with path.open("r+b") as file:
+            file.seek(60)
+            file.write(b"damage")
+    with pytest.raises(DiskDamaged, match=path.name):
+        _verify_all(log)
+    log.rewrite()
+    _verify_all(log)
+    log.close()
+    assert len(_segments(directory)) == 1
+    assert _read_all(directory) == (73, "n1", 60, [*_ENTRIES, added])
+
+
+def test_a_crash_while_the_log_is_rewritten_loses_nothing() -> None:
+    for seed in range(100):
+        rng = random.Random(seed)
+        log = _grown(rng)
+        log.disk.end_at(rng.randrange(1, 4), rng)
+        with suppress(Killed):
+            log.rewrite()
+        log.crash(rng)
+        assert log.lost == "", seed
+
+
 # -- what a crash leaves ------------------------------------------------------------------------
 
 
-def test_a_torn_record_is_cut_off(directory: Path) -> None:
+def test_a_torn_record_is_cut_off(directory: Path, caplog: pytest.LogCaptureFixture) -> None:
     """However much of the newest record a crash has left, the log is as it was before it."""
     _set_mark(directory, _marked(directory) - 1)
     newest = _segments(directory)[-1]
@@ -250,7 +339,24 @@ def test_a_torn_record_is_cut_off(directory: Path) -> None:
         assert (log.last_index, log.commit_index) == (81, 0)
         log.close()
         assert newest.read_bytes() == sound[:at]
+        assert ("log.cut" in caplog.text) == (kept > at)
+        caplog.clear()
         (directory / MARK).write_bytes(mark)
+
+
+def test_a_flipped_bit_in_the_newest_record_is_not_a_torn_write(directory: Path) -> None:
+    """The mark does not cover the record yet, but the node may have acknowledged it."""
+    log = Wal.open(directory)
+    log.append([LogEntry(b"x" * 1200, 81, 1)])
+    log.sync()
+    files, name = _in_memory(directory), _segments(directory)[-1].name
+    log.close()
+    sound, at = files.contents[name], files.contents[name].rindex(RECORD_MAGIC)
+    for place in (*range(at, at + 80), *range(at + 80, len(sound.rstrip(b"\x00")), 61)):
+        files.contents[name] = bytearray(sound)
+        files.contents[name][place] ^= 1 << place % 8
+        with pytest.raises(DiskDamaged):
+            Wal(directory, files, _LIMITS)
 
 
 def test_an_interrupted_new_segment_is_removed(directory: Path) -> None:
@@ -291,14 +397,12 @@ def test_a_command_that_looks_like_a_record_is_not_one(tmp_path: Path) -> None:
     Wal.create(directory)
     log = Wal.open(directory)
     forged = encode_record(0, 9, 0, WalMeta(last_index=9), ())[0]
-    log.append([LogEntry(b"x" * 50 + forged, 1, 0)])
+    log.append([LogEntry(b"x" * 50 + forged + b"y" * 50, 1, 0)])
     log.sync()
     log.close()
     _set_mark(directory, 1)
     (segment,) = _segments(directory)
-    data = bytearray(segment.read_bytes())
-    data[_last_record_at(segment) - 1] ^= 1
-    segment.write_bytes(data)
+    segment.write_bytes(segment.read_bytes()[: _last_record_at(segment) + len(forged) + 5])
     log = Wal.open(directory)
     assert log.last_index == 0
     log.close()
