@@ -134,6 +134,7 @@ class EngineStatus:
             there was none.
         disk_is_slow: Whether every sync of the log takes longer than a heartbeat. Another node
             should lead then.
+        is_damaged: Whether the node knows of damage in its state. It still takes part.
         syncs: The durations of all log syncs since the start. The object continues to count.
     """
 
@@ -158,6 +159,7 @@ class EngineStatus:
     members: tuple[MemberInfo, ...] = ()
     removed: tuple[str, ...] = ()
     disk_is_slow: bool = False
+    is_damaged: bool = False
     syncs: Durations = field(default_factory=Durations)
 
 

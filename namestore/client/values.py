@@ -708,6 +708,7 @@ class NodeStatus:
         watchers: The number of feeds that it serves.
         serving: False: it is joining, catching up or stopping, or has no leader.
         cluster_id: A restored cluster has a new one. Empty: the node never knew a leader.
+        damaged: Whether it knows of damage in its files, which it has not repaired yet.
         closure: None: the cluster is open.
         claim_count: The number of claims that are not settled.
         replication_delay_ms: How long the node takes to learn of all acknowledged writes. It keeps
@@ -741,6 +742,7 @@ class NodeStatus:
     watchers: int = 0
     serving: bool = True
     cluster_id: str = ""
+    damaged: bool = False
     closure: Closure | None = None
     claim_count: int = 0
     replication_delay_ms: float = 0.0
@@ -798,6 +800,7 @@ def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
         watchers=message.watchers,
         busy=message.busy,
         serving=not message.not_serving,
+        damaged=message.damaged,
         closure=closure if message.HasField("closure") else None,
         database=_database_from(message.database) if message.HasField("database") else None,
         claim_count=message.claim_count,

@@ -526,6 +526,7 @@ class RaftNode(pysyncobj.SyncObj):
             ),
             log_time_ms=cluster_time and cluster_time[0] + int((now - cluster_time[1]) * 1000),
             disk_is_slow=self._disk.sync_s(now) >= self.settings.timing.heartbeat,
+            is_damaged=bool(self._state.known_damage),
             syncs=self._disk.durations,
             cluster_id=raft.agreed_membership.cluster_id,
         )

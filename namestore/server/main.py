@@ -45,6 +45,7 @@ from namestore.config import (
 from namestore.errors import (
     ConfigError,
     DirectoryInUse,
+    DiskDamaged,
     DiskFailed,
     NamestoreError,
     NoDatabase,
@@ -357,6 +358,7 @@ def serve(
 
     from namestore.server.access import memory
     from namestore.server.process import ServerProcess
+    from namestore.server.recovery.repair import SelfRepair
     from namestore.server.recovery.restore import BackupCheck, refuse_partial_restore
 
     opening: OpenEngine
@@ -376,10 +378,20 @@ def serve(
     _allow_open_files()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     gc.freeze()
+    repair = SelfRepair(config, node_id, _lasting_options(config, node_id))
     try:
-        process = ServerProcess(config, node_id, opening, side_task=side_task)
+        repair.before_start()
+        side_task = partial(repair.run, first=side_task)
+        process = ServerProcess(
+            config, node_id, opening, side_task=side_task, on_damage=repair.after_failure
+        )
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(process.run())
+            code = runner.run(process.run())
+        if repair.wants_restart:
+            repair.restart()
+        return code
+    except DiskDamaged as error:
+        raise repair.after_failed_start(error) from error
     except KeyboardInterrupt:
         return 128 + signal.SIGINT  # before the node handled signals: nothing was served
     except (ConfigError, StorageError, Unavailable):
@@ -387,6 +399,15 @@ def serve(
     except Exception:  # noqa: BLE001  # the last frame of the program
         _log.exception("server.failed", node=node_id)
         return EXIT_FAILED
+
+
+def _lasting_options(config: ClusterConfig, node_id: str) -> list[str]:
+    """Returns the options for a restart: not those that act once, such as `--restore`."""
+    options = ["--config", str(config.file), "--node", node_id]
+    if context := click.get_current_context(silent=True):
+        options += "--log-level", context.params["log_level"]
+        options += "--log-format", context.params["log_format"]
+    return options
 
 
 def _allow_open_files() -> None:

@@ -72,6 +72,7 @@ class ServerProcess:
         end_process: Ends the process at once, without cleaning up.
         side_task: A task that runs while the node serves. If it raises a `NamestoreError`, the node
             stops.
+        on_damage: Called on any thread before damage ends the process. It may replace the process.
 
     Raises:
         ConfigError: The certificate for callers cannot be used.
@@ -84,12 +85,14 @@ class ServerProcess:
         open_engine: OpenEngine,
         end_process: EndProcess = os._exit,
         side_task: SideTask | None = None,
+        on_damage: Callable[[], None] | None = None,
     ) -> None:
         self._config = config
         self._node_id = node_id
         self._open_engine = open_engine
         self._end_process = end_process
         self._side_task = side_task
+        self._on_damage = on_damage
         self._exit_code = EXIT_DONE
         self._stopping = asyncio.Event()
         self._health = Health(REGISTRY_SERVICE)
@@ -220,6 +223,8 @@ class ServerProcess:
             _log.warning("server.removed", node=self._node_id, reason=error.message)
         else:
             _log.critical("server.fatal", node=self._node_id, error=str(error))
+        if isinstance(error, DiskDamaged) and self._on_damage is not None:
+            self._on_damage()
         logs.flush()
         self._end_process(_exit_code(error))
 
@@ -375,7 +380,7 @@ async def _within(timeout_s: float, work: Coroutine[Any, Any, None]) -> bool:
 
 
 def _exit_code(error: Exception) -> int:
-    """Returns the exit code for an error. After damage, an operator must repair the node."""
+    """Returns the exit code for an error. Damage needs an operator if it gets here."""
     if isinstance(error, MemberRemoved):
         return EXIT_REMOVED
     return EXIT_STORAGE if isinstance(error, DiskDamaged | StateDiverged) else EXIT_FATAL

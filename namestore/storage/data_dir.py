@@ -7,6 +7,8 @@
     snapshots/  checkpoints for other nodes; removed at start
     incoming/   a snapshot that arrives from another node
     diverged    exists if the state differs from that of the majority; contains the finding
+    repairing   exists during a self-repair; contains its current step
+    damaged/    the files that the last self-repair has set aside
 
 A node that lost its log may have voted, so it must never accept an emptied or foreign directory as
 its own. The identity is written first, marked as unfinished, and marked as finished once log and
@@ -21,10 +23,12 @@ import json
 import os
 import secrets
 import shutil
+import time
 import zlib
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
+from math import inf
 from pathlib import Path
 from typing import Any, Self
 
@@ -38,7 +42,7 @@ from namestore.storage.errors import (
 )
 from namestore.storage.files import sync_directory, write_atomically
 from namestore.storage.interfaces import LogStore, StateStore
-from namestore.storage.rocksdb import StateLimits
+from namestore.storage.rocksdb import StateLimits, noted_damage
 from namestore.storage.state_store import RocksState
 from namestore.storage.wal import Wal
 
@@ -48,8 +52,9 @@ _LOCK, _IDENTITY, _LOG, _STATE, _SNAPSHOTS = "LOCK", "identity", "log", "state",
 # Exists while a backup is restored into the directory.
 _RESTORING = "restoring"
 _DIVERGED = "diverged"
-# Everything that namestore creates in a data directory, except the lock.
-_DATA = (
+_REPAIRING, _ASIDE = "repairing", "damaged"
+# Everything that belongs to one incarnation of a data directory.
+_INCARNATION = (
     _LOG,
     _LOG + ".making",
     _STATE,
@@ -62,6 +67,8 @@ _DATA = (
     _IDENTITY + ".new",
     _IDENTITY,
 )
+# Everything that namestore creates in a data directory, except the lock.
+_DATA = (_ASIDE, _REPAIRING, _REPAIRING + ".new", *_INCARNATION)
 _OWN_NAMES = frozenset((_LOCK, *_DATA))
 # The content of a new file system.
 _EMPTY_DISK = frozenset(("lost+found",))
@@ -277,6 +284,78 @@ def stopped_state(path: Path) -> Iterator[RocksState]:
         raise StorageError(f"{path}: not a readable data directory of a node", path=str(path))
     with closing(DataDirectory.open(path, *owner)) as directory:
         yield directory.open_state()
+
+
+# -- self-repair --------------------------------------------------------------------------------
+
+
+def has_known_damage(path: Path) -> bool:
+    """Whether an earlier process has found damage in the state."""
+    return any(map(noted_damage, (path / _STATE).glob("*")))
+
+
+def repair_step(path: Path) -> str:
+    """Returns the text of the last `note_repair_step`; empty if there is none."""
+    try:
+        return (path / _REPAIRING).read_text(errors="replace")
+    except OSError:
+        return ""
+
+
+def note_repair_step(path: Path, step: str) -> None:
+    """Durably records a step of a repair; an empty one ends it. Raises `StorageError`."""
+    try:
+        if step:
+            write_atomically(path / _REPAIRING, step.encode())
+        else:
+            (path / _REPAIRING).unlink(missing_ok=True)
+            sync_directory(path)
+    except OSError as error:
+        raise unusable(path, "record the progress of a repair", error) from error
+
+
+def seconds_since_set_aside(path: Path) -> float:
+    """Returns the time since the last `set_aside`; infinite if its files are gone."""
+    try:
+        return time.time() - (path / _ASIDE).stat().st_mtime
+    except OSError:
+        return inf
+
+
+def has_room_for_a_copy(path: Path) -> bool:
+    """Whether the disk can take a second log and state of the present size."""
+    size = 0
+    for file in (*(path / _LOG).glob("*"), *(path / _STATE).glob("*/*")):
+        with suppress(OSError):  # a running node removes files
+            size += file.stat().st_size
+    return shutil.disk_usage(path).free > size
+
+
+def discard_aside(path: Path) -> None:
+    """Removes the files of an earlier `set_aside`."""
+    shutil.rmtree(path / _ASIDE, ignore_errors=True)
+
+
+def set_aside(path: Path) -> Path:
+    """Moves the node's data into a subdirectory, which it returns. Can be repeated after a crash.
+
+    Raises:
+        DirectoryInUse: A process uses the directory.
+        StorageError: The data cannot be moved.
+    """
+    lock, aside = _take_lock(path, create=False), path / _ASIDE
+    try:
+        aside.mkdir(exist_ok=True)
+        for name in _INCARNATION:
+            if (path / name).exists():
+                (path / name).rename(aside / name)
+        sync_directory(aside)
+        sync_directory(path)
+    except OSError as error:
+        raise unusable(path, "set the damaged files aside", error) from error
+    finally:
+        os.close(lock)
+    return aside
 
 
 # -- removing a node's data ---------------------------------------------------------------------

@@ -217,6 +217,7 @@ class StatusResponse(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     REPLICATION_DELAY_MS_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
+    DAMAGED_FIELD_NUMBER: _builtins.int
     CLAIM_COUNT_FIELD_NUMBER: _builtins.int
     OLDEST_CLAIM_AGE_FIELD_NUMBER: _builtins.int
     CLOSURE_FIELD_NUMBER: _builtins.int
@@ -257,6 +258,8 @@ class StatusResponse(_message.Message):
     barrier, or the age of the oldest unanswered one if that is greater. It needs no synchronised
     clocks, and keeps growing while the node is cut off, also on a leader.
     """
+    damaged: _builtins.bool
+    """Whether this node knows of damage in its files, which it has not repaired yet."""
     claim_count: _builtins.int
     """Number of claims that are not settled. Their names are pending."""
     busy: _builtins.float
@@ -317,6 +320,7 @@ class StatusResponse(_message.Message):
         cluster_id: _builtins.str = ...,
         replication_delay_ms: _builtins.float = ...,
         database: Global___DatabaseStatus | None = ...,
+        damaged: _builtins.bool = ...,
         claim_count: _builtins.int = ...,
         oldest_claim_age: _duration_pb2.Duration | None = ...,
         closure: Global___Closure | None = ...,
@@ -324,7 +328,7 @@ class StatusResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["closure", b"closure", "database", b"database", "last_heartbeat", b"last_heartbeat", "oldest_claim_age", b"oldest_claim_age", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "busy", b"busy", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "commit_index", b"commit_index", "database", b"database", "error_rate", b"error_rate", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "members", b"members", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "peers", b"peers", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "role", b"role", "term", b"term", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "busy", b"busy", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "commit_index", b"commit_index", "damaged", b"damaged", "database", b"database", "error_rate", b"error_rate", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "members", b"members", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "peers", b"peers", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "role", b"role", "term", b"term", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -131,7 +131,7 @@ def test_a_damaged_state_can_be_replaced_by_a_copy_from_another_node(
     for manifest in damaged.glob("*/MANIFEST-*"):
         manifest.write_bytes(b"damaged")
     cluster.start(victim)
-    assert cluster.process(victim).wait_gone(30)
+    assert cluster.process(victim).wait_gone(SERVE_SECONDS)  # it first waits for a majority
     assert cluster.process(victim).exit_code == EXIT_STORAGE
     shutil.rmtree(damaged)
     shutil.copytree(sound, damaged)

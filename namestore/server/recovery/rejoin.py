@@ -22,7 +22,7 @@ from namestore.logs import get_logger
 from namestore.storage.data_dir import check_wipeable, wipe
 
 _STATUS_SECONDS = 3.0
-_REMOVE_SECONDS = 60.0
+REMOVE_SECONDS = 60.0
 _ADD_SECONDS = 600.0
 # Only one change of the members runs at a time. A replica pauses often, so that others get a turn.
 _ADD_REPLICA_SECONDS = 8.0
@@ -68,9 +68,9 @@ def leave_and_wipe(
     """
     node = config.node(node_id)
     content = check_wipeable(node.data_dir, config.name, node_id)
-    with _open(config, node_id) as store:
-        members = _await_quorum(store, config, node_id, clock, sleep).members
-        member = next((m for m in members if m.node_id == node_id), None)
+    with connect(config, other_endpoints(config, node_id)) as store:
+        leader = wait_for(lambda: _check_quorum(store, config, node_id), node_id, clock, sleep)
+        member = next((m for m in leader.members if m.node_id == node_id), None)
         is_voter = member is not None and member.voter
         stays = member is not None and member.replica
         as_replica = stays or (node.replica and not is_voter)
@@ -81,7 +81,7 @@ def leave_and_wipe(
         ):
             return None
         if not stays:
-            store.remove_member(node_id, timeout=_REMOVE_SECONDS)
+            store.remove_member(node_id, timeout=REMOVE_SECONDS)
             _log.info("rejoin.removed", node=node_id)
     wipe(node.data_dir)
     _log.info("rejoin.wiped", node=node_id, data_dir=str(node.data_dir))
@@ -106,37 +106,33 @@ async def join(config: ClusterConfig, node_id: str, *, replica: bool = False) ->
 
 def _add(config: ClusterConfig, node_id: str, replica: bool) -> None:
     node = config.node(node_id)
-    with _open(config, node_id) as store:
+    with connect(config, other_endpoints(config, node_id)) as store:
         if replica and any(m.voter for m in store.members() if m.node_id == node_id):
             return
         timeout = _ADD_REPLICA_SECONDS if replica else _ADD_SECONDS
         store.add_member(node_id, node.raft, node.grpc, replica=replica, timeout=timeout)
 
 
-def _open(config: ClusterConfig, node_id: str) -> NameStore:
-    """Returns a client of the other nodes. With `[callers]`, it needs the right `operate`."""
+def connect(config: ClusterConfig, endpoints: list[str]) -> NameStore:
+    """Returns a client of some nodes. With `[callers]`, it needs the right `operate`."""
     credentials = Credentials().arguments(tls=config.callers is not None)
-    return NameStore(other_endpoints(config, node_id), timeout=_STATUS_SECONDS, **credentials)
+    return NameStore(endpoints, timeout=_STATUS_SECONDS, **credentials)
 
 
-def _await_quorum(
-    store: NameStore,
-    config: ClusterConfig,
+def wait_for(
+    check: Callable[[], NodeStatus],
     node_id: str,
-    clock: Callable[[], float],
-    sleep: Callable[[float], None],
+    clock: Callable[[], float] = time.monotonic,
+    sleep: Callable[[float], None] = time.sleep,
 ) -> NodeStatus:
-    """Waits until the other nodes have a majority without this one. Returns the leader's status.
+    """Repeats a check while it raises `NoQuorum`, for as long as an election can take.
 
-    Raises:
-        ConfigError: Another cluster answers.
-        NoQuorum: They have none for longer than an election takes.
+    Returns the leader's status from `check`, or raises its last error.
     """
     deadline, said = clock() + _LEADER_SECONDS, False
     while True:
         try:
-            leader = _leader(config, store.status(timeout=_STATUS_SECONDS))
-            _check_quorum_without(node_id, leader)
+            return check()
         except NoQuorum as error:
             if clock() >= deadline:
                 raise
@@ -144,8 +140,6 @@ def _await_quorum(
                 _log.info("rejoin.waiting", node=node_id, reason=error.message)
             said = True
             sleep(_LOOK_EVERY_SECONDS)
-        else:
-            return leader
 
 
 def other_endpoints(config: ClusterConfig, node_id: str) -> list[str]:
@@ -159,7 +153,7 @@ def other_endpoints(config: ClusterConfig, node_id: str) -> list[str]:
     return others
 
 
-def _leader(config: ClusterConfig, answers: Sequence[EndpointStatus]) -> NodeStatus:
+def leader_of(config: ClusterConfig, answers: Sequence[EndpointStatus]) -> NodeStatus:
     """Returns the status of the leader.
 
     Raises:
@@ -190,7 +184,9 @@ def _leader(config: ClusterConfig, answers: Sequence[EndpointStatus]) -> NodeSta
     return max(leading, key=lambda node: node.term)
 
 
-def _check_quorum_without(node_id: str, leader: NodeStatus) -> None:
+def _check_quorum(store: NameStore, config: ClusterConfig, node_id: str) -> NodeStatus:
+    """Checks that the other nodes have a majority without this one. Returns the leader's status."""
+    leader = leader_of(config, store.status(timeout=_STATUS_SECONDS))
     remaining = {m.node_id for m in leader.members if m.voter} - {node_id}
     alive = {peer.node_id for peer in leader.peers if peer.connected} | {leader.node_id}
     if len(remaining & alive) * 2 <= len(remaining):
@@ -199,3 +195,4 @@ def _check_quorum_without(node_id: str, leader: NodeStatus) -> None:
             f"{', '.join(sorted(remaining & alive))} are connected, which is not a majority; "
             "start the others, then run this command again"
         )
+    return leader

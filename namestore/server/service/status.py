@@ -139,6 +139,7 @@ class StatusReport:
             uptime=_duration(self._clock() - self._started),
             peers=[_peer(peer) for peer in status.peers],
             has_quorum=status.has_quorum,
+            damaged=status.is_damaged,
             version=__version__,
             members=[member_message(m, self._regions.get(m.node_id, "")) for m in status.members],
             warnings=warnings,

@@ -1,0 +1,226 @@
+"""Self-repair: a damaged node replaces itself, in the steps of `--wipe-and-rejoin`.
+
+The cluster removes the voter, the node sets its files aside, and joins again with an empty
+directory. A replica stays a member. A file records the current step, so the next start continues an
+interrupted repair. The steps need a stopped node, so a running one first restarts its own process.
+
+Invariants: a repair begins only while the other voters that serve and know of no damage are a
+majority. No file is moved before the voter is removed, and none of them is deleted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from enum import Enum
+
+from namestore import NameStore, logs
+from namestore.client.values import EndpointStatus, NodeStatus
+from namestore.config import ClusterConfig
+from namestore.errors import (
+    DiskDamaged,
+    NamestoreError,
+    NoQuorum,
+    OutcomeUnknown,
+    Refused,
+    Unavailable,
+)
+from namestore.server.recovery import rejoin
+from namestore.server.service.node import Node
+from namestore.storage import data_dir
+from namestore.v1.cluster_pb2 import StatusRequest
+
+# With fewer voters, the others are no majority.
+_VOTERS_MIN = 3
+# Damage that returns within this time means a faulty disk, which a repair does not help.
+_AGAIN_S_MIN = 24 * 3600.0
+# A process that has restarted itself does not do so again within this time.
+_RESTART_S_MIN = 60.0
+_REPLICA = "replica"
+_RESTARTED = "NAMESTORE_RESTARTED"
+_LOOK_EVERY_S = 3.0
+
+_log = logs.get_logger(__name__)
+
+
+class Step(Enum):
+    """The step of a repair that has begun, but may not be complete."""
+
+    NONE = ""
+    LEAVING = "leaving"
+    MOVING = "moving"
+    JOINING = "joining"
+
+
+class SelfRepair:
+    """The self-repair of the node in this process.
+
+    Args:
+        config: The configuration, which also names the other nodes.
+        node_id: The id of this node.
+        options: The command-line options with which the process restarts.
+
+    Attributes:
+        wants_restart: Whether `run` has stopped the node for a repair.
+    """
+
+    def __init__(self, config: ClusterConfig, node_id: str, options: Sequence[str]) -> None:
+        self._config = config
+        self._node_id = node_id
+        self._path = config.node(node_id).data_dir
+        self._options = options
+        # Becomes false when a repair fails for a reason that does not pass by itself.
+        self._may_succeed = config.database is None and len(config.nodes) >= _VOTERS_MIN
+        restarted = os.environ.pop(_RESTARTED, None) is not None
+        self._restart_from = time.monotonic() + (_RESTART_S_MIN if restarted else 0.0)
+        self._obstacle = ""
+        step, _, role = data_dir.repair_step(self._path).partition(" ")
+        self._step = next((each for each in Step if each.value == step), Step.NONE)
+        self._is_replica = role == _REPLICA
+        self.wants_restart = False
+
+    def before_start(self) -> None:
+        """Continues a repair, or begins one for known damage. Blocks.
+
+        If that is not possible, the node starts as it is: the majority may need it.
+        """
+        is_damaged = self._may_succeed and data_dir.has_known_damage(self._path)
+        if is_damaged or self._step in (Step.LEAVING, Step.MOVING):
+            self._try_to_empty()
+
+    def after_failed_start(self, error: DiskDamaged) -> DiskDamaged:
+        """Repairs the node and restarts the process, or returns the error with the obstacle."""
+        if not self._obstacle and self._may_succeed:
+            _log.error("repair.needed", node=self._node_id, reason=error.message)
+            if self._try_to_empty():
+                self.restart()
+        if not self._obstacle:
+            return error
+        message = f"{error.message}. The node did not repair itself: {self._obstacle}"
+        return DiskDamaged(message, **error.metadata)
+
+    def after_failure(self) -> None:
+        """Restarts the process after damage has stopped the node, unless it has just done so."""
+        if self._may_succeed and time.monotonic() >= self._restart_from:
+            self.restart()
+
+    async def run(self, node: Node, first: Callable[[Node], Awaitable[None]] | None) -> None:
+        """Runs `first`, and completes a repair. Then waits for damage that can be repaired safely.
+
+        Raises:
+            DiskDamaged: The node should stop now, and then call `restart`.
+        """
+        if first is not None:
+            await first(node)
+        if self._step is Step.JOINING:
+            await rejoin.join(self._config, self._node_id, replica=self._is_replica)
+            self._note(Step.NONE)
+            _log.info("repair.complete", node=self._node_id)
+        while self._may_succeed:
+            await asyncio.sleep(_LOOK_EVERY_S)
+            status = await node.status(StatusRequest(), _LOOK_EVERY_S)
+            is_due = status.damaged and time.monotonic() >= self._restart_from
+            if is_due and await asyncio.to_thread(self._is_safe):
+                self.wants_restart = True
+                raise DiskDamaged("the state is damaged; the node restarts to repair itself")
+
+    def restart(self) -> None:
+        """Replaces this process by a new one with the same pid. Any thread can call it."""
+        _log.warning("repair.restarting", node=self._node_id)
+        logs.flush()
+        program = sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1]
+        arguments = [sys.executable, *program, *self._options]
+        os.execve(sys.executable, arguments, os.environ | {_RESTARTED: "1"})  # noqa: S606  itself
+
+    def _is_safe(self) -> bool:
+        """Whether the running node could be repaired now."""
+        try:
+            self._check_directory()
+            with rejoin.connect(self._config, [node.grpc for node in self._config.nodes]) as store:
+                self._check_cluster(store.status())
+        except NamestoreError as error:
+            self._note_obstacle(error)
+            return False
+        return True
+
+    def _try_to_empty(self) -> bool:
+        """Leaves the cluster and sets the files aside. Returns False if that is not possible."""
+        try:
+            data_dir.check_wipeable(self._path, self._config.name, self._node_id)
+            if self._step is not Step.MOVING:
+                self._leave()
+            aside = data_dir.set_aside(self._path)
+            self._note(Step.JOINING)
+        except NamestoreError as error:
+            self._note_obstacle(error)
+            return False
+        _log.warning("repair.files_set_aside", node=self._node_id, directory=str(aside))
+        return True
+
+    def _leave(self) -> None:
+        self._check_directory()
+        others = rejoin.other_endpoints(self._config, self._node_id)
+        with rejoin.connect(self._config, others) as store:
+            rejoin.wait_for(lambda: self._check_stopped(store), self._node_id)
+            if not self._is_replica:
+                self._remove_voter(store)
+        data_dir.discard_aside(self._path)
+        self._note(Step.MOVING)
+
+    def _remove_voter(self, store: NameStore) -> None:
+        before = self._step
+        self._note(Step.LEAVING)
+        try:
+            store.remove_member(self._node_id, timeout=rejoin.REMOVE_SECONDS)
+        except NamestoreError as error:
+            if not isinstance(error, OutcomeUnknown):
+                self._note(before)
+            raise
+
+    def _check_directory(self) -> None:
+        data_dir.check_not_diverged(self._path)
+        if data_dir.seconds_since_set_aside(self._path) < _AGAIN_S_MIN:
+            raise Refused("it was repaired less than a day ago, so its disk may be faulty")
+        if not data_dir.has_room_for_a_copy(self._path):
+            raise Refused("its disk has no room for a new copy beside the damaged one")
+
+    def _check_stopped(self, store: NameStore) -> NodeStatus:
+        leader = self._check_cluster(store.status())
+        if any(peer.node_id == self._node_id and peer.connected for peer in leader.peers):
+            raise NoQuorum(f"the leader is connected to another node with the id {self._node_id}")
+        return leader
+
+    def _check_cluster(self, answers: Sequence[EndpointStatus]) -> NodeStatus:
+        """Checks for a healthy majority, and notes this node's role. Returns the leader."""
+        leader = rejoin.leader_of(self._config, answers)
+        own = next((each for each in leader.members if each.node_id == self._node_id), None)
+        # A node that an operator has removed must not add itself again.
+        if self._step is not Step.LEAVING and not (own and (own.voter or own.replica)):
+            raise Refused("it is neither a voter nor a replica of the cluster")
+        self._is_replica = own is not None and own.replica
+        voters = {member.node_id for member in leader.members if member.voter}
+        nodes = [answer.node for answer in answers if answer.node is not None]
+        healthy = (voters - {self._node_id}) & {
+            node.node_id
+            for node in nodes
+            if node.serving and not node.damaged and node.cluster_id == leader.cluster_id
+        }
+        if 2 * len(healthy) <= len(voters):
+            raise NoQuorum(
+                f"only {len(healthy)} of the {len(voters)} voters are serving and undamaged"
+            )
+        return leader
+
+    def _note_obstacle(self, error: NamestoreError) -> None:
+        self._may_succeed &= isinstance(error, Unavailable)
+        if error.message != self._obstacle:
+            self._obstacle = error.message
+            _log.error("repair.not_possible", node=self._node_id, reason=error.message)
+
+    def _note(self, step: Step) -> None:
+        role = f" {_REPLICA}" if self._is_replica and step is not Step.NONE else ""
+        data_dir.note_repair_step(self._path, step.value + role)
+        self._step = step
