@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from namestore.cli.options import Session, command
+from namestore.cli.options import Session, command, limit_option, limited
 from namestore.cli.output import DONE, REFUSED, fields_of, shown, shown_owner, time_text
 from namestore.client.values import OpenClaim
 from namestore.core.limits import BATCH_REQUESTS_MAX
@@ -18,11 +18,12 @@ def claims_command() -> None:
 
 @command("list", group=claims_command, reads=True)
 @click.argument("database", default="")
-def list_claims(session: Session, database: str) -> int:
+@limit_option
+def list_claims(session: Session, database: str, limit: int | None) -> int:
     """List the claims that are not settled, oldest first; with DATABASE, only its own."""
     with session.store() as store:
         claims = store.list_claims(database)
-    for claim in claims:
+    for claim in limited(claims, limit):
         session.result(_line(claim), claim)
     if not claims:
         tell("no name is pending")

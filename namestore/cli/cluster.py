@@ -84,9 +84,6 @@ def status_command(session: Session) -> int:
             emit(f"open claims: {newest.claim_count:,}; the oldest name has been pending for {age}")
         emit(_databases(answers) or _readiness(answers))
         print_warnings(answers)
-        for answer in answers:
-            if isinstance(answer.error, Unreachable):
-                tell(shown(answer.error.message, chars_max=1000))
     if any(node.has_quorum for node in _nodes(answers)):
         return DONE
     if _databases(answers):

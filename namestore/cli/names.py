@@ -14,6 +14,8 @@ from namestore.cli.options import (
     command,
     duration,
     fence_option,
+    limit_option,
+    limited,
     owner_option,
     request_id_option,
 )
@@ -443,30 +445,32 @@ def slug_command(
 
 @command("list", group=group, reads=True)
 @click.argument("prefix", default="")
+@limit_option
 @_freshness_options
-def list_command(session: Session, prefix: str, **freshness: Any) -> int:
+def list_command(session: Session, prefix: str, limit: int | None, **freshness: Any) -> int:
     """List the names that start with PREFIX.
 
     PREFIX includes the namespace: user: or user:al. Without it, all names are listed.
     """
     with session.store() as store:
-        for record in store.list(prefix, **_reading(freshness)):
+        for record in limited(store.list(prefix, **_reading(freshness)), limit):
             session.result(record_line(record), record)
     return DONE
 
 
 @command("history", group=group, reads=True)
 @click.argument("name")
+@limit_option
 @_freshness_options
-def history_command(session: Session, name: str, **freshness: Any) -> int:
+def history_command(session: Session, name: str, limit: int | None, **freshness: Any) -> int:
     """Show who held NAME and when, oldest first.
 
-    The exit code is 1 if nothing is known.
+    --limit keeps the newest. The exit code is 1 if nothing is known.
     """
     canonical = normalized_name(name)
     with session.store() as store:
         history = store.history(name, **_reading(freshness))
-    for holding in history.holdings:
+    for holding in reversed([*limited(reversed(history.holdings), limit)]):
         value = {"name": canonical, **fields_of(holding)}
         session.result(_holding_line(holding), value)
     if not history.holdings:
@@ -480,8 +484,13 @@ def _holding_line(holding: Holding) -> str:
     owner, since = shown_owner(holding.owner), time_text(holding.from_time)
     until = "now" if holding.to_time is None else time_text(holding.to_time)
     line = f"{since}  to {until}  owner={owner}  revision={holding.create_revision}"
-    line += by_text(holding.by)
-    if holding.ended_by is not None:
+    if holding.renamed_from is not None:
+        line += f"  renamed from {shown(holding.renamed_from)}"
+    if holding.by != holding.end_caller:
+        line += by_text(holding.by)
+    if holding.renamed_to is not None:
+        line += f"  renamed to {shown(holding.renamed_to)}"
+    elif holding.ended_by is not None:
         line += f"  {in_words(holding.ended_by.value)}"
     return line + by_text(holding.end_caller)
 

@@ -21,7 +21,7 @@ from namestore.cli.name_files import (
     seekable,
     understand,
 )
-from namestore.cli.options import Session, command, request_id_option
+from namestore.cli.options import Session, command, limit_option, limited, request_id_option
 from namestore.cli.output import DONE, REFUSED, fields_of, shown
 from namestore.client.values import NamespaceState, PolicyConflict, PutResult
 from namestore.policy import PRESETS, Policy, policy_from, policy_to, read_words
@@ -175,10 +175,11 @@ def get_command(session: Session, namespace: str) -> int:
 
 
 @command("list", group=namespace_command, reads=True)
-def list_command(session: Session) -> int:
+@limit_option
+def list_command(session: Session, limit: int | None) -> int:
     """List the namespaces that have a policy."""
     with session.store() as store:
-        for state in store.list_namespaces():
+        for state in limited(store.list_namespaces(), limit):
             session.result(_state_line(state), _state_json(state))
     return DONE
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial, wraps
 from pathlib import Path
@@ -29,6 +29,7 @@ LOCAL_CLUSTER: Final = Path(".namestore/cluster.toml")
 
 CallableT = TypeVar("CallableT", bound=Callable[..., Any])
 P = ParamSpec("P")
+T = TypeVar("T")
 
 
 class DamagedFile(click.UsageError):
@@ -231,6 +232,18 @@ fence_option = click.option(
     metavar="N",
     help="Fail if the name was registered again after revision N.",
 )
+limit_option = click.option(
+    "--limit", type=click.IntRange(min=1), metavar="N", help="Print at most N.  [default: all]"
+)
+
+
+def limited(items: Iterable[T], limit: int | None) -> Iterator[T]:
+    """Yields the items that `--limit` allows, and says so if there are more."""
+    for count, item in enumerate(items):
+        if count == limit:
+            tell(f"there are more; --limit {limit} omits them")
+            return
+        yield item
 
 
 def _shared(*names: str, **attributes: Any) -> Callable[[CallableT], CallableT]:

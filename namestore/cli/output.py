@@ -102,10 +102,24 @@ _SHOWN_CHARS_MAX: Final = 200
 
 
 def print_warnings(answers: Sequence[EndpointStatus]) -> None:
-    """Prints the nodes' warnings to standard error."""
+    """Prints the nodes' warnings, and why others do not answer, to standard error.
+
+    Each finding appears once, after the endpoints that report it. Its remedy follows the first
+    semicolon, and appears once for all findings that share it.
+    """
+    remedies: dict[str, dict[str, list[str]]] = {}
     for answer in answers:
-        for warning in answer.node.warnings if answer.node is not None else ():
-            tell(f"{shown(answer.endpoint)}: {shown(warning, chars_max=1000)}")
+        warnings = () if answer.node is None else answer.node.warnings
+        if isinstance(answer.error, errors.Unreachable):
+            warnings = (answer.error.message.removeprefix(f"{answer.endpoint}: "),)
+        for warning in warnings:
+            finding, _, remedy = shown(warning, chars_max=1000).partition("; ")
+            remedies.setdefault(remedy, {}).setdefault(finding, []).append(shown(answer.endpoint))
+    for remedy, findings in remedies.items():
+        for finding, endpoints in findings.items():
+            tell(f"{', '.join(endpoints)}: {finding}")
+        if remedy:
+            tell(f"  {remedy}")
 
 
 def json_line(value: object) -> str:

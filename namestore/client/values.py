@@ -317,6 +317,9 @@ class Holding:
         end_revision: The revision of the change that ended it. None: the owner still holds it.
         by: The caller that gave the name to this owner, as in `NameEvent`.
         end_caller: The caller that ended it, as in `NameEvent`.
+        renamed_from: The previous name, if `rename` began it.
+        renamed_to: The next name, if a rename ended it. Both are None if you may not read that
+            name, if the feed no longer has the rename, and before the newest 20 holdings.
     """
 
     owner: str
@@ -327,6 +330,8 @@ class Holding:
     end_revision: int | None
     by: str | None = None
     end_caller: str | None = None
+    renamed_from: str | None = None
+    renamed_to: str | None = None
 
 
 @value
@@ -501,6 +506,8 @@ def _holding(message: registry_pb2.HistoryResponse.Holding) -> Holding:
         end_revision=message.end_revision if ended else None,
         by=message.by or None,
         end_caller=message.end_caller or None,
+        renamed_from=message.renamed_from or None,
+        renamed_to=message.renamed_to or None,
     )
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import compress, islice
+from itertools import compress, islice, takewhile
 from typing import Protocol
 
 from namestore.core import keys
@@ -29,6 +29,7 @@ from namestore.core.values import (
     CHUNK_EVENTS_MAX,
     ENDS_HOLDING,
     Event,
+    EventKind,
     HeldBack,
     Holding,
     NamespaceState,
@@ -36,6 +37,7 @@ from namestore.core.values import (
     Outcome,
     Record,
     StateMeta,
+    decode_chunk,
     decode_events,
     decode_held_back,
     decode_holding,
@@ -49,6 +51,8 @@ _REDIRECTS_MAX = 16
 
 # The maximum number of past holdings in one answer.
 HOLDINGS_MAX = 1000
+# The number of holdings whose renames are looked up. Each look-up can read 256 keys.
+_RENAMED_HOLDINGS_MAX = 20
 
 
 class View(StateReader, Protocol):
@@ -217,6 +221,30 @@ def history(view: View, name: str, count: int = HOLDINGS_MAX) -> list[Holding]:
             Holding(record.owner, record.create_revision, record.held_from_ms, by=record.by)
         )
     return holdings[-count:]
+
+
+def renames(view: View, holdings: Sequence[Holding]) -> Iterator[tuple[int, str, str]]:
+    """Yields the place of each of the newest holdings, with its previous and its next name.
+
+    A name is empty unless a rename began or ended the holding, and the feed still has that event.
+    """
+    for place in range(len(holdings))[-_RENAMED_HOLDINGS_MAX:]:
+        holding, before, after = holdings[place], "", ""
+        # After a hand-over, the next owner continues with the same `create_revision`.
+        if not place or holdings[place - 1].create_revision != holding.create_revision:
+            before = _other_name(view, holding.create_revision)
+        if holding.ended_by is EventKind.RENAMED_AWAY:
+            after = _other_name(view, holding.end_revision)
+        yield place, before, after
+
+
+def _other_name(view: View, revision: int) -> str:
+    """`Event.other_name` of an event about a name, without decoding the records of its chunk."""
+    start = keys.events_key(max(0, revision - CHUNK_EVENTS_MAX + 1))
+    chunks = ((keys.read_number(k[1:]), data) for k, data in view.scan(start, keys.EVENTS_PREFIX))
+    for first, data in deque(takewhile(lambda chunk: chunk[0] <= revision, chunks), maxlen=1):
+        return decode_chunk(data).names.get(revision - first, "")
+    return ""
 
 
 # -- namespaces ---------------------------------------------------------------------------------

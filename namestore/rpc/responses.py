@@ -513,7 +513,7 @@ def fill_found(
 _SAME_IN_HOLDING = tuple(
     field.name
     for field in pb.HistoryResponse.Holding.DESCRIPTOR.fields
-    if field.name not in ("from_time", "to_time", "ended_by")
+    if field.name not in ("from_time", "to_time", "ended_by", "renamed_from", "renamed_to")
 )
 
 

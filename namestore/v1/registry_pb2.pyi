@@ -1662,6 +1662,8 @@ class HistoryResponse(_message.Message):
         END_REVISION_FIELD_NUMBER: _builtins.int
         BY_FIELD_NUMBER: _builtins.int
         END_CALLER_FIELD_NUMBER: _builtins.int
+        RENAMED_FROM_FIELD_NUMBER: _builtins.int
+        RENAMED_TO_FIELD_NUMBER: _builtins.int
         owner: _builtins.str
         create_revision: _builtins.int
         """A name that changed its owner has one entry per owner, with the same `create_revision`."""
@@ -1673,6 +1675,11 @@ class HistoryResponse(_message.Message):
         """The caller that gave the name to this owner. See Event.by."""
         end_caller: _builtins.str
         """The caller that ended it. See Event.by. Empty: still held, or expired."""
+        renamed_from: _builtins.str
+        """If Rename began it: the previous name. If a rename ended it: the next name. Both are set only
+        in the newest 20 holdings, while the feed has the rename, and if the caller may read that name.
+        """
+        renamed_to: _builtins.str
         @_builtins.property
         def from_time(self) -> _timestamp_pb2.Timestamp: ...
         @_builtins.property
@@ -1690,10 +1697,12 @@ class HistoryResponse(_message.Message):
             end_revision: _builtins.int = ...,
             by: _builtins.str = ...,
             end_caller: _builtins.str = ...,
+            renamed_from: _builtins.str = ...,
+            renamed_to: _builtins.str = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "create_revision", b"create_revision", "end_caller", b"end_caller", "end_revision", b"end_revision", "ended_by", b"ended_by", "from_time", b"from_time", "owner", b"owner", "to_time", b"to_time"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "create_revision", b"create_revision", "end_caller", b"end_caller", "end_revision", b"end_revision", "ended_by", b"ended_by", "from_time", b"from_time", "owner", b"owner", "renamed_from", b"renamed_from", "renamed_to", b"renamed_to", "to_time", b"to_time"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

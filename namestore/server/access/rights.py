@@ -489,13 +489,17 @@ class GuardedNode:
         """Removes what the caller may not read from the records in an answer.
 
         These are the records that a look-up finds, and those that conflict with a register or a
-        rename.
+        rename. A history loses the other names of its renames.
         """
         if isinstance(answer, _ABOUT_POLICIES):
             self._redact_policies(answer)
             return
         if self._caller.rights.reads_all:
             return
+        for holding in getattr(answer, "holdings", ()):
+            for field in ("renamed_from", "renamed_to"):
+                if not self._caller.rights.allow(("read",), getattr(holding, field)):
+                    holding.ClearField(field)
         for result in getattr(answer, "results", (answer,)):
             if isinstance(result, pb.LookupResponse) or getattr(result, "refusal", False):
                 for field in ("record", "redirect"):

@@ -135,7 +135,7 @@ class CertificateWarnings:
             when = expires_at(path)
             if when < now + _WARN_BEFORE_S:
                 word = "expires" if when > now else "expired"
-                yield f"{what} {word} on {_date(when)}: replace it"
+                yield f"{what} {word} on {_date(when)}; replace it"
 
 
 def expires_at(certificate: Path) -> float:

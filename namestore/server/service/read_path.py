@@ -408,6 +408,10 @@ def history(view: StateView, *, name: str) -> pb.HistoryResponse:
         revision=meta.revision, oldest_revision=meta.oldest_revision or meta.revision + 1
     )
     name = canonical_name(rulebook(view, (name,)), name)
-    for holding in queries.history(view, name):
+    holdings = queries.history(view, name)
+    for holding in holdings:
         responses.fill_holding(response.holdings.add(), holding)
+    for place, before, after in queries.renames(view, holdings):
+        response.holdings[place].renamed_from = before
+        response.holdings[place].renamed_to = after
     return response

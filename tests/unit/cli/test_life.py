@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from namestore.client.values import Ending, Holding, NameHistory
 from namestore.policy import HoldBack, Policy, Profile
 from tests.support.observed_store import EPOCH, ObservedStore
 from tests.unit.cli.conftest import Run
@@ -70,3 +71,45 @@ def test_namespace_set_reads_the_output_of_namespace_get(
     assert run("namespace", "set", "post", "--policy", str(file)).exit_code == 0
     assert store.names.get_namespace("post").policy == policy
     assert run("namespace", "get", "nothing").exit_code == 1
+
+
+def test_history_shows_both_names_of_a_rename(run: Run, store: ObservedStore) -> None:
+    """The owner after a hand-over did not get the name by the rename."""
+    store.names.register_many([f"user:n{number}" for number in range(300)] + ["user:a"], "ann")
+    assert store.names.rename("user:a", "user:b", "ann")
+    store.names.update("user:b", "ann", new_owner="bob")
+    assert store.names.rename("user:b", "user:c", "bob")
+
+    def endings(*arguments: str) -> list[str]:
+        return [line.split("owner=")[1] for line in run("history", *arguments).stdout.splitlines()]
+
+    assert endings("user:a") == ["ann  revision=301  renamed to user:b"]
+    assert endings("user:b") == [
+        "ann  revision=303  renamed from user:a  handed over",
+        "bob  revision=303  renamed to user:c",
+    ]
+    assert endings("user:b", "--limit", "1") == ["bob  revision=303  renamed to user:c"]
+
+
+@pytest.mark.parametrize(
+    ("by", "ending"), (("app", "=1  released  by=app"), ("web", "=1  by=web  released  by=app"))
+)
+def test_history_names_each_caller_once(
+    run: Run, store: ObservedStore, by: str, ending: str
+) -> None:
+    holding = Holding("ann", EPOCH, EPOCH, 1, Ending.RELEASED, 2, by=by, end_caller="app")
+    store.answers["history"] = lambda *_, **__: NameHistory((holding,), 2, 1)
+    assert run("history", "user:a").stdout.endswith(f"{ending}\n")
+
+
+@pytest.mark.parametrize("command", (("list",), ("namespace", "list"), ("claims", "list")))
+def test_limit_says_whether_there_are_more(
+    run: Run, store: ObservedStore, command: tuple[str, ...]
+) -> None:
+    for each in "abc":
+        store.names.put_namespace(each, Policy())
+        store.names.claim(each * 16, "eu", "ann", names=[f"{each}:name"])
+    whole, cut = run(*command, "--limit", "3"), run(*command, "--limit", "2")
+    assert (len(whole.stdout.splitlines()), whole.stderr) == (3, "")
+    assert cut.stdout.splitlines() == whole.stdout.splitlines()[:2]
+    assert (cut.exit_code, "there are more" in cut.stderr) == (0, True)

@@ -40,6 +40,23 @@ def test_status_shows_why_a_node_does_not_answer(run: Run, store: ObservedStore)
     assert result.exit_code == 3
 
 
+def test_status_prints_each_finding_and_each_remedy_once(run: Run, store: ObservedStore) -> None:
+    warnings = {node: ("it is closed; open it", f"{node} is full; delete files") for node in "12"}
+    store.answers["status"] = lambda **_: [
+        status_of("n1", NodeRole.LEADER, warnings=warnings["1"]),
+        status_of("n2", NodeRole.FOLLOWER, warnings=warnings["2"]),
+        *(EndpointStatus(each, None, Unreachable(f"{each}: refused")) for each in ("c:1", "d:1")),
+    ]
+    assert run("status").stderr.splitlines() == [
+        "127.0.0.1:7101, 127.0.0.1:7102: it is closed",
+        "  open it",
+        "127.0.0.1:7101: 1 is full",
+        "127.0.0.1:7102: 2 is full",
+        "  delete files",
+        "c:1, d:1: refused",
+    ]
+
+
 # -- restarting all nodes --------------------------------------------------------------------------
 
 

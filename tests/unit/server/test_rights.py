@@ -399,6 +399,15 @@ async def test_a_feed_hides_names_outside_the_rights_of_its_caller(node: Node) -
         assert events[-1].more[-1].other_name == other
 
 
+async def test_a_history_hides_names_that_its_caller_may_not_read(node: Node) -> None:
+    await node.register(pb.RegisterRequest(name="mail:a", owner="ann"), 5)
+    for old, new in (("mail:a", "user:a"), ("user:a", "mail:b")):
+        await node.rename(pb.RenameRequest(from_name=old, to_name=new, owner="ann"), 5)
+    for right, others in (("read:user:", ("", "")), ("read", ("mail:a", "mail:b"))):
+        history = await guarded(node, right).history(pb.HistoryRequest(name="user:a"), 5)
+        assert [(each.renamed_from, each.renamed_to) for each in history.holdings] == [others]
+
+
 async def test_rights_apply_to_canonical_names(node: Node, replica: FakeReplica) -> None:
     policy = encode_policy(Policy(profile=Profile.SLUG))
     replica.registry.decide(PutNamespace(b"policy", "post", policy, 0))
