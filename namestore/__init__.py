@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from namestore import errors
 
 if TYPE_CHECKING:
+    from namestore.client.score import Score, Weights
     from namestore.client.sync_client import Backup, Export, Feed, NameStore
     from namestore.client.values import (
         CheckResult,
@@ -80,15 +81,21 @@ __all__ = [
     "MemberState",
     "PeerState",
     "DatabaseStatus",
+    "Score",
+    "Weights",
     # Others
     "errors",
     "__version__",
 ]
 
+_MODULES = {
+    **dict.fromkeys(("NameStore", "Backup", "Export", "Feed"), "sync_client"),
+    **dict.fromkeys(("Score", "Weights"), "score"),
+}
+
 
 def __getattr__(name: str) -> Any:
     """Loads the client when it is first used, because servers and tools do not need it."""
     if name in __all__:
-        module = "sync_client" if name in ("NameStore", "Backup", "Export", "Feed") else "values"
-        return getattr(import_module(f"namestore.client.{module}"), name)
+        return getattr(import_module(f"namestore.client.{_MODULES.get(name, 'values')}"), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -28,6 +28,7 @@ from namestore.client import async_client
 from namestore.client.batcher import Register
 from namestore.client.channel import Channel, Opened
 from namestore.client.connection import Failure, NoAnswer, Silence
+from namestore.client.endpoints import Endpoints
 from namestore.client.retry import Attempts
 from namestore.client.sync_client import NameStore
 from namestore.config import ClusterConfig, NodeConfig
@@ -120,8 +121,8 @@ class _Client(async_client.NameStore):
         super()._set_up(*args)
         self.planned: deque[tuple[Ending, bool]] = deque()
 
-    def _new_channel(self) -> Channel:
-        return _Channel(self.planned, self._addresses, self._network, self._random, self._seen)
+    def _new_channel(self, endpoints: Endpoints) -> Channel:
+        return _Channel(self.planned, endpoints, self._network, self._random, self._seen)
 
     async def close(self) -> None:
         """Does nothing; see `MemoryStore`."""

@@ -27,6 +27,7 @@ from namestore.cli.output import (
     shown,
     time_text,
 )
+from namestore.client.score import Score
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, NodeStatus
 from namestore.errors import InvalidRequest, Unavailable, Unreachable
 from namestore.terminal import Progress, emit, table, tell
@@ -58,6 +59,7 @@ _COLUMNS: Final = {
 _NUMBERS: Final = frozenset(
     ("term", "applied", "revision", "names", "lag", "delay ms", "mean ms", "errors")
 )
+_TERMS: Final = ("delay", "response", "distance", "errors", "total")
 # Under load, followers always lack some entries. They receive this many in a moment.
 LACKING_ENTRIES_MAX: Final = 1000
 # The smallest cluster that tolerates a failure.
@@ -65,15 +67,21 @@ _VOTERS_MIN: Final = 3
 
 
 @command("status", reads=True)
-def status_command(session: Session) -> int:
+@click.option(
+    "--scores", is_flag=True, help="Show instead which node a client here would use, and why."
+)
+def status_command(session: Session, scores: bool) -> int:
     """Show the state of every node.
 
     The exit code is 0 if at least one node reaches a majority or its database, otherwise 3.
     """
     with session.store(timeout=STATUS_SECONDS) as store:
         answers = store.status()
+        rated = store.scores() if scores else []
     values = [_as_json(answer, answers) for answer in answers]
-    if session.as_json:
+    if scores:
+        _print_scores(session, answers, rated)
+    elif session.as_json:
         for value in values:
             session.result("", value)
     else:
@@ -123,6 +131,36 @@ def _require_raft(answers: Sequence[EndpointStatus]) -> None:
             "this registry does not run on Raft, so it has no members; on a database, just start "
             "or stop nodes"
         )
+
+
+def _print_scores(
+    session: Session, answers: Sequence[EndpointStatus], scores: Sequence[Score]
+) -> None:
+    """Prints the terms of each score, best first, and then the endpoints that do not answer."""
+    rows = []
+    for score in sorted(scores, key=lambda score: (not score.serving, score.total)):
+        value = fields_of(score) | {"total": score.total, "score": score.value}
+        uses = [use for use in ("reads", "writes") if value[use]]
+        notes = ", ".join(uses if score.serving else [*uses, "not serving"])
+        terms = [f"{value[term]:.1f}" for term in _TERMS]
+        rows.append(
+            [shown(score.endpoint), shown(score.node_id), *terms, f"{score.value:.4f}", notes]
+        )
+        if session.as_json:
+            session.result("", value)
+    for answer in answers:
+        if answer.node is None:
+            value = _as_json(answer, answers)
+            rows.append([shown(answer.endpoint), *["-"] * (len(_TERMS) + 2), value["health"]])
+            if session.as_json:
+                session.result("", value)
+    if not session.as_json:
+        emit(
+            table(
+                ("endpoint", "node", *_TERMS, "score", "use"), rows, frozenset((*_TERMS, "score"))
+            )
+        )
+        tell("each term is in milliseconds, times its weight; the score is 1 / total")
 
 
 def _readiness(answers: Sequence[EndpointStatus]) -> str:

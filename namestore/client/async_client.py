@@ -31,8 +31,9 @@ from google.protobuf.message import Message
 from namestore.client.batcher import PERMANENT, Lookup, Register
 from namestore.client.channel import Channel
 from namestore.client.connection import Http2Network, Network, NoAnswer, Path, Tls, Token
-from namestore.client.endpoints import parse_endpoints
+from namestore.client.endpoints import Endpoints, parse_endpoints
 from namestore.client.freshness import Seen
+from namestore.client.score import DEFAULT_WEIGHTS, Score, Weights
 from namestore.client.slugs import ATTEMPTS, is_chosen, slug_candidates
 from namestore.client.streams import (
     AsyncBackup,
@@ -77,6 +78,7 @@ from namestore.core.names import normalized_name
 from namestore.core.policy import Policy
 from namestore.errors import (
     ClientMisuse,
+    ConfigError,
     InvalidName,
     InvalidRequest,
     NameNotFound,
@@ -135,11 +137,15 @@ class NameStore:
         tls: Tls = None,
         certificate: tuple[Path, Path] | None = None,
         token: Token = None,
+        weights: Weights = DEFAULT_WEIGHTS,
+        discover: bool = False,
     ) -> None:
         addresses = parse_endpoints(endpoints)
-        # Forked children must not draw the same numbers.
         network = Http2Network(tls, certificate, token)
-        self._set_up(addresses, network, timeout, SystemRandom())
+        if not isinstance(cast("object", weights), Weights):
+            raise ConfigError(f"weights is {type(weights).__name__}; give a namestore.Weights")
+        # Forked children must not draw the same numbers.
+        self._set_up(addresses, network, timeout, SystemRandom(), weights, bool(discover))
 
     @classmethod
     def _over(
@@ -151,9 +157,16 @@ class NameStore:
         return client
 
     def _set_up(
-        self, addresses: Sequence[str], network: Network, timeout: float, random: Random
+        self,
+        addresses: Sequence[str],
+        network: Network,
+        timeout: float,
+        random: Random,
+        weights: Weights = DEFAULT_WEIGHTS,
+        discover: bool = False,
     ) -> None:
         self._addresses = tuple(addresses)
+        self._weights, self._discover = weights, discover
         self._network = network
         self._timeout = checked_timeout(timeout)
         self._random = random
@@ -163,12 +176,13 @@ class NameStore:
         self._closed = False
         weakref.finalize(self, _close_all, self._channels).atexit = False
 
-    def __getstate__(self) -> tuple[Sequence[str], Network, float]:
+    def __getstate__(self) -> tuple[Any, ...]:
         """Supports pickling. A client in another process opens its own connections."""
-        return self._addresses, self._network, self._timeout
+        return self._addresses, self._network, self._timeout, self._weights, self._discover
 
-    def __setstate__(self, state: tuple[Sequence[str], Network, float]) -> None:
-        self._set_up(*state, SystemRandom())
+    def __setstate__(self, state: tuple[Any, ...]) -> None:
+        addresses, network, timeout, weights, discover = state
+        self._set_up(addresses, network, timeout, SystemRandom(), weights, discover)
 
     # -- names --------------------------------------------------------------------------------
 
@@ -747,6 +761,10 @@ class NameStore:
         wanted = self._addresses if endpoint is None else (endpoint,)
         return list(await asyncio.gather(*map(ask, wanted)))
 
+    async def scores(self, *, timeout: float | None = None) -> builtins.list[Score]:
+        """Returns how this client rates each node; see `namestore.NameStore.scores`."""
+        return await self._channel().scores(self._seconds(timeout))
+
     async def members(self, *, timeout: float | None = None) -> tuple[MemberState, ...]:
         """Returns the members of the cluster; see `namestore.NameStore.members`."""
         request = cluster.StatusRequest()
@@ -850,12 +868,13 @@ class NameStore:
                 self._channels.pop(each, None)
         channel = self._channels.get(loop)
         if channel is None:
-            channel = self._channels[loop] = self._new_channel()
+            endpoints = Endpoints(self._addresses, self._random, self._weights, self._discover)
+            channel = self._channels[loop] = self._new_channel(endpoints)
         self._latest = channel
         return channel
 
-    def _new_channel(self) -> Channel:
-        return Channel(self._addresses, self._network, self._random, self._seen)
+    def _new_channel(self, endpoints: Endpoints) -> Channel:
+        return Channel(endpoints, self._network, self._random, self._seen)
 
     def _seconds(self, timeout: float | None, usual: float | None = None) -> float:
         """Returns `timeout` in seconds, or a default if it is None."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from contextvars import Context
 from random import Random
 from typing import Any
@@ -30,6 +30,7 @@ from namestore.client.connection import (
 from namestore.client.endpoints import Endpoints
 from namestore.client.freshness import Seen, follows_seen, revision_of, with_min_revision
 from namestore.client.retry import Attempts, blames_endpoint
+from namestore.client.score import Score
 from namestore.errors import (
     ClientMisuse,
     ConfigError,
@@ -38,12 +39,12 @@ from namestore.errors import (
     ShuttingDown,
     Unauthenticated,
 )
-from namestore.rpc.methods import STATUS, Method
+from namestore.rpc.methods import LOOKUP, STATUS, Method
 from namestore.v1.cluster_pb2 import StatusRequest, StatusResponse
 from namestore.v1.registry_pb2 import LINEARIZABLE
 
-# How long to wait for an answer before trying another endpoint. It doubles after each timeout, to
-# give a slow cluster the time to answer.
+# How long to wait for an answer before trying another endpoint. It doubles for an endpoint after
+# each timeout there, to give a slow cluster the time to answer.
 PATIENCE_SECONDS = 1.0
 # If recent answers were slow, an attempt waits for a multiple of their time, up to half of the
 # call's timeout. Repeating requests too early would slow down all nodes.
@@ -71,26 +72,26 @@ class Channel:
     """All calls of one client on one event loop.
 
     Args:
-        addresses: host:port of each endpoint.
+        endpoints: Chooses among the endpoints.
         network: Makes the connections.
-        random: Draws waiting times and the first endpoint.
+        random: Draws waiting times.
         seen: The highest revision that the client has seen.
     """
 
-    def __init__(
-        self, addresses: Sequence[str], network: Network, random: Random, seen: Seen
-    ) -> None:
+    def __init__(self, endpoints: Endpoints, network: Network, random: Random, seen: Seen) -> None:
         self.seen = seen
-        self.endpoints = Endpoints(addresses, random)
+        self.endpoints = endpoints
         self.loop = asyncio.get_running_loop()
         self.process = os.getpid()
         self.random = random
-        self._has_one_endpoint = len(addresses) == 1
         self._network = network
         self._links: dict[str, _Link] = {}
         self._connecting: dict[str, asyncio.Task[_Link]] = {}
-        # Event loops only keep weak references to tasks.
-        self._tasks: set[asyncio.Task[None]] = set()
+        # The probes in progress. Each returns whether its node serves.
+        self._probes: dict[str, asyncio.Task[bool]] = {}
+        # The latest search for a node that serves. Calls wait for it until `_has_started` is set.
+        self._search: asyncio.Task[None] | None = None
+        self._has_started = len(endpoints.addresses) == 1
         self._closed = False
         # The longest response times in this period and in the previous one.
         self._slowest = self._slowest_before = self._period_ends = 0.0
@@ -105,7 +106,7 @@ class Channel:
             request: Its request.
             timeout: Seconds for all attempts together.
             opened: Starts a streaming call and returns the result. Streaming calls change nothing;
-                because they are long, they go to a random node.
+                because they are long, each draws its own node among the best.
 
         Raises:
             NamestoreError: `OutcomeUnknown` if an attempt of a write may have been applied;
@@ -128,29 +129,30 @@ class Channel:
         traceparent: str = "",
     ) -> Any:
         loop, endpoints = self.loop, self.endpoints
-        choose = endpoints.pick if opened is None else endpoints.draw
         began = loop.time()
         deadline = began + timeout
         attempts: Attempts | None = None
         has_new_token = was_reset = False
         follows = not method.writes and follows_seen(request)
+        searches = not self._has_started
         while True:
-            try:
-                endpoint = choose(began, attempts.tried if attempts else ())
-            except ConfigError as error:
-                self._find_leader(began)  # the endpoints may be correct by now
-                if attempts is None:
-                    raise
-                raise attempts.conclusion(error)  # noqa: B904  # it sets the cause
+            if searches:
+                await self._find_serving(deadline - began)
+                began = loop.time()
+            endpoint = self._choose(method, began, attempts)
             # The timeout of this attempt in seconds, and whether a connection accepted the request.
-            patience, was_sent = self._patience(method, timeout, deadline - began, attempts), False
+            patience = self._patience(endpoint, method, timeout, deadline - began, attempts)
+            was_sent = False
             try:
                 link = self._links.get(endpoint)
                 if link is None or link.connection.is_closed:
                     link = await self._connect(endpoint, patience)
-                    self._check_status(endpoint, link.status, method, request, attempts)
+                    self._note_status(endpoint, link.status)
+                    self._skip_unless_serving(link.status, method, request, attempts)
                     began = loop.time()
                     patience = min(patience, max(deadline - began, 0.001))
+                elif searches:
+                    self._skip_unless_serving(link.status, method, request, attempts)
                 was_sent, floor = True, self.seen.revision if follows else 0
                 if opened is not None:
                     answer = await opened(link.connection, endpoint, method, request, patience)
@@ -161,6 +163,7 @@ class Channel:
                     answer = await unary(link.connection, endpoint, method, sent, patience)
                 self._note_revision(endpoint, revision_of(request, answer), floor)
             except (NamestoreError, NoAnswer) as failure:
+                searches = _is_timeout(failure) and len(endpoints.addresses) > 1
                 if link and not has_new_token and _was_refused(failure):
                     # The application may have replaced the token since the session began. Half of
                     # the time remains for the next attempt.
@@ -182,11 +185,12 @@ class Channel:
                 began = loop.time()
             else:
                 now = loop.time()
-                endpoints.note_answer(endpoint)
+                is_local = method is LOOKUP and request.stale
+                endpoints.note_answer(endpoint, now, now - began if is_local else None)
                 if not method.patient:
                     self._note_answer(now, now - began)
-                if endpoints.asks(now):
-                    self._find_leader(now)
+                if endpoints.wants_probes(now):
+                    self._probe_all(now)
                 return answer
 
     async def status(self, endpoint: str, timeout: float) -> StatusResponse:
@@ -194,15 +198,21 @@ class Channel:
         link = self._links.get(endpoint)
         if link is None or link.connection.is_closed:
             return (await self._connect(endpoint, timeout)).status
-        request = StatusRequest()
-        status: StatusResponse = await unary(link.connection, endpoint, STATUS, request, timeout)
-        link.status = status
-        return status
+        link.status = await self._ask_status(link.connection, endpoint, timeout)
+        return link.status
+
+    async def scores(self, timeout: float) -> list[Score]:
+        """Probes all endpoints, waits for them for at most `timeout` seconds, and rates them."""
+        deadline = self.loop.time() + timeout
+        for _ in range(2):  # the first round may discover endpoints
+            if probes := self._probe_all(self.loop.time()):
+                await asyncio.wait(probes, timeout=deadline - self.loop.time())
+        return self.endpoints.scores(self.loop.time())
 
     def close(self) -> None:
         """Closes all connections, on the channel's loop. Calls in progress fail."""
         self._closed = True
-        for task in (*self._connecting.values(), *self._tasks):
+        for task in (*self._connecting.values(), *self._probes.values()):
             task.cancel()
         for link in self._links.values():
             link.connection.close()
@@ -210,16 +220,25 @@ class Channel:
 
     # -- attempts -----------------------------------------------------------------------------
 
-    def _check_status(
-        self,
-        endpoint: str,
-        status: StatusResponse,
-        method: Method,
-        request: Any,
-        attempts: Attempts | None,
+    def _choose(self, method: Method, now: float, attempts: Attempts | None) -> str:
+        """Returns the endpoint for the next attempt."""
+        avoid = attempts.tried if attempts else ()
+        try:
+            if method.streams:
+                return self.endpoints.draw(now, avoid)
+            # Only the leader is sure to know the present members.
+            return self.endpoints.pick(now, avoid, leader=method.writes or method is STATUS)
+        except ConfigError as error:
+            if self.endpoints.wants_probes(now):  # the endpoints may be correct by now
+                self._probe_all(now)
+            if attempts is None:
+                raise
+            raise attempts.conclusion(error)  # noqa: B904  # it sets the cause
+
+    def _skip_unless_serving(
+        self, status: StatusResponse, method: Method, request: Any, attempts: Attempts | None
     ) -> None:
-        """Raises `NoLeader` if the node cannot answer the request and others may."""
-        self._note_status(endpoint, status)
+        """Raises `NoLeader` if a new status shows that others may answer, but its node cannot."""
         others = len(self.endpoints.addresses) - 1 - (len(attempts.tried) if attempts else 0)
         if status.not_serving and others > 0 and _needs_others(method, request):
             raise NoLeader(f"{status.node_id} reports that it cannot answer now")
@@ -229,6 +248,8 @@ class Channel:
         self.endpoints.note_status(endpoint, status, connected)
         if not status.not_serving:
             self.seen.note_cluster(status.cluster_id)
+        for dropped in [name for name in self._links if name not in self.endpoints]:
+            self._links.pop(dropped).connection.close()
 
     def _note_revision(self, endpoint: str, revision: int, floor: int) -> None:
         """Records the revision of an answer. Raises `NoAnswer` if it is older than requested."""
@@ -246,16 +267,16 @@ class Channel:
             self.endpoints.note_failure(endpoint, self.loop.time(), answered=stays)
 
     def _patience(
-        self, method: Method, timeout: float, left: float, attempts: Attempts | None
+        self, endpoint: str, method: Method, timeout: float, left: float, attempts: Attempts | None
     ) -> float:
         """The timeout of an attempt in seconds. With one endpoint, it is all the time left."""
-        if method.patient or self._has_one_endpoint:
+        if method.patient or len(self.endpoints.addresses) == 1:
             return max(left, 0.001)
         patience, slowest = PATIENCE_SECONDS, max(self._slowest, self._slowest_before)
         if slowest * _PATIENCE_ANSWERS > patience:
             patience = max(patience, min(slowest * _PATIENCE_ANSWERS, timeout / 2))
         if attempts is not None:
-            patience *= 2.0**attempts.silences
+            patience *= 2.0 ** attempts.silences[endpoint]
         return patience if patience < left else max(left, 0.001)
 
     def _note_answer(self, now: float, took: float) -> None:
@@ -277,19 +298,23 @@ class Channel:
             task = self.loop.create_task(self._handshake(endpoint), context=Context())
             self._connecting[endpoint] = task
             task.add_done_callback(lambda task: self._connected(endpoint, task))
-        # Thousands of calls can begin in one turn of the event loop, and the connection after them.
-        # Timeouts that started now could expire before that.
-        await asyncio.sleep(0)
-        # If this caller gives up, the others still wait for the connection. Each waits for its own
-        # future, because removing a callback from the task takes time for each other callback.
-        connected = self.loop.create_future()
-        task.add_done_callback(lambda _: connected.set_result(None))
-        await asyncio.wait((connected,), timeout=timeout)
+        await self._wait_for(task, timeout)
         if not task.done():
             raise NoAnswer(endpoint, Silence.TIMED_OUT, "does not answer in time")
         if task.cancelled():  # by `close`
             raise ClientMisuse("this client was closed at the start of the call")
         return task.result()
+
+    async def _wait_for(self, task: asyncio.Task[Any], timeout: float) -> None:
+        """Waits at most `timeout` seconds for a task that many callers share. It continues."""
+        # Thousands of calls can begin in one turn of the event loop, and the task after them.
+        # Timeouts that started now could expire before that.
+        await asyncio.sleep(0)
+        # Each caller waits for its own future, because removing a callback from the task takes time
+        # for each other callback.
+        ended = self.loop.create_future()
+        task.add_done_callback(lambda _: ended.set_result(None))
+        await asyncio.wait((ended,), timeout=timeout)
 
     def _connected(self, endpoint: str, task: asyncio.Task[_Link]) -> None:
         del self._connecting[endpoint]
@@ -304,8 +329,7 @@ class Channel:
     async def _handshake(self, endpoint: str) -> _Link:
         connection = await self._network.connect(endpoint)
         try:
-            request = StatusRequest()
-            status = await unary(connection, endpoint, STATUS, request, _HANDSHAKE_SECONDS)
+            status = await self._ask_status(connection, endpoint, _HANDSHAKE_SECONDS)
         except NoAnswer as failure:
             connection.close()
             if failure.silence is Silence.LOST:
@@ -317,22 +341,66 @@ class Channel:
             raise
         return _Link(connection, status, Batcher(connection, endpoint, self.seen))
 
-    # -- finding the leader -------------------------------------------------------------------
+    async def _ask_status(
+        self, connection: Connection, endpoint: str, timeout: float
+    ) -> StatusResponse:
+        """Gets a node's status, and measures the time. Closes a connection to a wrong node."""
+        began = self.loop.time()
+        status: StatusResponse = await unary(connection, endpoint, STATUS, StatusRequest(), timeout)
+        now = self.loop.time()
+        if not self.endpoints.note_probe(endpoint, status, now - began, now):
+            connection.close()
+            raise NoAnswer(endpoint, Silence.UNSENT, "is not the member that the cluster lists")
+        return status
 
-    def _find_leader(self, now: float) -> None:
-        """Asks nodes for the leader, in the background."""
-        for endpoint in self.endpoints.to_ask(now):
-            task = self.loop.create_task(self._ask(endpoint), context=Context())
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+    # -- probes -------------------------------------------------------------------------------
 
-    async def _ask(self, endpoint: str) -> None:
+    async def _find_serving(self, left: float) -> None:
+        """Probes all endpoints together, and waits until one serves or all have answered.
+
+        Concurrent callers share the search. Half of the time that is `left` remains for the call.
+        """
+        if self._search is None or self._search.done():
+            self._search = self.loop.create_task(self._until_one_serves(), context=Context())
+        await self._wait_for(self._search, min(PATIENCE_SECONDS, left / 2))
+        self._has_started = True
+
+    async def _until_one_serves(self) -> None:
+        self.endpoints.doubt_reader()
+        probes = set(self._probe_all(self.loop.time()))
+        while probes:
+            ended, probes = await asyncio.wait(probes, return_when=asyncio.FIRST_COMPLETED)
+            if any(not probe.cancelled() and probe.result() for probe in ended):
+                return
+
+    def _probe_all(self, now: float) -> list[asyncio.Task[bool]]:
+        """Probes the endpoints in the background. Returns the probes."""
+        due = [] if self._closed else self.endpoints.begin_probes(now)
+        for endpoint in due:
+            if endpoint not in self._probes:
+                probe = self._probe(endpoint)
+                self._probes[endpoint] = self.loop.create_task(probe, context=Context())
+        return [self._probes[endpoint] for endpoint in due]
+
+    async def _probe(self, endpoint: str) -> bool:
+        """Records the status of a node, and returns whether it serves."""
         try:
-            self._note_status(endpoint, await self.status(endpoint, CONNECT_SECONDS))
+            try:
+                status = await self.status(endpoint, CONNECT_SECONDS)
+            except (NamestoreError, NoAnswer):
+                self.endpoints.note_failure(endpoint, self.loop.time())
+                return False
+            self._note_status(endpoint, status)
         except ConfigError as error:
             _log.warning("endpoint.foreign %s", error)
-        except (NamestoreError, NoAnswer):
-            self.endpoints.note_failure(endpoint, self.loop.time())
+            return False
+        finally:
+            del self._probes[endpoint]
+        return not status.not_serving
+
+
+def _is_timeout(failure: Failure) -> bool:
+    return isinstance(failure, NoAnswer) and failure.silence is Silence.TIMED_OUT
 
 
 def _was_refused(failure: NamestoreError | NoAnswer) -> bool:

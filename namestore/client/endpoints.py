@@ -1,8 +1,8 @@
-"""Chooses the endpoint for each attempt, preferably the leader's.
+"""Chooses the endpoint for each attempt: the leader's for writes, the best score's for the rest.
 
-The client only uses the endpoints that the user gave. Addresses that nodes report may not work
-here, for example behind NAT. To find the leader, the client therefore asks each endpoint for its
-node id. Any node can answer any call: the choice affects speed, not correctness.
+Addresses that nodes report may not work here, for example behind NAT. So the client finds the
+leader by asking each endpoint for its node id, and uses the addresses of members only on request.
+Any node can answer any call: the choice affects speed, not correctness.
 
 This module has no I/O and no clock. Invariant: if the endpoints belong to two clusters, the client
 makes no calls, because both clusters would grant the same name.
@@ -11,19 +11,24 @@ makes no calls, because both clusters would grant the same name.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import combinations
 from math import inf
 from random import Random
 
+from namestore.client.score import DEFAULT_WEIGHTS, Measurements, Score, Weights, close_to_best
 from namestore.errors import ConfigError
 from namestore.v1.cluster_pb2 import StatusResponse
 
 PENALTY_SECONDS_MIN = 1.0
 PENALTY_SECONDS_MAX = 15.0
-# How often the nodes are asked for the leader.
-ASK_SECONDS_LEADER_KNOWN = 10.0
-ASK_SECONDS_LEADER_UNKNOWN = 1.0
+# How often a client that is in use probes all nodes.
+PROBE_SECONDS = 10.0
+PROBE_SECONDS_LEADER_UNKNOWN = 1.0
+# Reads stay at one node for this long, unless it gets worse. That keeps their batches large.
+_STAY_SECONDS_MIN, _STAY_SECONDS_MAX = 30.0, 60.0
+# Comparing scores and measuring answers take time, so a busy client does both only this often.
+_REVIEW_SECONDS, _SAMPLE_SECONDS = 1.0, 0.01
 
 
 def parse_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
@@ -75,15 +80,21 @@ class _Known:
     """What the client knows about an endpoint.
 
     Attributes:
-        node_id: Empty: unknown.
+        node_id: Empty: unknown, or the endpoint has stopped answering.
         cluster: The name and the id of the cluster whose calls the node answers. None: unknown, or
             the node answers none at present. The id is empty until the cluster has one.
+        expected: For a discovered endpoint, the cluster id and the node id that it must have.
+        is_probed: True while a probe is unanswered. The node may have fallen silent.
     """
 
     node_id: str = ""
     cluster: tuple[str, str] | None = None
+    expected: tuple[str, str] | None = None
+    is_probed: bool = False
     penalty_until: float = 0.0
     penalty_seconds: float = 0.0
+    sample_at: float = 0.0
+    measured: Measurements = field(default_factory=Measurements)
 
 
 class Endpoints:
@@ -91,48 +102,125 @@ class Endpoints:
 
     Args:
         addresses: host:port of each endpoint.
-        random: Chooses the first endpoint, so that clients use different ones.
+        random: Chooses among equally good endpoints, so that clients use different ones.
+        weights: The weights of the score.
+        discover: Whether to add the addresses of members.
+
+    Attributes:
+        addresses: The endpoints that calls can use: the given ones, and the discovered ones that
+            have answered as expected.
     """
 
-    def __init__(self, addresses: Sequence[str], random: Random) -> None:
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        random: Random,
+        weights: Weights = DEFAULT_WEIGHTS,
+        discover: bool = False,
+    ) -> None:
         self.addresses = tuple(addresses)
         self._known = {address: _Known() for address in self.addresses}
         self._random = random
-        self._current = random.choice(self.addresses)
+        self._weights = weights
+        self._discovers = discover
         self._leader_id = ""
-        # When to ask for the leader. Never, if there is only one endpoint.
-        self._next_ask = 0.0 if len(self.addresses) > 1 else inf
+        # The leader's endpoint. Empty: unknown, or it failed.
+        self._writer = ""
+        # The endpoint for all else, until when it is used, and when to check that it is still good.
+        self._reader, self._stay_until, self._review_at = "", -inf, -inf
+        # When to probe. Never, if there is no choice.
+        self._has_choice = discover or len(self.addresses) > 1
+        self._probe_at = -inf if self._has_choice else inf
         # The error message for callers while the endpoints belong to two clusters.
         self._conflict = ""
-        # The endpoint for normal operation: the leader's, or the only one. Empty: unknown, or it
-        # failed.
-        self._settled = ""
 
-    def pick(self, now: float, avoid: Collection[str] = ()) -> str:
+    def __contains__(self, address: str) -> bool:
+        return address in self._known
+
+    # -- choosing -----------------------------------------------------------------------------
+
+    def pick(self, now: float, avoid: Collection[str] = (), *, leader: bool = False) -> str:
         """Returns the endpoint for the next attempt.
 
-        It is the leader's, or the one that answered last, or the next one. Endpoints in `avoid` and
-        those that failed recently come last.
+        Args:
+            now: The time in seconds.
+            avoid: The endpoints at which this call has failed. They come last.
+            leader: Whether a first attempt should go to the leader.
 
         Raises:
             ConfigError: The endpoints belong to two clusters.
         """
-        if self._settled and not avoid:
-            return self._settled
+        if not avoid:
+            if leader and self._writer:
+                return self._writer
+            if now < self._review_at:
+                return self._reader
         self._check_one_cluster()
-        first = self._leader() or self._current
-        if self._known[first].penalty_until <= now and first not in avoid:
-            return first
-        start = self.addresses.index(first)
-        in_turn = self.addresses[start:] + self.addresses[:start]
-        return min(in_turn, key=lambda address: self._cost(address, now, avoid))
+        best = self._best(now, avoid)
+        if avoid:
+            return self._reader if self._reader in best else best[0]
+        if self._reader not in best or now >= self._stay_until:
+            self._reader = self._random.choice(best)
+            self._stay_until = now + self._random.uniform(_STAY_SECONDS_MIN, _STAY_SECONDS_MAX)
+        self._review_at = now + _REVIEW_SECONDS
+        return self._reader
 
     def draw(self, now: float, avoid: Collection[str] = ()) -> str:
-        """Returns the endpoint for a long stream: a random one that has not failed recently."""
+        """Returns the endpoint for a long stream: any of the best. Raises like `pick`."""
         self._check_one_cluster()
-        costs = {address: self._cost(address, now, avoid) for address in self.addresses}
-        least = min(costs.values())
-        return self._random.choice([address for address, cost in costs.items() if cost == least])
+        return self._random.choice(self._best(now, avoid))
+
+    def scores(self, now: float) -> list[Score]:
+        """Returns the scores of the endpoints that answer."""
+        best, scores = self._best(now, ()), []
+        for address in self.addresses:
+            known = self._known[address]
+            if known.node_id and (terms := known.measured.terms(self._weights)):
+                serving, uses = (
+                    known.cluster is not None,
+                    (address in best, address == self._writer),
+                )
+                scores.append(Score(address, known.node_id, serving, *terms, *uses))
+        return scores
+
+    def _best(self, now: float, avoid: Collection[str]) -> list[str]:
+        """Returns the endpoints with about the best score, among those of the best rank."""
+        ranks = {each: (each in avoid, *self._rank(each, now)) for each in self.addresses}
+        least = min(ranks.values())
+        return close_to_best(
+            {
+                address: sum(self._known[address].measured.terms(self._weights) or (inf,))
+                for address, rank in ranks.items()
+                if rank == least
+            }
+        )
+
+    def _rank(self, address: str, now: float) -> tuple[float, bool, bool, bool]:
+        """Returns the reasons against an endpoint that outweigh any score, strongest first."""
+        known = self._known[address]
+        # Reads never move to a node whose probe is unanswered. If the leader's region falls silent,
+        # the others stop serving for a moment, but the leader's last status still looks good.
+        is_doubted = known.is_probed and address != self._reader
+        penalty = max(known.penalty_until - now, 0.0)
+        return penalty, not known.node_id, is_doubted, known.cluster is None
+
+    # -- recording ----------------------------------------------------------------------------
+
+    def note_probe(self, address: str, status: StatusResponse, took: float, now: float) -> bool:
+        """Records how long a node took to send its status.
+
+        Returns:
+            False if a discovered endpoint is not the expected node. It must not be used then.
+        """
+        known = self._known.get(address)
+        if known is None or known.expected not in (None, (status.cluster_id, status.node_id)):
+            return False
+        if known.measured.is_empty:
+            self._stay_until = -inf  # draw again, or all clients would keep the first to answer
+        known.measured.probed(status, took, now)
+        if address not in self.addresses:
+            self.addresses += (address,)
+        return True
 
     def note_status(
         self, address: str, status: StatusResponse, connected: Collection[str] = ()
@@ -148,71 +236,113 @@ class Endpoints:
         Raises:
             ConfigError: This node and another one answer calls for different clusters.
         """
-        known = self._known[address]
-        known.node_id = status.node_id
+        known = self._known.get(address)
+        if known is None:
+            return
+        known.node_id, known.is_probed = status.node_id, False
         known.cluster = None if status.not_serving else (status.cluster_name, status.cluster_id)
         had_conflict = bool(self._conflict)
         self._conflict = self._find_conflict({address, *connected})
-        if self._conflict:
-            self._settled = ""
-            if not had_conflict:
-                self._next_ask = 0.0
-            self._check_one_cluster()
-        # A node that does not serve may not know the present leader.
-        if not status.not_serving:
+        if self._conflict and not had_conflict:
+            self._probe_at = -inf
+        # A node that does not serve may not know the present leader and members.
+        if not status.not_serving and not self._conflict:
             known.penalty_until = known.penalty_seconds = 0.0
             self._leader_id = status.leader_id or self._leader_id
-        self._settle()
+            if self._discovers and status.cluster_id:
+                self._discover(status)
+        self._changed()
+        self._check_one_cluster()
 
-    def note_answer(self, address: str) -> None:
-        """Records that the endpoint answered, possibly with an error."""
-        known = self._known[address]
-        if self._current == address and not known.penalty_until:
-            return  # nothing has changed, as after nearly every call
-        known.penalty_until = known.penalty_seconds = 0.0
-        self._current = address
-        self._settle()
+    def note_answer(self, address: str, now: float, took: float | None = None) -> None:
+        """Records that the endpoint answered. `took` is the time of a stale look-up, in seconds."""
+        known = self._known.get(address)
+        if known is None or (now < known.sample_at and not known.penalty_until):
+            return  # as after nearly every call of a busy client
+        known.sample_at = now + _SAMPLE_SECONDS
+        known.measured.answered(took, now)
+        if known.penalty_until:
+            known.penalty_until = known.penalty_seconds = 0.0
+            self._changed()
 
     def note_failure(self, address: str, now: float, *, answered: bool = False) -> None:
         """Records that the endpoint did not answer, or that its node is stopping.
 
         With `answered`, the node is running but could not decide the request.
         """
-        known = self._known[address]
-        if known.node_id and known.node_id == self._leader_id:
-            self._leader_id = ""
-            if len(self.addresses) > 1:
-                self._next_ask = now
-        if not answered:
-            known.node_id, known.cluster = "", None
+        known = self._known.get(address)
+        if known is None:
+            return
+        known.is_probed = False
+        known.measured.failed(now)
         if now >= known.penalty_until:  # otherwise, other calls have reported the same failure
             twice = max(known.penalty_seconds * 2, PENALTY_SECONDS_MIN)
             known.penalty_seconds = min(twice, PENALTY_SECONDS_MAX)
             known.penalty_until = now + known.penalty_seconds
-        self._settle()
+        was_leader = bool(known.node_id) and known.node_id == self._leader_id
+        if was_leader:
+            self._leader_id = ""
+        if self._has_choice:
+            self._probe_at = min(self._probe_at, now if was_leader else known.penalty_until)
+        if not answered:
+            known.node_id, known.cluster = "", None
+        self._changed()
 
-    def asks(self, now: float) -> bool:
-        """Returns True if it is time to ask for the leader."""
-        return now >= self._next_ask
+    def _changed(self) -> None:
+        """Finds the leader's endpoint, and makes the next read compare the scores."""
+        self._review_at, self._writer = -inf, ""
+        if self._leader_id and not self._conflict:
+            for address, known in self._known.items():
+                if known.node_id == self._leader_id and not known.penalty_until:
+                    self._writer = address
+                    break
 
-    def to_ask(self, now: float) -> list[str]:
-        """Returns the endpoints to ask for their status now. Usually there are none.
+    # -- probing ------------------------------------------------------------------------------
 
-        Calling this counts as asking.
+    def wants_probes(self, now: float) -> bool:
+        """Returns True if it is time to probe."""
+        return now >= self._probe_at
+
+    def begin_probes(self, now: float) -> list[str]:
+        """Returns the endpoints to probe now: all, except those that have just failed.
+
+        Report each result with `note_status` or `note_failure`.
         """
-        if not self.asks(now):
-            return []
-        leader = self._leader()
-        if leader and not self._conflict:
-            self._next_ask = now + ASK_SECONDS_LEADER_KNOWN
-            # Include endpoints without a known cluster, because they may belong to another one.
-            return [a for a in self.addresses if a == leader or self._is_unmet(a, now)]
-        self._next_ask = now + ASK_SECONDS_LEADER_UNKNOWN
-        return [a for a in self.addresses if self._known[a].penalty_until <= now]
+        resting = [each.penalty_until for each in self._known.values() if each.penalty_until > now]
+        due = [address for address, known in self._known.items() if known.penalty_until <= now]
+        for address in due:
+            self._known[address].is_probed = True
+        # If all endpoints have answered and none is the leader, more probes would not find it.
+        is_elsewhere = self._leader_id and all(self._known[a].node_id for a in self.addresses)
+        is_known = (self._writer or is_elsewhere) and not self._conflict
+        pause = PROBE_SECONDS if is_known else PROBE_SECONDS_LEADER_UNKNOWN
+        self._probe_at = min([now + pause, *resting]) if self._has_choice else inf
+        # In a random order, because a new client uses the first that answers.
+        first = due.index(self._random.choice(due)) if due else 0
+        return due[first:] + due[:first]
 
-    def _is_unmet(self, address: str, now: float) -> bool:
-        known = self._known[address]
-        return known.cluster is None and known.penalty_until <= now
+    def doubt_reader(self) -> None:
+        """Makes the endpoint for reads prove itself like the others, after a timeout anywhere."""
+        self._reader, self._review_at = "", -inf
+
+    def _discover(self, status: StatusResponse) -> None:
+        """Adds the addresses of members that no endpoint reaches; drops those of former ones."""
+        members = {m.grpc_address: (status.cluster_id, m.node_id) for m in status.members}
+        for address, known in list(self._known.items()):
+            if known.expected not in (None, members.get(address)):
+                del self._known[address]
+        self.addresses = tuple(each for each in self.addresses if each in self._known)
+        if any(
+            k.is_probed and k.measured.is_empty and not k.expected for k in self._known.values()
+        ):
+            return  # a given endpoint may turn out to be one of these members
+        reached = {known.node_id for known in self._known.values()}
+        for address, expected in members.items():
+            if address not in self._known and expected[1] not in reached and _is_valid(address):
+                self._known[address] = _Known(expected=expected)
+                self._probe_at = -inf
+
+    # -- two clusters -------------------------------------------------------------------------
 
     def _check_one_cluster(self) -> None:
         if self._conflict:
@@ -235,18 +365,10 @@ class Endpoints:
                 )
         return ""
 
-    def _leader(self) -> str | None:
-        if self._leader_id:
-            for address, known in self._known.items():
-                if known.node_id == self._leader_id:
-                    return address
-        return None
 
-    def _settle(self) -> None:
-        only = self.addresses[0] if len(self.addresses) == 1 else None
-        address = self._leader() or only
-        is_fine = address is not None and not self._known[address].penalty_until
-        self._settled = address if address and is_fine and not self._conflict else ""
-
-    def _cost(self, address: str, now: float, avoid: Collection[str]) -> tuple[bool, float]:
-        return (address in avoid, max(self._known[address].penalty_until - now, 0.0))
+def _is_valid(address: str) -> bool:
+    try:
+        _check_endpoint(address)
+    except ConfigError:
+        return False
+    return True

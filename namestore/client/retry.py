@@ -10,6 +10,7 @@ attempts.
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from random import Random
 
 from namestore.client.connection import Failure, NoAnswer, Silence
@@ -67,7 +68,7 @@ class Attempts:
     Attributes:
         tried: The endpoints that failed in this round, or that asked for a longer wait in an
             earlier one. A new round begins when all have failed.
-        silences: The number of attempts that timed out.
+        silences: The number of attempts that timed out, by endpoint.
     """
 
     def __init__(
@@ -79,7 +80,7 @@ class Attempts:
         random: Random,
     ) -> None:
         self.tried: set[str] = set()
-        self.silences = 0
+        self.silences: Counter[str] = Counter()
         self._method = method
         self._request = request
         self._timeout = timeout
@@ -114,10 +115,12 @@ class Attempts:
         if not self._repeats(failure) or len(self._foreign) == self._endpoints:
             raise self.conclusion(failure)
         # Try another endpoint next, even after a wait, because its node may be less busy.
+        # Discovered endpoints come and go. One is only tried twice if there is no other.
+        was_tried = endpoint in self.tried
         self.tried.add(endpoint)
         retry_after = failure.retry_after if isinstance(failure, Overloaded) else 0.0
         self._ready_at[endpoint] = left - retry_after
-        everywhere = len(self.tried) == self._endpoints
+        everywhere = was_tried or len(self.tried) >= self._endpoints
         wait = 0.0
         if everywhere or isinstance(failure, (Overloaded, ChangeUnderWay)):
             wait = self._backoff.next_wait()
@@ -160,7 +163,7 @@ class Attempts:
         found = failure.detail if isinstance(failure, NoAnswer) else failure.message
         if isinstance(failure, NoAnswer):
             if failure.silence is Silence.TIMED_OUT:
-                self.silences += 1
+                self.silences[endpoint] += 1
                 # The last attempt is often short. Its timeout must not hide an earlier finding.
                 before = self._findings.get(endpoint, "").removesuffix(f", then {found}")
                 if before and before != found:

@@ -13,6 +13,7 @@ from namestore.client import async_client
 from namestore.client.async_client import ReservedBlock, several
 from namestore.client.connection import Path, Tls, Token
 from namestore.client.portal import portal, warn_inside_event_loop
+from namestore.client.score import DEFAULT_WEIGHTS, Score, Weights
 from namestore.client.slugs import ATTEMPTS
 from namestore.client.streams import AsyncBackup, AsyncExport, AsyncFeed, AsyncItems
 from namestore.client.values import (
@@ -67,6 +68,10 @@ class NameStore:
         token: A bearer token that identifies this client, or a function or coroutine function that
             returns it. If the function fails, calls are tried again until their timeout. Needs
             `tls`.
+        weights: How the client rates nodes. Writes go to the leader; reads, feeds and retries go to
+            the node with the best score. See `scores`.
+        discover: Also use the members of the cluster that `endpoints` lacks, such as new replicas,
+            at the addresses that the cluster lists. These must be valid from here.
 
     Raises:
         ConfigError: An endpoint is not a valid host:port, or a file cannot be used.
@@ -80,9 +85,17 @@ class NameStore:
         tls: Tls = None,
         certificate: tuple[Path, Path] | None = None,
         token: Token = None,
+        weights: Weights = DEFAULT_WEIGHTS,
+        discover: bool = False,
     ) -> None:
         self._names = async_client.NameStore(
-            endpoints, timeout=timeout, tls=tls, certificate=certificate, token=token
+            endpoints,
+            timeout=timeout,
+            tls=tls,
+            certificate=certificate,
+            token=token,
+            weights=weights,
+            discover=discover,
         )
 
     @classmethod
@@ -856,6 +869,14 @@ class NameStore:
         If a node does not answer, its entry contains the error.
         """
         return _run(self._names.status, endpoint, timeout=timeout)
+
+    def scores(self, *, timeout: float | None = None) -> builtins.list[Score]:
+        """Probes the nodes, and returns how this client rates each one that answers.
+
+        The scores include what the client has measured before. It does not raise for nodes that do
+        not answer within `timeout`; `status` gives their errors.
+        """
+        return _run(self._names.scores, timeout=timeout)
 
     def members(self, *, timeout: float | None = None) -> tuple[MemberState, ...]:
         """Returns the members of the cluster, as one of its nodes knows them."""

@@ -826,10 +826,11 @@ FAULTS: dict[str, type[Any]] = {
 _READERS = {"scene": "deposed", "homes": 3, "clients": 8, "official": 0.0, "lives.callers": 0}
 _REORDERED = {"size": 3, "wired": False, "links.reorder": True, "every.transfer": 0.3}
 _STALE = {"scene": "deposed", "clients": 1, "lives.callers": 6, "every.isolate": 1.5}
+_LAGGING = {"every.isolate": None, "every.depose": None, "links.delay_max": 0.1, "pause": 0.005}
 HUNTED_WITH: dict[str, dict[str, Any]] = {
-    "ForgetsWhatItSaw": _STALE,
+    "ForgetsWhatItSaw": _STALE | _LAGGING,
     "FreshWithoutAnswer": _STALE,
-    "IgnoresMinRevision": _STALE,
+    "IgnoresMinRevision": _STALE | _LAGGING,
     "AnswersFollowerTooEarly": _READERS | _REORDERED | {"links.delay_max": 0.06},
     "OneRoundConfirmsAll": _READERS
     | _REORDERED

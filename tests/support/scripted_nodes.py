@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from functools import wraps
 from random import Random
 from typing import Any, TypeVar
@@ -36,6 +36,8 @@ class ScriptedNode:
         always: The step for all calls after the script.
         reachable: Whether it accepts connections. None: connection attempts time out.
         connect_s: Duration of a connection attempt in seconds.
+        delay_s: Time until it answers a request, in seconds.
+        is_silent: Whether it ignores all requests, as behind a cut link.
         deaf_sessions: Number of further `Session` streams that get no answers.
         connections: All connections so far.
     """
@@ -48,7 +50,8 @@ class ScriptedNode:
         self.script: list[Step] = []
         self.always: Step = answer_plainly
         self.reachable: bool | None = True
-        self.connect_s = _DELAY_S
+        self.connect_s = self.delay_s = _DELAY_S
+        self.is_silent = False
         self.deaf_sessions = 0
         self.connections: list[_Connection] = []
         self._scene = scene
@@ -77,6 +80,12 @@ class Scene:
         endpoints = [f"{letter}:1" for letter in "abcde"[:nodes]]
         self.nodes = {at: ScriptedNode(n, self) for n, at in enumerate(endpoints, 1)}
         self.names = NameStore._over(_Network(self), endpoints, timeout, FirstOf())
+
+    def client(self, endpoints: Sequence[str], seed: int = 0, **routing: Any) -> NameStore:
+        """Returns another client, with `weights` and `discover` as given."""
+        names = NameStore.__new__(NameStore)
+        names._set_up(endpoints, _Network(self), 5.0, Random(seed), **routing)
+        return names
 
     @property
     def passed(self) -> float:
@@ -175,7 +184,7 @@ class _Call:
         connection.node.deaf_sessions -= self._is_deaf
 
     def send(self, message: Any) -> None:
-        self._loop.call_later(_DELAY_S, self._arrive, message)
+        self._loop.call_later(self._connection.node.delay_s, self._arrive, message)
 
     def finish(self) -> None:
         if self._method is SESSION:
@@ -198,9 +207,9 @@ class _Call:
             receiver.ended(failure)
 
     def _arrive(self, message: Any) -> None:
-        if self._is_deaf:
-            return
         node = self._connection.node
+        if self._is_deaf or node.is_silent:
+            return
         if self._method is STATUS:
             self._answer(node.status)
         elif self._method is SESSION:

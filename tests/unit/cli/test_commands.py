@@ -7,8 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from namestore import errors
-from namestore.client.values import NodeRole
+from namestore import EndpointStatus, NodeRole, Score, errors
 from tests.support.observed_store import ObservedStore, status_of
 from tests.unit.cli.conftest import Run
 
@@ -94,6 +93,22 @@ def test_a_bound_on_freshness_implies_a_stale_read(run: Run, store: ObservedStor
     assert store.sent("stale") == [True, True]
     assert (store.sent("max_staleness"), store.sent("min_revision")) == ([1.5, None], [None, 0])
     assert "newest revision of this cluster" in run("check", "--min-revision=99", "user:a").stderr
+
+
+def test_scores_are_listed_best_first(run: Run, store: ObservedStore) -> None:
+    away = EndpointStatus("c:1", None, errors.Unreachable("no"))
+    store.answers["status"] = lambda: [status_of("n1", NodeRole.LEADER), away]
+    store.answers["scores"] = lambda: [
+        Score("a:1", "n1", True, 4, 1, 75, 0, reads=False, writes=True),
+        Score("b:1", "n2", True, 4, 0, 1, 0, reads=True, writes=False),
+    ]
+    assert [line.split() for line in run("status", "--scores").stdout.splitlines()[1:]] == [
+        ["b:1", "n2", "4.0", "0.0", "1.0", "0.0", "5.0", "0.2000", "reads"],
+        ["a:1", "n1", "4.0", "1.0", "75.0", "0.0", "80.0", "0.0125", "writes"],
+        ["c:1", *["-"] * 7, "unreachable"],
+    ]
+    best, _, failed = map(json.loads, run("--json", "status", "--scores").stdout.splitlines())
+    assert (best["score"], best["reads"], failed["health"]) == (0.2, True, "unreachable")
 
 
 def test_control_sequences_in_stored_text_are_escaped(run: Run, store: ObservedStore) -> None:

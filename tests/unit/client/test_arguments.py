@@ -56,6 +56,7 @@ def test_invalid_client_arguments_are_refused_at_once(flavour: Any) -> None:
         {"token": 4},
         {"certificate": "server.pem"},
         {"tls": 4},
+        {"weights": {"delay": 1}},
     ):
         with pytest.raises(errors.ConfigError):
             flavour("localhost:7101", **{"tls": True, **arguments})

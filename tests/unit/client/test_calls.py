@@ -116,7 +116,7 @@ def test_an_unknown_outcome_stays_unknown_after_later_failures(
 
 def test_an_unknown_outcome_stays_unknown_if_the_endpoints_turn_out_wrong(scene: Scene) -> None:
     """The retry finds that they belong to two clusters, as after a restore."""
-    scene.nodes["b:1"].status.cluster_name = "other"
+    scene.nodes["b:1"].status.cluster_name, scene.nodes["b:1"].connect_s = "other", 0.5
     scene.nodes["a:1"].script = [answer_plainly, SILENT]
 
     async def use() -> None:
@@ -193,12 +193,12 @@ def test_no_call_lasts_longer_than_its_timeout(
     assert nodes > 1 or len(scene.seen) == 1
 
 
-def test_the_wait_for_an_answer_doubles_with_each_silent_attempt(scene: Scene) -> None:
+def test_the_wait_for_an_answer_doubles_only_at_a_silent_endpoint(scene: Scene) -> None:
     scene.always(SILENT)
     with pytest.raises(errors.OutcomeUnknown):
         scene.run(scene.names.register("user:alice", timeout=30))
     times = [at for _, _, _, at in scene.seen]
-    assert [round(b - a) for a, b in itertools.pairwise(times)][:3] == [1, 2, 4]
+    assert [round(b - a) for a, b in itertools.pairwise(times)][:7] == [1, 1, 1, 2, 2, 2, 4]
 
 
 @simulated

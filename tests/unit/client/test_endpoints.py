@@ -53,22 +53,17 @@ def test_parse_endpoints_explains_invalid_endpoints(endpoints: Any, says: str) -
     assert says in caught.value.message
 
 
-def test_pick_avoids_failed_endpoints_for_a_while() -> None:
-    endpoints = three()
-    endpoints.note_failure("a:1", 0)
-    assert endpoints.pick(0.5) == "b:1"
-    assert endpoints.pick(1.0) == "a:1"
-    endpoints.note_failure("a:1", 1)
-    assert endpoints.pick(2.5) == "b:1"
-    assert endpoints.pick(3.0) == "a:1"
-
-
-def test_simultaneous_failures_count_once() -> None:
+def test_a_failed_endpoint_is_probed_again_after_ever_longer_waits() -> None:
+    """Simultaneous failures count once."""
     endpoints = three()
     for number in range(100):
         endpoints.note_failure("a:1", number / 1000)
-    assert endpoints.pick(0.9) == "b:1"
-    assert endpoints.pick(1.1) == "a:1"
+    assert endpoints.begin_probes(0.9) == ["b:1", "c:1"]
+    assert endpoints.wants_probes(1.0)
+    assert "a:1" in endpoints.begin_probes(1.0)
+    endpoints.note_failure("a:1", 1)
+    assert "a:1" not in endpoints.begin_probes(2.5)
+    assert "a:1" in endpoints.begin_probes(3.0)
 
 
 def test_pick_always_finds_one() -> None:
@@ -84,11 +79,11 @@ def test_pick_prefers_the_leader_by_its_node_id() -> None:
     seen = status("n1", "n2")
     seen.leader_grpc_address = "10.0.0.2:1"
     endpoints.note_status("a:1", seen)
-    assert endpoints.pick(0) == "a:1"
+    assert endpoints.pick(0, leader=True) == "a:1"
     endpoints.note_status("b:1", status("n2", "n2"))
-    assert endpoints.pick(0) == "b:1"
+    assert endpoints.pick(0, leader=True) == "b:1"
     endpoints.note_failure("b:1", 0)
-    assert endpoints.pick(0) == "a:1"
+    assert endpoints.pick(0, leader=True) == "a:1"
 
 
 def test_a_restored_cluster_and_the_old_one_are_not_used_together() -> None:
@@ -98,14 +93,14 @@ def test_a_restored_cluster_and_the_old_one_are_not_used_together() -> None:
     # A node that answers no calls does no harm, but may begin to.
     endpoints.note_status("b:1", status("n2", "", "old", not_serving=True), ["a:1"])
     assert endpoints.pick(0) == "a:1"
-    assert "b:1" in endpoints.to_ask(0)
+    assert "b:1" in endpoints.begin_probes(0)
     with pytest.raises(ConfigError, match="could grant the same name"):
         endpoints.note_status("b:1", status("n2", "n2", "old"), ["a:1"])
     with pytest.raises(ConfigError):
         endpoints.pick(1)
-    assert endpoints.to_ask(1) == ["a:1", "b:1", "c:1"]
+    assert endpoints.begin_probes(1) == ["a:1", "b:1", "c:1"]
     endpoints.note_status("b:1", status("n2", "n1", "new"), ["a:1"])
-    assert endpoints.pick(1) == "a:1"
+    assert endpoints.pick(1, leader=True) == "a:1"
 
 
 def test_a_restored_cluster_can_replace_the_old_one() -> None:
