@@ -57,7 +57,7 @@ def names() -> Iterator[MemoryStore]:
 
 
 @pytest.fixture
-def engine(database_url: str) -> Iterator[sa.Engine]:
+def sql_engine(database_url: str) -> Iterator[sa.Engine]:
     made = sa.create_engine(database_url)
     Base.metadata.create_all(made)
     yield made
@@ -65,13 +65,13 @@ def engine(database_url: str) -> Iterator[sa.Engine]:
 
 
 @pytest.fixture
-def database(engine: sa.Engine, names: MemoryStore) -> Database:
-    return attach(engine, names, database="eu")
+def database(sql_engine: sa.Engine, names: MemoryStore) -> Database:
+    return attach(sql_engine, names, database="eu")
 
 
 @pytest.fixture
-def session(engine: sa.Engine, database: Database) -> Iterator[Session]:
-    with Session(engine) as opened:
+def session(sql_engine: sa.Engine, database: Database) -> Iterator[Session]:
+    with Session(sql_engine) as opened:
         yield opened
 
 
@@ -158,12 +158,12 @@ def test_a_row_can_replace_one_with_its_primary_key(session: Session, names: Mem
 
 
 def test_a_change_starts_from_the_row_and_not_from_a_stale_object(
-    session: Session, engine: sa.Engine, names: MemoryStore
+    session: Session, sql_engine: sa.Engine, names: MemoryStore
 ) -> None:
     """On PostgreSQL, the second rename waits for the first."""
     identity = saved(session, User(username="ann")).id
     session.close()
-    with Session(engine) as other, ThreadPoolExecutor() as threads:
+    with Session(sql_engine) as other, ThreadPoolExecutor() as threads:
         first, second = session.get_one(User, identity), other.get_one(User, identity)
         first.username, second.username = "bob", "cem"
         session.flush()
@@ -239,9 +239,9 @@ def test_a_commit_succeeds_if_settling_fails_and_a_sweep_completes_it(
 
 
 def test_claims_of_an_outer_transaction_wait_for_a_sweep(
-    engine: sa.Engine, session: Session, names: MemoryStore, database: Database
+    sql_engine: sa.Engine, session: Session, names: MemoryStore, database: Database
 ) -> None:
-    with engine.connect() as connection, connection.begin() as outer:
+    with sql_engine.connect() as connection, connection.begin() as outer:
         with Session(connection) as inner:
             saved(inner, User(username="ann"))
         assert len(names.list_claims()) == 1
@@ -295,15 +295,15 @@ def test_an_existing_table_is_imported_and_its_rows_can_change_before(
 
 
 def test_a_flush_that_could_bypass_the_protocol_is_refused(
-    engine: sa.Engine, names: MemoryStore
+    sql_engine: sa.Engine, names: MemoryStore
 ) -> None:
-    with Session(engine) as session, pytest.raises(ConfigError, match="attach"):
+    with Session(sql_engine) as session, pytest.raises(ConfigError, match="attach"):
         saved(session, User(username="ann"))
-    attach(engine, names, database="eu")
-    with Session(engine.execution_options(isolation_level="AUTOCOMMIT")) as session:
+    attach(sql_engine, names, database="eu")
+    with Session(sql_engine.execution_options(isolation_level="AUTOCOMMIT")) as session:
         with pytest.raises(ConfigError, match="AUTOCOMMIT"):
             saved(session, User(username="ann"))
-    with Session(engine) as session:
+    with Session(sql_engine) as session:
         with pytest.raises(ValueError, match="Python values"), session.begin_nested():
             session.add(User(username=sa.func.lower("Ann")))
         saved(session, User(username="ann")).id = uuid4()
