@@ -23,7 +23,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help env protos check-protos lint format check test simulate simulate-coverage torture bench demo clean
+.PHONY: help env protos check-protos lint format check test docs simulate simulate-coverage torture bench demo clean
 .NOTPARALLEL:
 
 help: ## List all targets
@@ -59,8 +59,11 @@ check: PROCESSES := 4
 check: lint ## lint and all fast tests
 	$(PYTEST) -m "not slow and not cluster" $(FAST_TESTS)
 
-test: lint ## lint and all tests; some start real clusters on loopback
+test: lint docs ## lint, docs and all tests; some start real clusters on loopback
 	$(PYTEST)
+
+docs: env ## Build the documentation into build/site; fails on a warning or a broken link
+	$(PYTHON) -m tools.docs
 
 simulate: env ## Run simulated clusters under faults; SEEDS= FIRST_SEED= JOBS=
 	$(PYTHON) -m tests.simulation run --seeds $(SEEDS) --first $(FIRST_SEED) --jobs $(JOBS)

@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import ast
+import inspect
 import re
 import shlex
+from dataclasses import fields
 from functools import cache
 from pathlib import Path
 
 import click
 import pytest
 
-from namestore.cli.main import cli
+from namestore import config
 from namestore.errors import OutcomeUnknown
-from namestore.localcluster.cli import cli as local_cluster
 from namestore.rpc.errors import STATUS_OF_ERROR
-from namestore.server.http.monitoring import METRICS
 from namestore.server.http.operations import OPERATIONS
-from namestore.server.main import main as server
+from tools.docs.pages import CONTENTS, DOCS, linked_files
+from tools.docs.references import PROGRAMS, read_example
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = [
@@ -25,11 +26,6 @@ DOCUMENTS = [
     *sorted((ROOT / "docs").rglob("*.md")),
     *sorted((ROOT / "examples").glob("*/*.md")),
 ]
-COMMANDS: dict[str, click.Command] = {
-    "namestore-cli": cli,
-    "namestore-local-cluster": local_cluster,
-    "namestore-server": server,
-}
 
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 _HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
@@ -41,7 +37,6 @@ _PLACE = re.compile(
 )
 # What stands for several commands at once is a synopsis, not a command.
 _SYNOPSIS = re.compile(r"[\[|…]")
-_METRIC_ROW = re.compile(r"^\| `(namestore_[^`]+)` \| (.*) \|$", re.MULTILINE)
 _ERROR_ROW = re.compile(r"^\| `([A-Z_]+)` \| ([A-Z_]+) \| (\w+) \|", re.MULTILINE)
 
 each_document = pytest.mark.parametrize(
@@ -130,25 +125,34 @@ def _check(command: click.Command, arguments: list[str]) -> None:
 def test_shown_commands_exist(shown: str) -> None:
     """A command in a document has the subcommands and options that it is shown with."""
     program, *arguments = shlex.split(shown.split(" > ")[0])
-    _check(COMMANDS[program], arguments)
+    _check(PROGRAMS[program], arguments)
 
 
-def test_every_command_and_http_call_is_in_its_table() -> None:
-    """docs/cli.md and docs/guides/http.md have a row for each."""
-    commands = _text(ROOT / "docs" / "cli.md")
-    assert [name for name in cli.commands if not re.search(rf"(?m)^\|.*`{name}\b", commands)] == []
+def test_every_page_is_in_the_contents() -> None:
+    """docs/README.md is also the navigation of the site."""
+    pages = {*DOCS.glob("*.md"), *DOCS.glob("guides/*.md")} - {CONTENTS}
+    assert pages - set(linked_files(CONTENTS, _text(CONTENTS))) == set()
+
+
+def test_every_setting_is_in_the_example() -> None:
+    """The reference of the settings is generated from cluster.example.toml."""
+    sections = read_example(ROOT / "cluster.example.toml")
+    lines = [line for each in sections for lines, _ in each.settings for line in lines]
+    shown = {line.split()[0] for line in lines}
+    shown |= {each.heading.strip("[]").split(".")[-1] for each in sections}
+    read = re.findall(r'\b(?:top|cluster|table)\.\w+\(\s*"(\w+)"', inspect.getsource(config))
+    numbers = (config.RaftConfig, config.LimitsConfig, config.HistoryConfig)
+    assert {*read, *(field.name for each in numbers for field in fields(each))} - shown == set()
+
+
+def test_every_http_call_is_in_its_table() -> None:
+    """docs/guides/http.md has a row for each."""
     calls, missing = _text(ROOT / "docs" / "guides" / "http.md"), []
     for each in OPERATIONS:
         path = re.sub(r"{\w+}", "[A-Z]+", each.path)
         if not re.search(rf"(?m)^\|.*`({each.verb} )?{path}[`?]", calls):
             missing.append(f"{each.verb} {each.path}")
     assert missing == []
-
-
-def test_table_of_metrics_matches_the_code() -> None:
-    """docs/metrics.md lists every metric of a node with its labels and its meaning."""
-    rows = _METRIC_ROW.findall(_text(ROOT / "docs" / "metrics.md"))
-    assert dict(rows) == METRICS
 
 
 def test_table_of_errors_matches_the_code() -> None:

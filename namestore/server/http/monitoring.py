@@ -1,7 +1,6 @@
 """The routes for monitoring: `/metrics` in the formats of Prometheus, `/livez` and `/readyz`.
 
-Each request reads the values from counters that the node maintains anyway. `docs/metrics.md`
-contains the table below.
+Each request reads the values from counters that the node maintains anyway.
 """
 
 from __future__ import annotations

@@ -1,0 +1,51 @@
+"""The settings of Sphinx."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from sphinx.application import Sphinx
+
+import namestore
+
+project = html_title = "namestore"
+release = namestore.__version__
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_copybutton"]
+
+myst_enable_extensions = ["deflist"]
+myst_heading_anchors = 4  # the same anchors as on GitHub
+highlight_language = "text"
+smartquotes_action = "D"  # only dashes; quotes often enclose values that readers copy
+
+default_role = "py:obj"  # a name in backticks links to its description, if it has one
+autodoc_member_order = "bysource"
+autodoc_preserve_defaults = True
+add_module_names = False
+python_use_unqualified_type_names = True
+maximum_signature_line_length = 80
+toc_object_entries_show_parents = "hide"
+napoleon_use_ivar = True
+napoleon_use_rtype = False
+
+html_theme = "furo"
+html_static_path = ["static"]
+html_css_files = ["site.css"]
+html_copy_source = False
+html_show_copyright = False
+html_use_index = False
+html_domain_indices = False
+copybutton_exclude = ".gp, .go"  # prompts and output
+
+
+def _convert(_app: Sphinx, _kind: str, _name: str, *arguments: Any) -> None:
+    """Marks the indented paragraphs of a docstring as code, and links the errors in it."""
+    lines: list[str] = arguments[-1]
+    text = re.sub(r"(?m)^\S.*\n\n(?= {4})", r"\g<0>::\n\n", "\n".join(lines))
+    errors = "|".join(name for name in vars(namestore.errors) if name[0].isupper())
+    lines[:] = re.sub(f"`({errors})`", r"`~namestore.errors.\1`", text).split("\n")
+
+
+def setup(app: Sphinx) -> None:
+    """Sphinx calls this once."""
+    app.connect("autodoc-process-docstring", _convert, priority=400)  # before napoleon
