@@ -310,6 +310,7 @@ class ClusterConfig:
         backup: None: no continuous backup.
         database: None: the nodes store the registry themselves, with Raft.
         allow_insecure_network: Allows plaintext on addresses other than loopback.
+        listen_on_loopback: Callers also reach the `grpc` and `http` ports at 127.0.0.1.
         allowed_origins: Origins whose pages may call the HTTP API (CORS); "*" allows all.
         file: The file that was read. None: the configuration is not from a file.
     """
@@ -324,6 +325,7 @@ class ClusterConfig:
     backup: BackupConfig | None = None
     database: DatabaseConfig | None = None
     allow_insecure_network: bool = False
+    listen_on_loopback: bool = False
     allowed_origins: tuple[str, ...] = ()
     file: Path | None = field(default=None, compare=False)
 
@@ -417,6 +419,7 @@ def load(path: Path | str) -> ClusterConfig:
         top.refuse("[cluster]", 'is missing; begin with [cluster] and name = "..."')
     name = cluster.text("name", remedy='write name = "..." under [cluster]')
     allow_insecure_network = cluster.boolean("allow_insecure_network", False)
+    listen_on_loopback = cluster.boolean("listen_on_loopback", False)
     cluster.finish()
     database = _database(top)
     nodes = _nodes(top, has_database=database is not None)
@@ -434,6 +437,7 @@ def load(path: Path | str) -> ClusterConfig:
         backup=_backup(top.table("backup")),
         database=database,
         allow_insecure_network=allow_insecure_network,
+        listen_on_loopback=listen_on_loopback,
         allowed_origins=_allowed_origins(top.table("http")),
         file=path.absolute(),
     )

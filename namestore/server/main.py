@@ -271,7 +271,7 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
     with ExitStack() as claims:
         for key, address in node.addresses.items():
             try:
-                claim(address, claims)
+                claim(address, claims, loopback=config.listen_on_loopback and key != "raft")
             except OSError as error:
                 raise not_served(address, key) from error
     return f"node {node_id} of cluster {config.name} can start as configured{database}"

@@ -119,9 +119,10 @@ class ServerProcess:
 
     async def _run(self, server: GrpcServer, http: HttpServer) -> int:
         own = self._config.node(self._node_id)
-        own = replace(own, grpc=server.bind(own.grpc))
+        loopback = self._config.listen_on_loopback
+        own = replace(own, grpc=server.bind(own.grpc, loopback=loopback))
         if own.http:
-            own = replace(own, http=http.bind(own.http))
+            own = replace(own, http=http.bind(own.http, loopback=loopback))
         config = _with_node(self._config, own)
         engine = self._open_engine(config, self._node_id, on_fatal=self._fatal)
         node = Node(

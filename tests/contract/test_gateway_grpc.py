@@ -7,6 +7,7 @@ import os
 import signal
 import socket
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -16,9 +17,10 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from namestore import errors
-from namestore.config import LimitsConfig
+from namestore.config import LimitsConfig, dev_config
 from namestore.engine import PeerInfo
 from namestore.errors import NamestoreError
+from namestore.localcluster.process import free_ports
 from namestore.rpc.methods import BY_NAME
 from namestore.server import EXIT_DONE, EXIT_FATAL, EXIT_REMOVED
 from namestore.server.access.limits import CallerLimits, time_left
@@ -30,7 +32,7 @@ from namestore.v1 import (
 from namestore.v1 import (
     registry_pb2 as pb,
 )
-from tests.support.running_node import REGISTRY, RunningNode, start, until
+from tests.support.running_node import REGISTRY, RunningNode, start, start_as, until
 from tests.support.stubs import error_from_rpc
 
 SERVING = health_pb2.HealthCheckResponse.SERVING
@@ -282,6 +284,26 @@ async def test_two_nodes_never_share_a_port(host: str) -> None:
     for server in (first, second):
         await server.start()
         await server.stop(None)
+
+
+@pytest.mark.parametrize(
+    ("host", "loopback", "is_open"),
+    (("127.0.0.2", False, False), ("127.0.0.2", True, True), ("0.0.0.0", True, True)),
+)
+async def test_callers_reach_loopback_only_if_it_is_configured(
+    tmp_path: Path, host: str, loopback: bool, is_open: bool
+) -> None:
+    """`kubectl port-forward` connects there."""
+    ports = free_ports(2)
+    config = dev_config(tmp_path, "127.0.0.1:0")
+    own = replace(config.nodes[0], grpc=f"{host}:{ports[0]}", http=f"{host}:{ports[1]}")
+    it = await start_as(replace(config, nodes=(own,), listen_on_loopback=loopback))
+    try:
+        for port in ports:
+            with socket.socket() as caller:
+                assert (caller.connect_ex(("127.0.0.1", port)) == 0) is is_open
+    finally:
+        await it.ended()
 
 
 async def test_the_listening_address_is_resolved_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -56,7 +56,10 @@ class RunningNode:
 
 async def start(directory: Path, **limits: int) -> RunningNode:
     config = dev_config(directory, "127.0.0.1:0", http="127.0.0.1:0")
-    config = replace(config, limits=replace(LimitsConfig(), **limits))
+    return await start_as(replace(config, limits=replace(LimitsConfig(), **limits)))
+
+
+async def start_as(config: ClusterConfig) -> RunningNode:
     opened: asyncio.Future[tuple[NodeConfig, FakeReplica]]
     opened = asyncio.get_running_loop().create_future()
 

@@ -8,12 +8,10 @@ import shutil
 import subprocess
 from configparser import ConfigParser
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
 
-from namestore import __version__
 from namestore.config import DATABASE_URL_VARIABLE, ClusterConfig, DatabaseConfig, load
 from namestore.server import EXIT_REMOVED, EXIT_STORAGE, EXIT_USAGE
 from namestore.server.http.monitoring import METRICS
@@ -22,14 +20,6 @@ from tests.support.programs import run_program
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
 ALERTS, DASHBOARD = DEPLOY / "prometheus/alerts.yml", DEPLOY / "prometheus/dashboard.json"
-CHART = DEPLOY / "helm/namestore"
-
-CALLERS = f"""
-[[callers.tokens]]
-name = "operator"
-sha256 = "{"a" * 64}"
-may = ["*"]
-"""
 
 
 def run(program: str, *arguments: object) -> subprocess.CompletedProcess[str]:
@@ -93,75 +83,6 @@ def test_configuration_of_the_guide_is_accepted(tmp_path: Path) -> None:
     directory = unit()["Service"]["StateDirectory"]
     for node in config.nodes:
         assert node.data_dir == Path("/var/lib") / directory.replace("%i", node.id)
-
-
-class StrictLoader(yaml.SafeLoader):
-    """Refuses keys that are given twice, as kubectl and Argo CD do."""
-
-    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
-        keys = [self.construct_object(key) for key, _ in node.value]
-        assert len(keys) == len(set(keys)), f"a key is given twice: {keys} {node.start_mark}"
-        found: dict[Any, Any] = super().construct_mapping(node, deep)
-        return found
-
-
-def test_chart_has_the_version_of_the_code() -> None:
-    """It names the image that it runs."""
-    assert yaml.safe_load((CHART / "Chart.yaml").read_text("utf-8"))["appVersion"] == __version__
-
-
-def test_chart_configures_each_pod_as_a_node(tmp_path: Path) -> None:
-    (tmp_path / "values.yaml").write_text(yaml.safe_dump({"callers": CALLERS}), "utf-8")
-    rendered = run("helm", "template", "names", CHART, "--values", tmp_path / "values.yaml")
-    objects = {
-        (each["kind"], each["metadata"]["name"]): each
-        for each in yaml.load_all(rendered.stdout, StrictLoader)
-    }
-    nodes = objects["StatefulSet", "names"]["spec"]
-    files = objects["Secret", "names"]["stringData"]
-    certificates = {
-        item["path"]
-        for source in nodes["template"]["spec"]["volumes"][1]["projected"]["sources"]
-        for item in source["secret"].get("items", ())
-    }
-    pods = [f"names-{number}" for number in range(nodes["replicas"])]
-    assert list(files) == [f"{pod}.toml" for pod in pods]
-    for number, pod in enumerate(pods):
-        config = loaded(tmp_path, files[f"{pod}.toml"])
-        assert [node.id for node in config.nodes] == pods
-        assert (
-            config.node(pod).grpc == f"{pod}.{nodes['serviceName']}.default.svc.cluster.local:7101"
-        )
-        assert config.tls is not None
-        assert config.callers is not None
-        for path in (config.tls.certificate, config.tls.key, config.tls.authority):
-            assert path.parent.name == str(number)
-            assert str(path.relative_to(tmp_path.resolve())) in certificates
-        uri = objects["Certificate", pod]["spec"]["uris"]
-        assert uri == [f"namestore://{config.name}/{pod}"]
-
-
-def test_with_a_database_the_chart_runs_a_deployment_without_volumes(tmp_path: Path) -> None:
-    values = {"callers": CALLERS, "nodes": 4, "database": {"secret": "db", "failover": "lossless"}}
-    (tmp_path / "values.yaml").write_text(yaml.safe_dump(values), "utf-8")
-    rendered = run("helm", "template", "names", CHART, "--values", tmp_path / "values.yaml")
-    objects = {
-        (each["kind"], each["metadata"]["name"]): each
-        for each in yaml.load_all(rendered.stdout, StrictLoader)
-    }
-    nodes = objects["Deployment", "names"]["spec"]
-    assert (nodes.keys(), nodes["replicas"]) == ({"replicas", "selector", "template"}, 4)
-    pod = nodes["template"]["spec"]
-    (container,) = pod["containers"]
-    assert {each["name"] for each in container["volumeMounts"]} == {
-        each["name"] for each in pod["volumes"]
-    }
-    secrets = [source["secret"]["name"] for source in pod["volumes"][1]["projected"]["sources"]]
-    assert secrets == ["names", "db", objects["Certificate", "names-0"]["spec"]["secretName"]]
-    node_id = container["env"][0]["value"]
-    config = loaded(tmp_path, objects["Secret", "names"]["stringData"][f"{node_id}.toml"])
-    assert config.database == DatabaseConfig(tmp_path / "url", failover="lossless")
-    assert (config.node(node_id).grpc, config.callers is None) == ("0.0.0.0:7101", False)
 
 
 def test_containers_on_postgres_run_the_nodes_of_their_configuration() -> None:

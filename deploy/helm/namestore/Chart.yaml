@@ -4,6 +4,4 @@ description: A registry of unique names on a Raft cluster
 type: application
 version: 0.1.0
 appVersion: "0.1.0"
-kubeVersion: ">=1.25.0-0"
-sources:
-  - https://github.com/namestore/namestore
+kubeVersion: ">=1.27.0-0"

@@ -10,15 +10,18 @@ from namestore.config import split_address
 from namestore.errors import ConfigError, Unavailable
 
 _NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
+# A socket at one of these hosts already accepts connections to 127.0.0.1.
+_WITH_LOOPBACK = frozenset(("127.0.0.1", "0.0.0.0", "::"))  # noqa: S104
 
 
-def claim(address: str, claims: ExitStack) -> list[socket.socket]:
+def claim(address: str, claims: ExitStack, *, loopback: bool = False) -> list[socket.socket]:
     """Listens at an address, exclusively.
 
     Args:
         address: host:port. If a host name has several numeric addresses, all of them are taken,
             with the same port. Port 0 selects a free one.
         claims: Closes the sockets when it ends.
+        loopback: Also takes the port at 127.0.0.1.
 
     Raises:
         OSError: Another process uses the port, or this machine does not have the address.
@@ -32,6 +35,9 @@ def claim(address: str, claims: ExitStack) -> list[socket.socket]:
             raise Unavailable(f"{host} cannot be resolved yet: {error.strerror}") from error
         raise
     places = list(dict.fromkeys((family, where) for family, _, _, _, where in found))
+    has_several = len(places) > 1
+    if loopback and _WITH_LOOPBACK.isdisjoint(where[0] for _, where in places):
+        places.append((socket.AF_INET, ("127.0.0.1", port)))
     taken = []
     for family, where in places:
         try:
@@ -41,7 +47,7 @@ def claim(address: str, claims: ExitStack) -> list[socket.socket]:
             claimed.bind((where[0], port, *where[2:]))
             claimed.listen()
         except OSError as error:
-            if len(places) > 1 and error.errno in _NOT_HERE:
+            if has_several and error.errno in _NOT_HERE:
                 continue  # for example the IPv6 address of localhost on a machine without IPv6
             raise
         port = claimed.getsockname()[1]

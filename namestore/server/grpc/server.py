@@ -80,8 +80,10 @@ class GrpcServer:
         self._caller_limits = caller_limits
         self._servers = [grpc.aio.server(options=_options()) for _ in range(_SERVERS)]
 
-    def bind(self, address: str) -> str:
+    def bind(self, address: str, *, loopback: bool = False) -> str:
         """Takes the port. Returns the address with the port's number; port 0 selects a free one.
+
+        With `loopback`, it also takes the port at 127.0.0.1.
 
         Raises:
             ConfigError: Another process uses the port, or this machine does not have the address.
@@ -90,7 +92,7 @@ class GrpcServer:
             with ExitStack() as claims:
                 # Servers that share a port would also share it with foreign processes. So take it
                 # exclusively first, and then open it to other sockets of the same user.
-                claimed = claim(address, claims)
+                claimed = claim(address, claims, loopback=loopback)
                 for each in claimed:
                     each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
                 port = claimed[0].getsockname()[1]

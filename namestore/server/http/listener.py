@@ -99,14 +99,16 @@ class HttpServer:
         self._connections_max = _connections_max()
         self._state = ServerState()
 
-    def bind(self, address: str) -> str:
+    def bind(self, address: str, *, loopback: bool = False) -> str:
         """Takes the port. Returns the address with the port's number; port 0 selects a free one.
+
+        With `loopback`, it also takes the port at 127.0.0.1.
 
         Raises:
             ConfigError: Another process uses the port, or this machine does not have the address.
         """
         try:
-            self._listeners = claim(address, self._sockets)
+            self._listeners = claim(address, self._sockets, loopback=loopback)
         except OSError as error:
             self._sockets.close()
             raise not_served(address, "http") from error

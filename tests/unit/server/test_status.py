@@ -105,7 +105,7 @@ def test_expiring_certificates_cause_a_warning(
     assert source.warnings() == ()
     now += 2 * days
     both = source.warnings()
-    assert [warning.partition(": ")[0].rpartition(" ")[2] for warning in both] == ["2050-03-01"] * 2
+    assert [warning.partition("; ")[0].rpartition(" ")[2] for warning in both] == ["2050-03-01"] * 2
     old_key = tls.key.read_bytes()
     issue(valid_for=start - today + 900 * days)
     now += days

@@ -3,19 +3,13 @@
 # The cluster has its own authority, because nodes trust every certificate that it issues for a node's name.
 apiVersion: cert-manager.io/v1
 kind: Issuer
-metadata:
-  name: {{ $name }}-root
-  labels:
-    {{- include "namestore.labels" . | nindent 4 }}
+{{ include "namestore.metadata" (dict "root" . "name" (print $name "-root")) }}
 spec:
   selfSigned: {}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
-metadata:
-  name: {{ $name }}-authority
-  labels:
-    {{- include "namestore.labels" . | nindent 4 }}
+{{ include "namestore.metadata" (dict "root" . "name" (print $name "-authority")) }}
 spec:
   secretName: {{ $name }}-authority
   isCA: true
@@ -31,23 +25,17 @@ spec:
 ---
 apiVersion: cert-manager.io/v1
 kind: Issuer
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "namestore.labels" . | nindent 4 }}
+{{ include "namestore.metadata" (dict "root" . "name" $name) }}
 spec:
   ca:
     secretName: {{ $name }}-authority
-{{- range $number := until (int (include "namestore.identities" .)) }}
+{{- range $pod := include "namestore.nodes" . | fromJsonArray }}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
-metadata:
-  name: {{ $name }}-{{ $number }}
-  labels:
-    {{- include "namestore.labels" $ | nindent 4 }}
+{{ include "namestore.metadata" (dict "root" $ "name" $pod) }}
 spec:
-  secretName: {{ $name }}-{{ $number }}-tls
+  secretName: {{ $pod }}-tls
   duration: 2160h
   # Nodes warn of certificates that expire within 30 days.
   renewBefore: 1080h
@@ -60,12 +48,12 @@ spec:
     - server auth
     - client auth
   uris:
-    - namestore://{{ $name }}/{{ $name }}-{{ $number }}
+    - namestore://{{ $name }}/{{ $pod }}
   dnsNames:
-    - {{ $name }}-{{ $number }}.{{ $name }}-nodes
-    - {{ $name }}-{{ $number }}.{{ $name }}-nodes.{{ $.Release.Namespace }}
-    - {{ $name }}-{{ $number }}.{{ $name }}-nodes.{{ $.Release.Namespace }}.svc
-    - {{ $name }}-{{ $number }}.{{ $name }}-nodes.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
+    - {{ $pod }}.{{ $name }}-nodes
+    - {{ $pod }}.{{ $name }}-nodes.{{ $.Release.Namespace }}
+    - {{ $pod }}.{{ $name }}-nodes.{{ $.Release.Namespace }}.svc
+    - {{ $pod }}.{{ $name }}-nodes.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
     - {{ $name }}
     - {{ $name }}.{{ $.Release.Namespace }}
     - {{ $name }}.{{ $.Release.Namespace }}.svc

@@ -1,12 +1,10 @@
-# Kubernetes may drain one machine at a time.
+# Kubernetes may evict one node at a time. Replicas do not count.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ include "namestore.name" . }}
-  labels:
-    {{- include "namestore.labels" . | nindent 4 }}
+{{ include "namestore.metadata" (dict "root" . "name" (include "namestore.name" .)) }}
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
       {{- include "namestore.selector" . | nindent 6 }}
+      app.kubernetes.io/component: {{ .Values.database.secret | empty | ternary "voter" "stateless" }}

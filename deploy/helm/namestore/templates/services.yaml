@@ -2,10 +2,7 @@
 # Any node that can answer.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "namestore.labels" . | nindent 4 }}
+{{ include "namestore.metadata" (dict "root" . "name" $name "annotations" .Values.serviceAnnotations) }}
 spec:
   selector:
     {{- include "namestore.selector" . | nindent 4 }}
@@ -17,10 +14,7 @@ spec:
 # Gives each node a name. Nodes need it before they are ready.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $name }}-nodes
-  labels:
-    {{- include "namestore.labels" . | nindent 4 }}
+{{ include "namestore.metadata" (dict "root" . "name" (print $name "-nodes")) }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
