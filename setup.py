@@ -27,13 +27,15 @@ class BuildWithProtos(build_py):
 
 
 def readme() -> str:
-    """The README with links to the files of this version, as the index shows it without them."""
+    """Returns the README. If the repository is known, its links lead to this version there."""
+    text = (ROOT / "README.md").read_text("utf-8")
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+    if "urls" not in project:
+        return text
     package = (ROOT / "namestore/__init__.py").read_text("utf-8")
     version = re.findall(r'^__version__ = "(.+)"', package, re.MULTILINE)[0]
     repository = project["urls"]["Repository"]
     files, images = (f"{repository}/{kind}/v{version}/" for kind in ("blob", "raw"))
-    text = (ROOT / "README.md").read_text("utf-8")
     text = re.sub(r"(!\[[^]]*\]\()(?!https?:)", rf"\g<1>{images}", text)
     return re.sub(r"(?<=\]\()(?!https?:|#)", files, text)
 

@@ -1,5 +1,5 @@
-# Publishes a version to PyPI when its tag is pushed. PyPI trusts this workflow (trusted publishing),
-# so there is no password: https://docs.pypi.org/trusted-publishers/
+# Publishes a version to PyPI, and its documentation to GitHub Pages, when its tag is pushed. PyPI trusts
+# this workflow, so there is no password. See "Releasing" in CONTRIBUTING.md.
 name: publish
 
 on:
@@ -23,6 +23,14 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.13"
+      - name: Add the address of the repository
+        run: |
+          cat >> pyproject.toml <<END
+
+          [project.urls]
+          Repository = "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+          Changelog = "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md"
+          END
       - name: Build
         run: |
           python -m pip install build twine
@@ -47,3 +55,27 @@ jobs:
           name: dist
           path: dist/
       - uses: pypa/gh-action-pypi-publish@release/v1
+
+  site:
+    needs: publish
+    runs-on: ubuntu-latest
+    environment:
+      name: github-pages
+      url: ${{ steps.deploy.outputs.page_url }}
+    permissions:
+      contents: read
+      id-token: write
+      pages: write
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: make docs NAMESTORE_PYTHON=python
+      - uses: actions/upload-pages-artifact@v3
+        with:
+          path: build/site
+      - id: deploy
+        uses: actions/deploy-pages@v4

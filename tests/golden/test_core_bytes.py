@@ -1,9 +1,7 @@
 """One log with every command, its state and its decisions: bytes that never change.
 
 They hold every format of the core. When a format gets a new version, its files stay and are still
-read, and a longer life is written beside them:
-
-    python -m tests.golden.test_core_bytes      writes the files that are missing, and only those
+read, and `python -m tests.golden` writes new ones beside them.
 """
 
 from __future__ import annotations
@@ -169,12 +167,8 @@ def test_a_backup_holds_every_kind_of_value() -> None:
     assert dict(rows).keys() == registry.state.content.keys() - {keys.META_KEY, keys.RESTORE_KEY}
 
 
-def _write_missing() -> None:
+def write_missing() -> None:
     for name, text in _texts(life().log).items():
         path = FOLDER / f"{name}-{ENTRY_VERSION}.hex"
         if not path.exists():
             path.write_text(text)
-
-
-if __name__ == "__main__":
-    _write_missing()

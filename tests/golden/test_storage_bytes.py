@@ -1,9 +1,7 @@
 """Every byte format of the storage that was ever released, and directories that hold them.
 
 `wal-*.hex` are pieces of the WAL. `directory-<format>.tar.gz` is the data directory of a node as a
-released version left it; every later version opens it. Files here never change; new ones are added:
-
-    python -m tests.golden.test_storage_bytes      writes what is missing, and only that
+released version left it; every later version opens it. These files never change.
 """
 
 from __future__ import annotations
@@ -80,11 +78,15 @@ def test_segment_head_and_mark_keep_their_bytes() -> None:
     assert decode_mark(mark) == (_LOG_ID, _SEQUENCE)
 
 
-def test_a_released_data_directory_is_opened(tmp_path: Path) -> None:
-    with tarfile.open(_DIRECTORY) as archive:
+def unpack(file: Path, directory: Path) -> None:
+    with tarfile.open(file) as archive:
         if hasattr(tarfile, "data_filter"):  # not before Python 3.11.4
             archive.extraction_filter = tarfile.data_filter
-        archive.extractall(tmp_path)  # noqa: S202  (ours)
+        archive.extractall(directory)  # noqa: S202  (ours)
+
+
+def test_a_released_data_directory_is_opened(tmp_path: Path) -> None:
+    unpack(_DIRECTORY, tmp_path)
     held = DataDirectory.open(tmp_path / "n1", "golden", "n1")
     assert held.incarnation == "00112233aabbccdd"
     log, state = held.open_log(), held.open_state()
@@ -113,7 +115,7 @@ def _make_directory(path: Path) -> None:
     held.close()
 
 
-def _write_missing() -> None:
+def write_missing() -> None:
     _HERE.mkdir(exist_ok=True)
     records = {
         name: encode_record(_LOG_ID, _SEQUENCE, _PREVIOUS, meta, entries)[0]
@@ -130,17 +132,13 @@ def _write_missing() -> None:
             patch.setattr("secrets.randbits", lambda bits: _LOG_ID % (1 << bits))
             _make_directory(Path(scratch) / "n1")
             with tarfile.open(_DIRECTORY, "w:gz") as archive:
-                archive.add(Path(scratch) / "n1", "n1", filter=_data_only)
+                archive.add(Path(scratch) / "n1", "n1", filter=data_only)
 
 
-def _data_only(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    """Leaves out what is no data, and who made it."""
+def data_only(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    """Leaves out the files that hold no data, and the owner and time of the others."""
     if any(fnmatch(Path(member.name).name, pattern) for pattern in _NOT_DATA):
         return None
     member.uid = member.gid = member.mtime = 0
     member.uname = member.gname = ""
     return member
-
-
-if __name__ == "__main__":
-    _write_missing()

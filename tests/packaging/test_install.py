@@ -10,6 +10,7 @@ from pathlib import Path
 from zipfile import ZipFile
 
 import pytest
+import yaml
 
 from tests.support.served_node import served_node
 from tests.support.wheel import ROOT, build_wheel
@@ -62,7 +63,12 @@ def checked(*command: object) -> str:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return build_wheel(tmp_path_factory.mktemp("source"))
+    """The wheel as the workflow publishes it."""
+    workflow = yaml.safe_load((ROOT / ".github/workflows/publish.yml").read_text())
+    steps = {step.get("name"): step.get("run") for step in workflow["jobs"]["build"]["steps"]}
+    variables = "GITHUB_SERVER_URL=https://example.org GITHUB_REPOSITORY=a/b GITHUB_REF_NAME=v1\n"
+    prepare = variables + steps["Add the address of the repository"]
+    return build_wheel(tmp_path_factory.mktemp("source"), prepare)
 
 
 def install(directory: Path, wheel: Path, *pins: str) -> Path:
@@ -90,6 +96,15 @@ def test_wheel_holds_the_package_and_the_protos(wheel: Path) -> None:
     with ZipFile(wheel) as archive:
         packed = {name for name in archive.namelist() if ".dist-info/" not in name}
     assert packed == files
+
+
+def test_links_on_the_index_lead_to_the_repository(wheel: Path) -> None:
+    with ZipFile(wheel) as archive:
+        (name,) = (name for name in archive.namelist() if name.endswith("/METADATA"))
+        metadata = archive.read(name).decode()
+    assert "Project-URL: Repository, https://example.org/a/b\n" in metadata
+    assert "](https://example.org/a/b/raw/v" in metadata
+    assert re.findall(r"\]\((?!https://|#).*?\)", metadata) == []
 
 
 def oldest() -> list[str]:

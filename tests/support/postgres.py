@@ -80,6 +80,11 @@ class Postgres:
             cursor = connection.execute(statement)
             return cursor.fetchall() if cursor.description else []
 
+    def dump(self) -> str:
+        """Returns the SQL that creates the content of the database `postgres`."""
+        self._run("pg_dump", "--inserts", "--no-owner", "--file=dump.sql", self.url())
+        return (self.directory / "dump.sql").read_text()
+
     def set(self, setting: str, value: str) -> None:
         """Changes a setting, and waits until it is in force."""
         self.execute(f"ALTER SYSTEM SET {setting} = '{value}'")
