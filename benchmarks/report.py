@@ -1,4 +1,4 @@
-"""Writes the report of a run as Markdown, and its samples as JSON.
+"""Writes the report of a run as Markdown, its chart as SVG, and its samples as JSON.
 
 Ratios come first, because they compare systems within the same round.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
+from benchmarks.chart import chart
 from benchmarks.samples import (
     DISK,
     LOADING,
@@ -31,6 +32,8 @@ _INTRODUCTION = """\
 
 `make bench` compares namestore with other systems on one machine and writes this page. All figures
 come from one run, at the commit in the table below.
+
+![Names per second of namestore, etcd and PostgreSQL](benchmarks.svg)
 
 - namestore runs with the [preset](policies.md#presets) `username`: it normalizes each name,
   refuses reserved words and look-alikes, and holds released names back. The other systems only
@@ -252,6 +255,9 @@ def publish(results: Results, output: Path) -> Iterator[Path]:
     text = output / "benchmarks.md"
     text.write_text(page(results))
     yield text
+    image = output / "benchmarks.svg"
+    image.write_text(chart(results))
+    yield image
 
 
 # -- tables -------------------------------------------------------------------------------------

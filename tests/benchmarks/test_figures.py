@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
+from benchmarks.chart import chart
 from benchmarks.generating import figures
 from benchmarks.load import Outcome
 from benchmarks.peers.interface import BenchmarkError
@@ -92,3 +95,17 @@ def test_the_report_lists_the_workloads_that_namestore_loses() -> None:
         "",
         "- one caller: 2.0 times as fast",
     ]
+
+
+def test_bars_of_the_chart_are_proportional_to_the_medians() -> None:
+    """A run on a busy machine says so in the image, which is shown without its report."""
+    rounds = {"namestore": (900, 1234, 5000), "etcd": (2468,)}
+    samples = [
+        Sample("one", peer, number, {RATE: rate})
+        for peer, rates in rounds.items()
+        for number, rate in enumerate(rates)
+    ]
+    image = chart(Results({}, {}, warnings=["The machine was busy."], samples=samples))
+    bars = re.findall(r'<rect class="(ours|theirs)".* width="(.*?)".*\n<text.*>(.*)</text>', image)
+    assert bars == [("ours", "125.0", "1,230"), ("theirs", "250.0", "2,470")]
+    assert "unreliable" in image

@@ -1,20 +1,22 @@
-"""The Python examples in the README do what the text beside them says."""
+"""The README and the tutorial show what really happens, and all examples have valid types."""
 
 from __future__ import annotations
 
+import doctest
 import os
 import re
+import shlex
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from namestore import embedded
+from namestore.localcluster import LocalCluster
 from tests.support.programs import run_program
 
 README = Path(__file__).resolve().parents[2] / "README.md"
+TUTORIAL = README.parent / "docs" / "tutorial.md"
 
 
 def examples(page: Path) -> list[str]:
@@ -23,30 +25,50 @@ def examples(page: Path) -> list[str]:
     return [code for code in found if page.stem != "django" and "contrib.django" not in code]
 
 
+def follow(page: Path, cluster: LocalCluster) -> None:
+    """Runs the Python sessions on a page, and compares what they print."""
+    sessions = re.findall(r"(?ms)^```pycon\n(.*?)^```$", page.read_text())
+    text = re.sub(r'"127\.0\.0\.1:.*"', f'"{cluster.endpoints}", timeout=60', "".join(sessions))
+    session = doctest.DocTestParser().get_doctest(text, {}, page.name, None, None)
+    result = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS).run(session, clear_globs=False)
+    session.globs["names"].close()
+    assert result.failed == 0
+
+
+def run_shown(command: str, directory: Path) -> str:
+    """Runs a command of namestore, and returns its output."""
+    program, *arguments = shlex.split(command.replace("cluster up", "cluster up --base-port 0"))
+    if program == "namestore-cli":
+        arguments += ["--timeout", "60"]
+    ended = run_program(Path(sys.executable).with_name(program), *arguments, cwd=directory)
+    assert ended.returncode in (0, 1), ended.stderr
+    return str(ended.stdout)
+
+
 @pytest.fixture
-def readme(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, Any]]:
-    """What the examples define, with a registry in this process in place of the cluster."""
-    monkeypatch.chdir(tmp_path)
-    defined: dict[str, Any] = {}
-    for code in examples(README):
-        exec(compile(code, str(README), "exec"), defined)  # noqa: S102  # the examples are the test
-    defined["names"].close()
-    with embedded.open(tmp_path / "registry", timeout=60) as defined["names"]:
-        yield defined
+def directory(tmp_path: Path) -> Iterator[Path]:
+    yield tmp_path
+    if (tmp_path / ".namestore" / "cluster.toml").exists():
+        run_shown("namestore-local-cluster down", tmp_path)
 
 
-def test_sign_up_grants_a_name_once(readme: dict[str, Any]) -> None:
-    """The second account is refused."""
-    assert readme["sign_up"]("bob", "account-1") == "welcome, bob"
-    assert readme["sign_up"]("bob", "account-2") == "bob is taken"
+@pytest.mark.cluster
+def test_the_readme_can_be_followed(directory: Path) -> None:
+    for command in re.findall(r"(?m)^    (namestore-.*)", README.read_text()):
+        run_shown(command, directory)
+    follow(README, LocalCluster(directory / ".namestore"))
 
 
-def test_posts_get_the_chosen_slug_or_a_short_one(readme: dict[str, Any]) -> None:
-    """A taken slug is refused, not changed."""
-    assert readme["publish"]("account-1", "hello") == "post:hello"
-    assert readme["publish"]("account-2", "hello") == "hello is taken; choose another one"
-    assert readme["publish"]("account-1", title="Hello") == "post:hello-2"
-    assert re.fullmatch("post:[0-9a-f]{7}", readme["publish"]("account-1"))
+@pytest.mark.cluster
+def test_the_tutorial_can_be_followed(directory: Path) -> None:
+    steps = re.findall(r"(?m)^\$ (namestore-.*)\n((?:[^$`].*\n)*)", TUTORIAL.read_text())
+    for command, shown in steps:
+        if "down" in command:
+            follow(TUTORIAL, LocalCluster(directory / ".namestore"))
+        output = run_shown(command, directory)
+        assert re.fullmatch(".*".join(map(re.escape, shown.split("[…]"))), output, re.DOTALL), (
+            output
+        )
 
 
 # What the examples of an application use, and what a refusal says without a check for None.
