@@ -23,7 +23,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help env protos check-protos lint format check test docs simulate simulate-coverage torture bench demo clean
+.PHONY: help env protos check-protos lint format check test docs simulate simulate-coverage torture bench demo demo-regions clean
 .NOTPARALLEL:
 
 help: ## List all targets
@@ -83,6 +83,9 @@ simulate-coverage: env ## Report which lines of the engine and the core the simu
 
 demo: $(VENV)/.installed-server ## Demonstrate a cluster of three nodes, with explanations
 	@$(PYTHON) examples/demo.py
+
+demo-regions: $(VENV)/.installed-server ## Demonstrate three regions, and a monitor that replaces a host
+	@$(PYTHON) examples/demo_regions.py
 
 clean: ## Remove everything that the other targets created
 	@[ ! -d .namestore ] || $(VENV)/bin/namestore-local-cluster down || true

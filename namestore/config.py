@@ -410,7 +410,7 @@ def load(path: Path | str) -> ClusterConfig:
         ConfigError: The file is invalid. The message names the key, its value and the remedy.
     """
     path = Path(path)
-    values = _parse(path)
+    values = read_toml(path, "cluster.example.toml")
     if not values:
         raise ConfigError(f"{path} is empty; see cluster.example.toml for an example")
     top = Table(values, f"{path}:", path.parent)
@@ -575,12 +575,13 @@ def unusable_node_id(node_id: str) -> str | None:
     return "must be 1 to 63 letters, digits, dots, dashes or underscores"
 
 
-def _parse(path: Path) -> dict[str, Any]:
+def read_toml(path: Path, example: str) -> dict[str, Any]:
+    """Parses a file. Raises `ConfigError`, whose message names the file `example`."""
     try:
         return tomllib.loads(path.read_bytes().decode())
     except FileNotFoundError:
         raise ConfigError(
-            f"{path} does not exist; copy cluster.example.toml, or give another file to --config"
+            f"{path} does not exist; copy {example}, or give another file to --config"
         ) from None
     except IsADirectoryError:
         raise ConfigError(f"{path} is a directory; give the path of a configuration file") from None
@@ -592,7 +593,7 @@ def _parse(path: Path) -> dict[str, Any]:
         ) from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(
-            f"{path} is not valid TOML: {error}; see cluster.example.toml for an example"
+            f"{path} is not valid TOML: {error}; see {example} for an example"
         ) from None
 
 
@@ -1080,6 +1081,10 @@ class Table:
             return None
         values = self._get(key, dict, None, f"write it as a section: [{key}]")
         return Table(values, f"{self._place} [{key}]", self._directory)
+
+    def subtables(self) -> dict[str, Table]:
+        """All values by key. Each must be a table."""
+        return {key: table for key in self._values if (table := self.table(key))}
 
     def tables(self, key: str, remedy: str) -> list[Table]:
         """The list of tables under `key`, in order; at least one."""

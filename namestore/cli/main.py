@@ -15,7 +15,17 @@ import click
 from click.shell_completion import BashComplete, FishComplete, ZshComplete
 
 from namestore import __version__
-from namestore.cli import backup, claims, cluster, name_files, names, namespaces, reconcile, verify
+from namestore.cli import (
+    backup,
+    claims,
+    cluster,
+    monitor,
+    name_files,
+    names,
+    namespaces,
+    reconcile,
+    verify,
+)
 from namestore.cli.options import Session, command, owner_option, shared_options
 from namestore.cli.output import (
     BAD_USAGE,
@@ -116,6 +126,7 @@ for _command in (
     claims.claims_command,
     cluster.members_command,
     cluster.cluster_command,
+    monitor.monitor_command,
     completion_command,
 ):
     cli.add_command(_command)

@@ -142,6 +142,12 @@ def open_store(session: Session, timeout: float, *, only: str = "") -> NameStore
         return embedded.open(session.data_dir, timeout=timeout)
     from namestore import NameStore
 
+    endpoints, access = connection(session)
+    return NameStore(only or endpoints, timeout=timeout, **access)
+
+
+def connection(session: Session) -> tuple[str, dict[str, Any]]:
+    """Returns the endpoints of the selected cluster, and the credentials for `NameStore`."""
     endpoints, tls = session.endpoints or "", False
     if session.config is not None:
         from namestore.config import load
@@ -150,7 +156,7 @@ def open_store(session: Session, timeout: float, *, only: str = "") -> NameStore
         endpoints = ",".join(node.grpc for node in config.nodes)
         tls = config.callers is not None
     credentials = Credentials(session.ca, session.cert, session.key, session.token_file)
-    return NameStore(only or endpoints, timeout=timeout, **credentials.arguments(tls=tls))
+    return endpoints, credentials.arguments(tls=tls)
 
 
 def command(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
 import sys
 from collections.abc import Callable, Iterator
@@ -13,7 +14,7 @@ from typing import Any, NoReturn, TypeVar
 import click
 
 from namestore.client.values import NodeStatus
-from namestore.config import VOTERS_MAX
+from namestore.config import VOTERS_MAX, NodeConfig
 from namestore.errors import ConfigError, NamestoreError
 from namestore.localcluster.cluster import BASE_PORT_DEFAULT, NODES_DEFAULT, LocalCluster
 from namestore.localcluster.process import LocalClusterError, termination_interrupts
@@ -303,6 +304,45 @@ def down(directory: Path, wipe: bool) -> None:
         emit(f"its names remain in the database, in the schema {cluster.config.database.schema}")
     if left:
         emit(f"other files left in {directory}: {', '.join(left)}")
+
+
+@cli.group(epilog=_EXIT_CODES)
+@_in_directory
+@click.pass_context
+def hosts(context: click.Context, directory: Path) -> None:
+    """Creates, lists and destroys nodes: the command for `hosts` in a monitor.toml."""
+    context.obj = LocalCluster(directory)
+
+
+@hosts.command("list")
+@click.pass_obj
+def list_hosts(cluster: LocalCluster) -> None:
+    """Prints all nodes as JSON."""
+    emit(json.dumps([_host(node) for node in cluster.config.nodes]))
+
+
+@hosts.command("create")
+@click.argument("node_id", metavar="ID")
+@click.argument("region")
+@click.pass_obj
+def create_host(cluster: LocalCluster, node_id: str, region: str) -> None:
+    """Starts a node that waits to become a member, and prints it as JSON."""
+    with cluster.locked(wait=True):
+        cluster.create_node(node_id, region)
+    emit(json.dumps(_host(cluster.config.node(node_id))))
+
+
+@hosts.command("destroy")
+@click.argument("node_id", metavar="ID")
+@click.pass_obj
+def destroy_host(cluster: LocalCluster, node_id: str) -> None:
+    """Kills a node. Its files move to `destroyed/`, unless NAMESTORE_KEEP_DISK is 0."""
+    with cluster.locked(wait=True):
+        cluster.delete_node(node_id, keep_data=os.environ.get("NAMESTORE_KEEP_DISK") != "0")
+
+
+def _host(node: NodeConfig) -> dict[str, str]:
+    return {"id": node.id, "region": node.region, "raft": node.raft, "grpc": node.grpc}
 
 
 def main() -> NoReturn:

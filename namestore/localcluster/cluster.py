@@ -51,6 +51,7 @@ BASE_PORT_DEFAULT = 7101
 # Marks directories that this tool created. Commands that change the cluster lock this file.
 _MARKER = ".namestore-local-cluster"
 _DEV = "dev"  # the data directory of `namestore-server --dev`
+_DESTROYED = "destroyed"
 
 _POLL_SECONDS = 0.1
 _STATUS_SECONDS = 1.0
@@ -162,15 +163,15 @@ class LocalCluster:
         self.end()
 
     @contextmanager
-    def locked(self) -> Iterator[None]:
+    def locked(self, *, wait: bool = False) -> Iterator[None]:
         """Locks the directory against other commands that change it.
 
         Raises:
-            Busy: Another command holds the lock.
+            Busy: Another command holds the lock, and `wait` is not set.
         """
         with (self.path / _MARKER).open("w") as file:
             try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(file, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
             except BlockingIOError as error:
                 raise Busy(
                     f"another namestore-local-cluster is working on {self.path}: wait until it has "
@@ -197,7 +198,7 @@ class LocalCluster:
                 raise LocalClusterError(
                     f"the data of {node_id} is in use by pid {pid}; stop that process"
                 )
-        for name in (*self.node_ids, TLS):
+        for name in (*self.node_ids, TLS, _DESTROYED):
             shutil.rmtree(self.path / name, ignore_errors=True)
         own = [f"{node}.{suffix}" for node in self.node_ids for suffix in ("log", "pid", "toml")]
         for name in (*own, CONFIG, DATABASE_URL, GATEWAY_FILE, _MARKER):
@@ -289,6 +290,8 @@ class LocalCluster:
             raise ConfigError(f"the id {node_id!a} {unusable}")
         self.reload()
         if node_id not in self.node_ids:
+            if node_id in (TLS, _DEV, _DESTROYED) or (self.path / node_id).is_file():
+                raise ConfigError(f"{self.path / node_id} has another purpose; choose another id")
             self._rewrite(with_replica(self.config_path.read_text(), node_id, region))
         self.start(node_id)
         self.wait_until_answering(node_id, 60.0)
@@ -303,16 +306,19 @@ class LocalCluster:
     def delete_node(self, node_id: str, *, keep_data: bool = False) -> None:
         """Kills a node, and deletes it from cluster.toml with its files. Safe to repeat.
 
-        It does not change the members. With `keep_data`, its data directory and its log stay.
+        It does not change the members. With `keep_data`, they move to `destroyed/` instead.
         """
         self.reload()
         if node_id not in self.node_ids:
             return
         self.kill(node_id)
-        (self.path / f"{node_id}.toml").unlink(missing_ok=True)
+        aside = self.path / _DESTROYED / f"{node_id}-{secrets.token_hex(3)}"
+        aside.mkdir(parents=True)
+        for name in (node_id, f"{node_id}.log", f"{node_id}.toml"):
+            with suppress(FileNotFoundError):
+                (self.path / name).rename(aside / name)
         if not keep_data:
-            shutil.rmtree(self.path / node_id, ignore_errors=True)
-            self.process(node_id).log_path.unlink(missing_ok=True)
+            shutil.rmtree(aside)
         self._rewrite(without_node(self.config_path.read_text(), node_id))
 
     def _rewrite(self, config: str) -> None:

@@ -31,8 +31,13 @@ def command_in(directory: Path, region: str) -> tuple[str, ...] | None:
 
 def run() -> None:
     """Redirects the connections of this process, and runs the command."""
-    gateway, region = split_address(sys.argv.pop(1)), sys.argv.pop(1)
-    connect = socket.socket.connect
+    redirect(sys.argv.pop(1), sys.argv.pop(1))
+    main()
+
+
+def redirect(gateway: str, region: str) -> None:
+    """Sends all further connections of this process through a gateway (host:port)."""
+    connect, through = socket.socket.connect, split_address(gateway)
 
     def redirected(self: socket.socket, address: Any) -> None:
         if (self.family, self.type) != (socket.AF_INET, socket.SOCK_STREAM):
@@ -42,10 +47,9 @@ def run() -> None:
         timeout = self.gettimeout()
         self.settimeout(_CONNECT_S)
         try:
-            connect(self, gateway)
+            connect(self, through)
             self.sendall(f"{address[0]}:{address[1]} {region}\n".encode())
         finally:
             self.settimeout(timeout)
 
     socket.socket.connect = redirected  # type: ignore[method-assign, assignment]
-    main()

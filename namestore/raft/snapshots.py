@@ -33,6 +33,8 @@ from namestore.storage.interfaces import Checkpoint, CheckpointFile
 _MARKS_SHARE, _UNMARKED_S_MAX = 0.1, 5.0
 # The leader releases a checkpoint that no follower has used for this long.
 _OFFER_IDLE_S = 30.0
+# A follower that has requested nothing for this long loses its turn to fetch the checkpoint.
+_TURN_S = 5.0
 # A follower may verify a snapshot for as long as reading it at this rate takes, plus the idle time.
 _VERIFY_BYTES_PER_S_MIN = 4 * 1024 * 1024
 # The leader offers no snapshot for this long to a follower that repeatedly reports damaged files,
@@ -162,6 +164,8 @@ class _Offer:
         self.files: list[CheckpointFile] | None = None  # None while checksums are computed
         self.used_at = used_at
         self.told_at: dict[str, float] = {}
+        # The followers that may fetch it, with the time of their last request or of their turn.
+        self.active_at: dict[str, float] = {}
         # The followers that found it damaged. The damage may be here, so they need a new one.
         self.refused_by: set[str] = set()
         # The followers that verify it, with the time at which they first said so.
@@ -216,23 +220,25 @@ class SnapshotSender:
             self.withdraw()
         else:
             interval = self._settings.timing.election_min
-            for peer in self._take_turns(offer, wanting):
+            for peer in self._take_turns(offer, wanting, now):
                 is_due = now - offer.told_at.get(peer, -math.inf) >= interval
                 if is_due and peer not in offer.refused_by:
                     offer.told_at[peer] = now
                     raft.send(peer, self._message(offer))
 
-    def _take_turns(self, offer: _Offer, wanting: list[str]) -> list[str]:
+    def _take_turns(self, offer: _Offer, wanting: list[str], now: float) -> list[str]:
         """The followers that may fetch now: the voters, or else one other follower at a time.
 
-        Many new replicas would otherwise use up the leader's bandwidth.
+        Many new replicas would otherwise use up the leader's bandwidth. A follower that does not
+        use its turn holds no other one up.
         """
-        done = offer.refused_by | offer.verifying_since.keys()
-        fetching = [peer for peer in wanting if peer not in done]
+        fetching = [peer for peer in wanting if now - offer.active_at.get(peer, now) < _TURN_S]
         others = [peer for peer in fetching if peer not in self._raft.membership.voters]
         self._queue = [peer for peer in dict.fromkeys(self._queue + others) if peer in others]
         self._waiting = self._queue[1:] if others == fetching else self._queue
-        return [peer for peer in wanting if peer not in self._waiting]
+        allowed = [peer for peer in wanting if peer not in self._waiting]
+        offer.active_at = {peer: offer.active_at.get(peer, now) for peer in allowed}
+        return allowed
 
     def leadership_changed(self) -> None:
         """Forgets the faults that this node has seen in its followers."""
@@ -299,7 +305,7 @@ class SnapshotSender:
         file, offset = message.file, message.offset
         if file >= len(files) or offset >= files[file].size or peer in self._waiting:
             return
-        offer.used_at = offer.told_at[peer] = self._clock()
+        offer.used_at = offer.told_at[peer] = offer.active_at[peer] = self._clock()
         offer.verifying_since.pop(peer, None)
         length = min(message.length, self._settings.bounds.chunk_bytes)
         data = offer.checkpoint.read(file, offset, length)

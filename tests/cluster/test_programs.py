@@ -19,7 +19,6 @@ from tests.support.programs import run_program
 pytestmark = pytest.mark.cluster
 
 CLONE = Path(__file__).parents[2]
-DEMO = (sys.executable, str(CLONE / "examples" / "demo.py"))
 
 
 def _left_behind(text: str) -> list[str]:
@@ -35,12 +34,20 @@ def _left_behind(text: str) -> list[str]:
     return found
 
 
-def test_the_demonstration_succeeds() -> None:
+@pytest.mark.parametrize(
+    ("program", "steps"),
+    (
+        ("demo.py", ("race", "taken", "chosen slug", "anonymous", "leader dies", "back", "end")),
+        ("demo_regions.py", ("make n1 the leader", "stale look-up", "make n2-gen2 a voter")),
+    ),
+)
+def test_the_demonstration_succeeds(program: str, steps: tuple[str, ...]) -> None:
     """It shows every step, and leaves nothing behind."""
-    demo = subprocess.Popen(DEMO, stdout=-1, stderr=-1, text=True)
-    output, errors = demo.communicate(timeout=110)
+    command = sys.executable, str(CLONE / "examples" / program)
+    demo = subprocess.Popen(command, stdout=-1, stderr=-1, text=True)
+    output, errors = demo.communicate(timeout=250)
     assert (demo.returncode, errors) == (0, ""), output
-    for step in ("race", "taken", "chosen slug", "anonymous", "leader dies", "back", "end"):
+    for step in steps:
         assert step in output
     assert _left_behind(f".namestore-demo-{demo.pid}-") == []
     assert list(CLONE.glob(f".namestore-demo-{demo.pid}-*")) == []

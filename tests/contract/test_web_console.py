@@ -18,6 +18,7 @@ import pytest
 
 from namestore import NameStore, aio
 from namestore.config import CallersConfig, ClusterConfig, IssuerConfig, NodeConfig, TokenConfig
+from namestore.localcluster import LocalCluster
 from namestore.policy import Policy, Profile
 from namestore.server.console.cluster_view import ClusterView
 from namestore.v1 import cluster_pb2 as pb
@@ -334,3 +335,19 @@ def test_the_console_shows_that_a_restored_cluster_is_closed(browser: Any, tmp_p
         page.goto("/")
         page.get_by_role("heading", name="The cluster is closed").wait_for()
         page.get_by_text("(revision 1)").wait_for()
+
+
+@pytest.mark.cluster
+def test_the_console_shows_regions_and_replicas(browser: Any, tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path, regions=["us"], base_port=0) as cluster:
+        with ThreadPoolExecutor(1) as thread:  # the browser runs an event loop on this one
+            thread.submit(cluster.bring_up).result()
+            thread.submit(cluster.add_replica, "r1", "ap").result()
+        with browser.new_page() as page:
+            page.goto(cluster.http_url("n1"))
+            rows = page.get_by_role("row")
+            rows.filter(has_text=re.compile(r"^ap.1 of 1[\d,]+ ms$")).wait_for()
+            rows.filter(has_text=re.compile(r"^ushas the leader1 of 1")).wait_for()
+            cluster.kill("r1")
+            page.get_by_role("heading", name="1 of 2 nodes are up").wait_for()
+            rows.filter(has_text="replica, no answer").wait_for()

@@ -138,7 +138,8 @@ def test_replicas_in_the_configuration_are_not_founders() -> None:
     assert [member.node_id for member in cluster.raft("a").membership.members] == list("abc")
 
 
-def test_replicas_fetch_a_snapshot_one_at_a_time_and_after_the_voters() -> None:
+def in_need_of_snapshots() -> Cluster:
+    """The voter c and the replicas r and s."""
     cluster = with_replicas("rs", Bounds(entry_names=1))
     cluster.crash(*"crs")
     cluster.fill("a", 5)
@@ -148,6 +149,17 @@ def test_replicas_fetch_a_snapshot_one_at_a_time_and_after_the_voters() -> None:
         cluster.hanging.add("a")
         cluster.settle(f"ab{node}", seconds=0.3)
     cluster.hanging.clear()
+    return cluster
+
+
+def test_a_follower_that_fetches_nothing_does_not_hold_up_a_replica() -> None:
+    cluster = in_need_of_snapshots()
+    cluster.settle("abs", seconds=14.0)
+    assert cluster.raft("a").lag("s") == 0
+
+
+def test_replicas_fetch_a_snapshot_one_at_a_time_and_after_the_voters() -> None:
+    cluster = in_need_of_snapshots()
     for node in "crs":
         cluster.settle("ab", seconds=0.7)
         sent = {each: map(decode, cluster.in_flight("a", each)) for each in "crs"}

@@ -8,7 +8,7 @@ from itertools import chain, combinations
 from typing import Any
 
 from namestore.errors import InvalidRequest
-from namestore.raft.admin import Add, AdminRequest, Remove
+from namestore.raft.admin import Add, AddReplica, AdminRequest, Promote, Remove
 from namestore.raft.membership import Membership
 from tests.simulation.network import Network
 from tests.simulation.plan import Plan
@@ -24,12 +24,16 @@ class Faults:
     ) -> None:
         self.world, self.network, self.hosts, self.plan = world, network, hosts, plan
         self.operators = operators
-        self.ids = [host.node_id for host in hosts]
         self.until = world.now
         self._coming_back = False
         if plan.links.lame:
             source, target = world.rng.sample(self.ids, 2)
             network.link(source, target).extra = plan.links.lame
+
+    @property
+    def ids(self) -> list[str]:
+        """The ids of all machines. Monitors add some."""
+        return [host.node_id for host in self.hosts]
 
     def begin(self) -> None:
         """Injects faults from now on, for the duration that the plan says."""
@@ -114,6 +118,10 @@ class Faults:
     def grow(self) -> None:
         """Adds a new machine as a member."""
         self.operators.grow()
+
+    def replicate(self) -> None:
+        """Adds a new machine as a read replica."""
+        self.operators.grow(replica=True)
 
     def shrink(self) -> None:
         """Removes a member."""
@@ -334,11 +342,12 @@ class Operators:
             and others.isdisjoint(raft.peers)
         )
 
-    def grow(self) -> None:
+    def grow(self, *, replica: bool = False) -> None:
         """Adds an empty machine."""
         free = [host for host in self.hosts if self._is_free(host) and not host.on]
         if free and self._formed and len(self.busy) < _TASKS_MAX:
-            self._begin(self.world.rng.choice(free), "grow", self._grow)
+            what, work = ("replicate", self._replicate) if replica else ("grow", self._grow)
+            self._begin(self.world.rng.choice(free), what, work)
 
     def shrink(self) -> None:
         """Removes a random member, which may be the leader."""
@@ -478,6 +487,39 @@ class Operators:
                 host.switch_off()
                 return
             yield self._sleep(2.0)
+
+    def _replicate(self, host: Any) -> Work:
+        """Adds a replica, which may lose its disk. Later, it stays, leaves, or is promoted."""
+        self._write_files(host)
+        self.members.append(host)
+        node_id, rng = host.node_id, self.world.rng
+        for _ in range(rng.choice([1, 1, 2])):
+            host.switch_off()
+            host.wipe()
+            host.start()
+            while not (host.running and host.engine.is_replica):
+                answer = yield self._ask(AddReplica(node_id, host.address, f"{node_id}:2"))
+                if isinstance(answer, Membership):
+                    break
+                if isinstance(answer, InvalidRequest) or not host.on:
+                    yield from self._leave(host)
+                    host.switch_off()
+                    return
+                yield self._sleep(1.0)
+            yield self._sleep(4.0)
+        self.counts["replicas"] += 1
+        fate = rng.choice(["stays", "leaves", "is promoted"])
+        while fate == "is promoted" and host.on:
+            answer = yield self._ask(Promote(node_id))
+            if isinstance(answer, Membership):
+                self.counts["promoted"] += 1
+                return
+            fate = "leaves" if rng.random() < 0.1 else fate
+            yield self._sleep(1.0)
+        if fate != "stays":
+            yield from self._leave(host)
+            host.switch_off()
+            host.wipe()
 
     def _shrink(self, host: Any) -> Work:
         yield from self._leave(host)

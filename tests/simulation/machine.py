@@ -53,6 +53,7 @@ class Machine:
     Attributes:
         lives: How often its process was started.
         skew_ms: Error of its wall clock.
+        is_founder: False: its file says `replica = true`.
         pace: Seconds of its monotonic clock per simulated second.
         dies_voting: The process will be killed after it has sent its next vote.
         doom: Number of disk operations until the process is killed. None: unlimited.
@@ -76,7 +77,8 @@ class Machine:
         self.running = self.on = False
         self.ended = ""
         # An IP address, because there is no name resolution here.
-        self.address = f"10.0.0.{node_id[1:]}:1"
+        self.address = f"10.0.0.{len(network.hosts) + 1}:1"
+        self.is_founder = True
         self.file: dict[str, str] = {}
         self.lives = 0
         self.kills = 0
@@ -340,7 +342,8 @@ class Machine:
         self.watch.opened(self)
         reconcile(self.log, self.state)
         file = sorted(self.file.items())
-        initial = Membership(tuple(Member(i, address, f"{i}:2") for i, address in file))
+        founders = self.file.keys() - (() if self.is_founder else {self.node_id})
+        initial = Membership(tuple(Member(i, at, f"{i}:2", i in founders) for i, at in file))
         self.transport = self._plug_in()
         seams = Seams(
             log=self.log,

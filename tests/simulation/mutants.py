@@ -59,6 +59,7 @@ from namestore.storage.interfaces import LogEntry
 from namestore.storage.wal_format import ENTRY_HEAD_BYTES, entry_bytes
 from namestore.v1 import registry_pb2 as pb
 from tests.simulation import mutants_engine
+from tests.simulation.plan import ALL
 from tests.simulation.run import replaced
 
 
@@ -827,7 +828,22 @@ _READERS = {"scene": "deposed", "homes": 3, "clients": 8, "official": 0.0, "live
 _REORDERED = {"size": 3, "wired": False, "links.reorder": True, "every.transfer": 0.3}
 _STALE = {"scene": "deposed", "clients": 1, "lives.callers": 6, "every.isolate": 1.5}
 _LAGGING = {"every.isolate": None, "every.depose": None, "links.delay_max": 0.1, "pause": 0.005}
+_MONITORED = {
+    "scene": "power",
+    "monitors": 2,
+    "lies": 0.4,
+    "spares": 0,
+    "size": 3,
+    "span": 40.0,
+    "clients": 1,
+    "disk.kill_chance": 0.0,
+    "links.loss": 0.0,
+    "links.slow_chance": 0.0,
+    **{f"every.{kind}": None for kind in ALL},
+}
 HUNTED_WITH: dict[str, dict[str, Any]] = {
+    "ConditionsIgnored": _MONITORED,
+    "ReplicasCommit": {"monitors": 0, "spares": 2, "every.replicate": 0.5, "every.depose": 2.0},
     "ForgetsWhatItSaw": _STALE | _LAGGING,
     "FreshWithoutAnswer": _STALE,
     "IgnoresMinRevision": _STALE | _LAGGING,

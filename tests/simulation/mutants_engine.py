@@ -250,6 +250,23 @@ class LateOrdersCount(Admin):
         super()._carry_out(order, deadline, self._raft.commit_index, done)
 
 
+class ConditionsIgnored(Admin):
+    """The leader removes and promotes members although the members have changed meanwhile."""
+
+    def _unmet_condition(self, request: Any) -> None:
+        """Nothing is checked."""
+
+
+class ReplicasCommit(Raft):
+    """A leader commits entries that only replicas have acknowledged."""
+
+    def synced(self) -> None:
+        super().synced()
+        for peer, progress in self.progress.items():
+            if peer not in self.membership.voters and progress.match >= self.first_of_term:
+                self.set_commit(progress.match)
+
+
 class _KeptMemberships(MembershipLog):
     def truncate(self, index: int) -> bool:
         return False

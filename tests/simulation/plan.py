@@ -36,7 +36,7 @@ KINDS = (
     "kill_voter",
 )
 # Changes of the members and their disks.
-CHANGES = ("grow", "shrink", "replace", "move", "meddle")
+CHANGES = ("grow", "shrink", "replace", "move", "meddle", "replicate")
 DAMAGES = ("rot", "rot_arrival", "empty")
 ENDS = ("drain",)
 ALL = (*KINDS, *CHANGES, *DAMAGES, *ENDS)
@@ -166,6 +166,8 @@ class Plan:
         crowd: Probability that a caller makes several calls at the same time.
         inbox: Maximum number of messages that a node receives per turn. 0: all.
         wired: Whether the nodes use namestore's own transport over simulated TCP.
+        monitors: Number of monitors, which replace lost hosts and scale replicas.
+        lies: Probability that their command for hosts fails or lies.
         every: Mean interval in seconds by kind of fault. Missing kinds never occur.
     """
 
@@ -190,6 +192,8 @@ class Plan:
     crowd: float = 0.0
     inbox: int = 0
     wired: bool = False
+    monitors: int = 0
+    lies: float = 0.0
     lines: LineFaults = field(default_factory=LineFaults)
     links: LinkFaults = field(default_factory=LinkFaults)
     disk: DiskFaults = field(default_factory=DiskFaults)
@@ -211,7 +215,7 @@ class Plan:
     def unchanging(self) -> Plan:
         """Returns the plan without changes of the members and disks."""
         every = {k: v for k, v in self.every.items() if k in KINDS + ENDS}
-        return replace(self, every=every, spares=0)
+        return replace(self, every=every, spares=0, monitors=0)
 
     def changed(self, settings: Mapping[str, Any]) -> Plan:
         """Changes settings, such as `{"clients": 1, "links.loss": 0, "every.kill": None}`."""

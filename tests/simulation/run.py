@@ -29,6 +29,7 @@ from tests.simulation.callers_whole import Follower, SignUp, Site, WholeCaller
 from tests.simulation.faults import Faults, Operators
 from tests.simulation.lines import Lines
 from tests.simulation.machine import Machine
+from tests.simulation.monitors import Monitors
 from tests.simulation.names_judge import FollowJudge, Judge, check_end, check_lasting, unfinished
 from tests.simulation.names_model import Asked, Ledger, NamesWatch
 from tests.simulation.network import Network
@@ -117,6 +118,7 @@ class Run:
             *self.signups,
         ]
         self._recovery_s = 0.0
+        self.monitors = Monitors(self.lines, self.hosts, self.operators, plan)
         self.faults = Faults(self.world, self.network, self.hosts, plan, self.operators)
 
     def _client(self, name: str, **options: Any) -> Client:
@@ -157,6 +159,7 @@ class Run:
             client.begin()
         self.world.run(self.world.now + _BEGIN_S)
         self.faults.begin()
+        self.monitors.begin()
         self.lines.begin(self.plan.span)
         self.world.run(self.faults.until)
         self._calm()
@@ -164,7 +167,7 @@ class Run:
             self._check_liveness()
             self._check_changes()
             self._check_quiet()
-            self.watch.end(self._members())
+            self.watch.end(self._serving())
         finally:
             for host in self.hosts:
                 host.put_away()
@@ -198,6 +201,7 @@ class Run:
         self.world.say("-- calm")
         self.network.calm()
         self.lines.calm()
+        self.monitors.calm()
         for client in self.clients:
             client.pause = max(client.pause, self.plan.calm_pause)
         for host in self.hosts:
@@ -220,6 +224,12 @@ class Run:
         """Returns the machines of the voters."""
         voters = self.watch.book.newest.voters
         return [host for host in self.hosts if host.node_id in voters]
+
+    def _serving(self) -> list[Any]:
+        """Returns the machines of the voters and of the running replicas."""
+        members = self.watch.book.newest.members
+        running = [host for host in self.hosts if host.running and host.node_id in members]
+        return list(dict.fromkeys(self._members() + [h for h in running if h.engine.is_replica]))
 
     def _check_liveness(self) -> None:
         """Checks that the cluster serves all callers again within a bounded time."""
@@ -246,7 +256,8 @@ class Run:
         """
 
         def done() -> bool:
-            return not self.operators.busy and not self.watch.book.left_behind(self.hosts)
+            changing = self.operators.busy or self.monitors.undone
+            return not changing and not self.watch.book.left_behind(self.hosts)
 
         self.world.run(self.world.now + _CALLERS_STAY_S, done)
         for client in self.clients:
@@ -255,7 +266,7 @@ class Run:
         if not done():
             raise Violation(
                 "liveness",
-                f"not carried out: {self.operators.busy}; "
+                f"not carried out: {self.operators.busy or self.monitors.undone}; "
                 f"removed and not told: {self.watch.book.left_behind(self.hosts)}",
             )
 
@@ -265,14 +276,14 @@ class Run:
         def quiet() -> bool:
             return (
                 all(client.idle for client in self.clients)
-                and len({host.position for host in self._members()}) == 1
-                and all(host.unanswered == 0 for host in self._members())
+                and len({host.position for host in self._serving()}) == 1
+                and all(host.unanswered == 0 for host in self._serving())
                 and not self._left_undone()
             )
 
         self.world.run(self.world.now + _QUIET_WITHIN_S, quiet)
         if not quiet():
-            waiting = {h.node_id: (h.position, h.unanswered) for h in self._members()}
+            waiting = {h.node_id: (h.position, h.unanswered) for h in self._serving()}
             undone = self._left_undone()
             raise Violation(
                 "liveness",

@@ -61,7 +61,7 @@ def draw(seed: int, scene: str = "") -> Plan:
         every={kind: mean for kind in KINDS if (mean := _draw_mean(rng, kind))},
     )
     plan = with_whole_callers(with_callers(with_changes(_DIRECTED[scene](plan, rng))))
-    return _with_wires(_with_crowds(_with_refusals(plan)))
+    return _with_wires(_with_crowds(_with_refusals(_with_replicas(plan))))
 
 
 def _signing_up(seed: int) -> Plan:
@@ -76,6 +76,20 @@ def _signing_up(seed: int) -> Plan:
         lives=Lives(signups=60),
         every={"kill_leader": 2.0, "depose": 3.0, "kill": 3.0},
     )
+
+
+def _with_replicas(plan: Plan) -> Plan:
+    """Adds read replicas where operators change the members, and monitors to some other plans."""
+    rng = random.Random(f"replicas {plan.seed}")
+    if plan.spares and rng.random() < 0.6:
+        return replace(plan, every=plan.every | {"replicate": rng.choice([1.5, 4.0])})
+    if plan == plan.unchanging() and plan.scene not in _AMONG_NODES and rng.random() < 0.6:
+        monitors, lies = rng.choice([1, 2, 2]), rng.choice([0.0, 0.1, 0.4])
+        rarer = rng.choice([1, 10, 10])  # monitors act only while a leader lasts
+        every = {kind: mean * rarer for kind, mean in plan.every.items()}
+        disk = plan.disk if rarer == 1 else DiskFaults(cut_short=_CUT_SHORT)
+        return replace(plan, monitors=monitors, lies=lies, span=20.0, every=every, disk=disk)
+    return plan
 
 
 def _with_wires(plan: Plan) -> Plan:

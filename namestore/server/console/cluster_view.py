@@ -65,6 +65,7 @@ class ClusterView:
         regions = {node_id: node.region for node_id, node in self._configured.items()}
         regions |= {node_id: node.region for node_id, node in found.items()}
         voters = {member.node_id for member in me.members if member.voter}
+        replicas = {member.node_id for member in me.members if member.replica}
         lags = _lags(found.values())
         newest = max(found.values(), key=lambda each: each.revision)
         return {
@@ -84,6 +85,7 @@ class ClusterView:
                     "region": regions.get(node_id, ""),
                     "isMember": node_id in addresses,
                     "isVoter": node_id in voters,
+                    "isReplica": node_id in replicas,
                     "lagEntries": lags.get(node_id),
                     **(
                         _described(found[node_id])
@@ -162,6 +164,8 @@ def _described(node: NodeStatus) -> dict[str, Any]:
         "uptimeS": int(node.uptime.total_seconds()),
         "responseTimeMs": node.response_time_ms_mean,
         "errorRate": node.error_rate,
+        "replicationDelayMs": node.replication_delay_ms,
+        "busy": node.busy,
         "revision": node.revision,
         "watchers": node.watchers,
         "warnings": node.warnings,

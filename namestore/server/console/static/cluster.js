@@ -68,7 +68,7 @@ function judge({ nodes, leaderId, hasQuorum, database }) {
       : { level: "bad", title: "Names cannot be registered", more: "This node cannot use its database. Calls fail until it can." };
   }
   const members = nodes.filter((node) => node.isVoter);
-  const up = members.filter((node) => node.state === "serving" || node.state === "connected").length;
+  const up = members.filter(isUp).length;
   const running = members.filter((node) => node.state !== "unreachable").length;
   const needed = Math.floor(members.length / 2) + 1;
   const spare = up - needed;
@@ -92,17 +92,19 @@ function judge({ nodes, leaderId, hasQuorum, database }) {
       more: `It was restored, and may lack the changes after ${new Date(missingAfter).toLocaleString()}. Names cannot be registered until an operator opens it.`,
     };
   }
-  if (members.length === 1) {
+  if (nodes.length === 1) {
     return { level: "good", title: "The node is up", more: "It is the only node. While it is down, names cannot be registered." };
   }
   if (up < needed) {
     return { level: "bad", title: "Names cannot be registered yet", more: `${count(needed - up, "more node")} must catch up first. This can take minutes.` };
   }
-  const more = spare > 0 ? `${spare === 1 ? "One node" : `${spare} nodes`} can fail without an interruption.`
-    : "Names can be registered. If one more node fails, they cannot.";
-  return up === members.length
-    ? { level: "good", title: `All ${up} nodes are up`, more }
-    : { level: "warning", title: `${up} of ${members.length} nodes are up`, more };
+  const kind = nodes.some((node) => node.isReplica) ? "voter" : "node";
+  const more = spare > 0 ? `${spare === 1 ? `One ${kind}` : `${spare} ${kind}s`} can fail without an interruption.`
+    : `Names can be registered. If one more ${kind} fails, they cannot.`;
+  const all = nodes.filter((node) => node.isVoter || node.isReplica), allUp = all.filter(isUp).length;
+  return allUp === all.length
+    ? { level: "good", title: `All ${allUp} nodes are up`, more }
+    : { level: "warning", title: `${allUp} of ${all.length} nodes are up`, more };
 }
 
 function parts(cluster, verdict) {
@@ -126,14 +128,17 @@ function parts(cluster, verdict) {
       figure("Failed calls", errors ? `${decimal(errors * 100)} %` : "none")),
     cluster.oldestClaimAgeSeconds >= 60 && h("p", { class: "hint" }, `${count(cluster.claimCount, "open claim")}. `,
       `The oldest name has been pending for ${count(Math.floor(cluster.oldestClaimAgeSeconds / 60), "minute")}. To list them: namestore-cli claims list`),
+    regions(cluster),
     h("h2", null, cluster.database ? "Database" : "Nodes"),
     cluster.database ? table("Database", DATABASE_COLUMNS, [databaseRow(cluster)]) : table("Nodes", COLUMNS, cluster.nodes.map(row)),
-    h("p", { class: "hint" }, "Response times and failed calls cover the last minute. The summary shows the slowest node. The charts start when you open this page, and show up to five minutes."),
+    h("p", { class: "hint" }, !cluster.database && "A node's stale reads can be as old as its delay, plus half a second. ",
+      "Response times and failed calls cover the last minute. The summary shows the slowest node. The charts start when you open this page, and show up to five minutes."),
   ];
 }
 
 const COLUMNS = [
-  { label: "Node" }, { label: "State" }, { label: "Lag", number: true }, { label: "Response time", number: true },
+  { label: "Node" }, { label: "State" }, { label: "Lag", number: true }, { label: "Delay", number: true },
+  { label: "Busy", number: true }, { label: "Response time", number: true },
   { label: "Failed calls", number: true }, { label: "Uptime", number: true }, { label: "Version", number: true },
 ];
 const STATES = {
@@ -145,12 +150,14 @@ const STATES = {
 
 function row(node) {
   const [level, word] = STATES[node.state];
-  const role = node.state === "serving" && node.role ? node.role : word;
+  const role = node.state === "serving" && node.role ? node.role : node.isReplica ? `replica, ${word}` : word;
   const known = node.role !== undefined;
   return [
     [node.nodeId, h("small", null, [node.region, node.address].filter(Boolean).join(" · "))],
     [h("span", { class: `state ${level}` }, role, !node.isMember && ", not a member"), node.error && h("small", null, node.error)],
     node.lagEntries === null ? "–" : node.lagEntries === 0 ? "none" : number(node.lagEntries),
+    known ? delay(node.replicationDelayMs) : "–",
+    known ? `${Math.round(node.busy * 100)} %` : "–",
     known && node.responseTimeMs ? `${decimal(node.responseTimeMs)} ms` : "–",
     known ? (node.errorRate ? `${decimal(node.errorRate * 100)} %` : "none") : "–",
     known ? duration(node.uptimeS) : "–",
@@ -173,6 +180,37 @@ function databaseRow({ database, hasQuorum, nodeId }) {
     hasQuorum ? `${decimal(database.roundTripMs)} ms` : "–",
     number(database.connections),
   ];
+}
+
+const REGION_COLUMNS = [
+  { label: "Region" }, { label: "Voters up", number: true }, { label: "Replicas up", number: true },
+  { label: "Longest delay", number: true },
+];
+
+// Shows each region in one row, if there are several.
+function regions({ nodes, leaderId }) {
+  const names = [...new Set(nodes.map((node) => node.region))].sort();
+  const up = (some) => (some.length ? `${some.filter(isUp).length} of ${some.length}` : "–");
+  return names.length > 1 && [
+    h("h2", null, "Regions"),
+    table("Regions", REGION_COLUMNS, names.map((name) => {
+      const here = nodes.filter((node) => node.region === name);
+      return [
+        [name || "unknown", here.some((node) => node.nodeId === leaderId) && h("small", null, "has the leader")],
+        up(here.filter((node) => node.isVoter)),
+        up(here.filter((node) => node.isReplica)),
+        here.some((node) => node.role) ? delay(most({ nodes: here }, "replicationDelayMs")) : "–",
+      ];
+    })),
+  ];
+}
+
+function isUp(node) {
+  return node.state === "serving" || node.state === "connected";
+}
+
+function delay(ms) {
+  return `${number(Math.round(ms))} ms`;
 }
 
 function figure(label, value, ...more) {
