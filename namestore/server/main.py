@@ -68,10 +68,8 @@ _SWITCH_INTERVAL_S = 0.0005
 # Each call creates dozens of objects that are freed with it. With Python's default thresholds, the
 # garbage collector would search them for cycles many times per message, and find none.
 _GC_THRESHOLDS = (20_000, 20, 100)
-# gRPC's event engine passes each message between threads, which costs a third more processor time.
-# gRPC reads the variable when it is imported.
-_GRPC_EXPERIMENTS = "-event_engine_listener"
 # Otherwise, gRPC writes a line for each failed handshake, past the node's log.
+# gRPC reads the variable when it is imported.
 _GRPC_VERBOSITY = "ERROR"
 
 # \b keeps click from rewrapping the lines.
@@ -184,7 +182,6 @@ def main(
     log_format: str,
 ) -> None:
     """Run one node of a namestore cluster."""
-    os.environ.setdefault("GRPC_EXPERIMENTS", _GRPC_EXPERIMENTS)
     os.environ.setdefault("GRPC_VERBOSITY", _GRPC_VERBOSITY)
     # uvloop would set up an io_uring, which it hardly uses and many containers forbid.
     os.environ.setdefault("UV_USE_IO_URING", "0")

@@ -47,7 +47,6 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Run:
         return 0
 
     monkeypatch.setattr(server_main, "serve", serve)
-    monkeypatch.setenv("GRPC_EXPERIMENTS", "")  # the tests' own gRPC stays as it is
 
     def invoke(*arguments: object) -> tuple[int, str]:
         result = CliRunner().invoke(server_main.main, [str(argument) for argument in arguments])
@@ -171,12 +170,6 @@ def test_a_node_raises_its_limit_of_open_files() -> None:
 
 
 def test_grpc_is_configured_before_it_is_imported() -> None:
-    """gRPC reads the setting once. If it warns of an unknown setting, a release has removed it, and
-    the replacement must be measured."""
-    program = (
-        "import os, sys; from namestore.server import main; assert 'grpc' not in sys.modules;"
-        "os.environ['GRPC_EXPERIMENTS'] = main._GRPC_EXPERIMENTS;"
-        "import grpc; grpc.insecure_channel('127.0.0.1:1').close()"
-    )
-    ended = run_python(program)
+    """gRPC reads GRPC_VERBOSITY only once."""
+    ended = run_python("import sys, namestore.server.main; assert 'grpc' not in sys.modules")
     assert (ended.returncode, ended.stderr) == (0, "")
