@@ -20,8 +20,9 @@ from joserfc.jwk import ECKey, RSAKey
 
 from namestore.server.access.issuers import Issuers
 
-GUIDE = Path(__file__).parents[3] / "docs" / "guides" / "identity-provider-recipes.md"
-RECIPES = dict(re.findall(r"(?ms)^## ([^\n]+)\n.*?^```toml\n(.*?)^```", GUIDE.read_text()))
+GUIDE = Path(__file__).parents[3] / "docs" / "guides" / "identity-provider.md"
+SECTION = GUIDE.read_text().partition("\n## Recipes\n")[2]
+RECIPES = dict(re.findall(r"(?ms)^### ([^\n]+)\n.*?^```toml\n(.*?)^```", SECTION))
 CLUSTER = """
 [cluster]
 name = "shop"
