@@ -2,8 +2,8 @@
 
 The state store serves as the snapshot: once it holds entries durably, the log drops them. A
 follower that needs dropped entries receives a checkpoint of the leader's state. The follower
-*fetches* the files piece by piece, which gives back-pressure and lets it resume. Every piece and
-every file has a checksum, and the installation is one atomic step.
+*fetches* the files in pieces (`pieces.py`), which gives back-pressure and lets it resume. Every
+piece and every file has a checksum, and the installation is one atomic step.
 
 Invariants: an entry is dropped only after the state holds it durably. The log keeps all entries
 after a checkpoint that is being offered. Snapshot messages never acknowledge log entries.
@@ -24,6 +24,7 @@ from namestore.raft.messages import (
     SnapshotOffer,
     SnapshotResult,
 )
+from namestore.raft.pieces import Pieces
 from namestore.raft.progress import Phase
 from namestore.raft.raft import Raft
 from namestore.raft.settings import Settings
@@ -44,7 +45,6 @@ _PAUSE_S = 600.0
 _LEFT_OVER_S = 60.0
 # The initial time to wait for a piece before it is requested again.
 _PIECE_S = 1.0
-_PIECE_BYTES_MIN = 64 * 1024
 
 _log = get_logger(__name__)
 
@@ -373,12 +373,18 @@ class SnapshotSender:
 class _Arrival:
     """A snapshot that this follower is fetching."""
 
-    def __init__(self, leader_id: str, message: SnapshotOffer) -> None:
+    def __init__(self, leader_id: str, message: SnapshotOffer, settings: Settings) -> None:
         self.leader_id = leader_id
         self.snapshot_id = message.snapshot_id
         self.last_index = message.last_index
         self.last_term = message.last_term
-        self.asked_at = -math.inf
+        # A longer queue would delay heartbeats on a slow link, and so end the leadership.
+        sizes, queue_s_max = (
+            [size for _, size, _ in message.files],
+            settings.timing.election_min / 2,
+        )
+        self.pieces = Pieces(sizes, settings.bounds.chunk_bytes, queue_s_max)
+        self.asked_at = -math.inf  # or when the latest piece was stored
         self.patience = _PIECE_S
         self.verifying = False
 
@@ -399,7 +405,6 @@ class SnapshotReceiver:
         self._clock = settings.seams.clock
         self._incoming = settings.seams.incoming
         self._arrival: _Arrival | None = None
-        self._piece_bytes = _PIECE_BYTES_MIN
         self._left_until = self._clock() + _LEFT_OVER_S
 
     def advance(self, now: float) -> None:
@@ -440,11 +445,12 @@ class SnapshotReceiver:
                 return  # the requested piece may still be on its way over a slow link
             arrival.leader_id = peer
             arrival.patience *= 2
+            arrival.pieces.retry()
         else:
             files = [CheckpointFile(*file) for file in message.files]
             self._incoming.begin(message.snapshot_id, files)
             _log.info("snapshot.fetch.started", index=message.last_index, leader=peer)
-            self._arrival = _Arrival(peer, message)
+            self._arrival = _Arrival(peer, message, self._settings)
         self._fetch_next()
 
     def _fetch_next(self) -> None:
@@ -459,15 +465,16 @@ class SnapshotReceiver:
             )
             return
         arrival.asked_at = self._clock()
-        file, offset, left = wanted
-        request = SnapshotFetch(
-            term=self._raft.term,
-            snapshot_id=arrival.snapshot_id,
-            file=file,
-            offset=offset,
-            length=min(left, self._piece_bytes, self._settings.bounds.chunk_bytes),
-        )
-        self._raft.send(arrival.leader_id, request)
+        file, offset, _ = wanted
+        for piece in arrival.pieces.ask(file, offset, arrival.asked_at):
+            request = SnapshotFetch(
+                term=self._raft.term,
+                snapshot_id=arrival.snapshot_id,
+                file=piece.file,
+                offset=piece.offset,
+                length=piece.length,
+            )
+            self._raft.send(arrival.leader_id, request)
 
     def on_chunk(self, peer: str, message: SnapshotChunk) -> None:
         """Handles a piece of a file."""
@@ -476,14 +483,12 @@ class SnapshotReceiver:
             return
         if zlib.crc32(message.data) != message.crc or not message.data:
             return
-        if self._incoming.write(message.file, message.offset, message.data):
-            took = self._clock() - arrival.asked_at
-            # After a disconnect the time of the request is unknown.
-            arrival.patience = max(_PIECE_S, 2 * took) if took < math.inf else _PIECE_S
-            # Large pieces would delay heartbeats on a slow link, and so end the leadership.
-            is_slow = took > self._settings.timing.election_min / 2
-            larger = min(2 * self._piece_bytes, self._settings.bounds.chunk_bytes)
-            self._piece_bytes = _PIECE_BYTES_MIN if is_slow else larger
+        now = self._clock()
+        ready = arrival.pieces.arrived(message.file, message.offset, message.data, now)
+        if ready:
+            if not all(self._incoming.write(each.file, each.offset, each.data) for each in ready):
+                arrival.pieces.retry()
+            arrival.patience = max(_PIECE_S, 2 * (now - ready[0].asked_at))
             self._fetch_next()
 
     def _verified(self, arrival: _Arrival, good: bool | Exception) -> None:

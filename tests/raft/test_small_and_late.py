@@ -6,7 +6,7 @@ import pytest
 
 from namestore.core.commands import Register, Release, encode_command
 from namestore.errors import InvalidRequest
-from namestore.raft import snapshots
+from namestore.raft import pieces
 from namestore.raft.messages import ForwardResult, SnapshotChunk, Status
 from namestore.raft.settings import Bounds
 from tests.raft.cluster import Cluster, led_by_a
@@ -89,7 +89,7 @@ def _leave_behind(cluster: Cluster) -> None:
 
 def _catch_up_slowly(cluster: Cluster, bytes_per_s: int, seconds_max: int) -> list[int]:
     """Limits the link from a to c until c has caught up. Returns the offset of each piece."""
-    room, pieces, end = 0.0, [], cluster.now + seconds_max
+    room, offsets, end = 0.0, [], cluster.now + seconds_max
     while cluster.engines["c"].apply.applied_index < 300:
         assert cluster.now < end, "c does not catch up"
         cluster.pass_time(0.05)
@@ -98,13 +98,13 @@ def _catch_up_slowly(cluster: Cluster, bytes_per_s: int, seconds_max: int) -> li
             room -= len(link[0])
             told = decode(link[0])
             if isinstance(told, SnapshotChunk):
-                pieces.append(told.offset)
+                offsets.append(told.offset)
             cluster.deliver("a", "c", 1)
         for source, target in sorted(cluster.links.keys() - {("a", "c")}):
             cluster.deliver(source, target)
         for node in "abc":
             cluster.turn(node)
-    return pieces
+    return offsets
 
 
 def test_a_snapshot_gets_through_a_slow_link() -> None:
@@ -113,8 +113,8 @@ def test_a_snapshot_gets_through_a_slow_link() -> None:
     cluster = led_by_a("abc", Bounds(log_entries=20, entry_names=1, chunk_bytes=8192))
     _leave_behind(cluster)
     cluster.rejoin("c")
-    pieces = _catch_up_slowly(cluster, bytes_per_s=6000, seconds_max=400)
-    assert len(pieces) < 2 * len(set(pieces))
+    offsets = _catch_up_slowly(cluster, bytes_per_s=6000, seconds_max=400)
+    assert len(offsets) < 2 * len(set(offsets))
 
 
 def test_a_snapshot_reaches_a_node_that_the_majority_needs(
@@ -124,7 +124,7 @@ def test_a_snapshot_reaches_a_node_that_the_majority_needs(
 
     The next snapshot would begin anew.
     """
-    monkeypatch.setattr(snapshots, "_PIECE_BYTES_MIN", 2048)
+    monkeypatch.setattr(pieces, "_WINDOW_BYTES_MIN", 2048)
     cluster = led_by_a("abc", Bounds(log_entries=20, entry_names=1, chunk_bytes=100_000))
     _leave_behind(cluster)
     cluster.isolate("b")
