@@ -115,6 +115,10 @@ class Etcd:
     def peer_url(self, server: str) -> str:
         return f"http://{HOST}:{self._peer_ports[server]}"
 
+    def advertised_url(self, server: str) -> str:
+        """Where the other servers reach this one."""
+        return self.peer_url(server)
+
     def leader(self) -> str:
         deadline = time.monotonic() + 10.0
         while time.monotonic() < deadline:
@@ -169,14 +173,14 @@ class Etcd:
 
     def _spawn(self, server: str, state: str) -> None:
         client = f"http://{self.endpoint(server)}"
-        members = ",".join(f"{each}={self.peer_url(each)}" for each in SERVERS)
+        members = ",".join(f"{each}={self.advertised_url(each)}" for each in SERVERS)
         options = {
             "name": server,
             "data-dir": str(self._directory / server),
             "listen-client-urls": client,
             "advertise-client-urls": client,
             "listen-peer-urls": self.peer_url(server),
-            "initial-advertise-peer-urls": self.peer_url(server),
+            "initial-advertise-peer-urls": self.advertised_url(server),
             "initial-cluster": members,
             "initial-cluster-state": state,
             "heartbeat-interval": "100",

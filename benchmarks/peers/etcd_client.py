@@ -102,6 +102,15 @@ class Api:
             request_serializer=pb.StatusRequest.SerializeToString,
             response_deserializer=pb.StatusResponse.FromString,
         )
+        self.move_leader = channel.unary_unary(
+            "/etcdserverpb.Maintenance/MoveLeader",
+            request_serializer=pb.MoveLeaderRequest.SerializeToString,
+        )
+        self.watch = channel.stream_stream(
+            "/etcdserverpb.Watch/Watch",
+            request_serializer=pb.WatchRequest.SerializeToString,
+            response_deserializer=pb.WatchResponse.FromString,
+        )
 
 
 class EtcdClient:

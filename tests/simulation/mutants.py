@@ -826,6 +826,7 @@ FAULTS: dict[str, type[Any]] = {
 # changes the plan of each seed accordingly.
 _READERS = {"scene": "deposed", "homes": 3, "clients": 8, "official": 0.0, "lives.callers": 0}
 _REORDERED = {"size": 3, "wired": False, "links.reorder": True, "every.transfer": 0.3}
+_PAUSED = {"size": 5, "inbox": 1, "links.delay_max": 0.06, "every.pause_leader": 1.5}
 _STALE = {"scene": "deposed", "clients": 1, "lives.callers": 6, "every.isolate": 1.5}
 _LAGGING = {"every.isolate": None, "every.depose": None, "links.delay_max": 0.1, "pause": 0.005}
 _MONITORED = {
@@ -848,9 +849,7 @@ HUNTED_WITH: dict[str, dict[str, Any]] = {
     "FreshWithoutAnswer": _STALE,
     "IgnoresMinRevision": _STALE | _LAGGING,
     "AnswersFollowerTooEarly": _READERS | _REORDERED | {"links.delay_max": 0.06},
-    "OneRoundConfirmsAll": _READERS
-    | _REORDERED
-    | {"registers": 0.1, "releases": 0.0, "links.slow_chance": 0.2, "links.slow_max": 0.3},
+    "OneRoundConfirmsAll": _READERS | _PAUSED | {"registers": 0.1, "releases": 0.0},
     "ReadsTooEarly": _READERS | _REORDERED | {"links.delay_max": 0.06},
     "TwoAreAMajority": _READERS | {"size": 5, "registers": 0.1, "releases": 0.0},
 }

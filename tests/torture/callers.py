@@ -1,7 +1,8 @@
 """`python -m tests.torture.callers`: runs callers in one place until standard input ends.
 
-It reads a `Task` as one line of JSON, and writes the history to the task's file at the end. Callers
-use a few names at a time and then change to new ones, which keeps the history of each name short.
+It reads a `Task` as one line of JSON, and writes the history to the task's file at the end, and its
+stale reads beside it. Callers use a few names at a time and then change to new ones, which keeps
+the history of each name short.
 """
 
 from __future__ import annotations
@@ -11,15 +12,20 @@ import os
 import sys
 import threading
 import time
+from bisect import bisect
+from collections import defaultdict
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 from pathlib import Path
 from random import Random
+from typing import NamedTuple
 
 from namestore import NameStore
 from namestore.errors import OutcomeUnknown, Unavailable
 from tests.support.callers import Caller, note
-from tests.support.history import Ask, History, Operation, Said, write_operations
+from tests.support.history import Ask, History, Operation, Said, read_operations, write_operations
 from tests.support.linearizability import Violation
 
 # Owners of all-or-nothing batches: one for each batch.
@@ -46,10 +52,20 @@ class Task:
     path: str
 
 
+class _StaleRead(NamedTuple):
+    """A stale read that was answered. `limit` is its `max_staleness`."""
+
+    client: str
+    called: float
+    limit: float | None
+    revision: int
+
+
 class _Worker:
     """One caller."""
 
-    def __init__(self, task: Task, history: History, number: int) -> None:
+    def __init__(self, task: Task, history: History, stale: list[_StaleRead], number: int) -> None:
+        self._stale = stale
         self._task = task
         self._history = history
         self._name = f"{task.place}-{number}"
@@ -81,6 +97,14 @@ class _Worker:
                     caller.release(mine.pop(random.randrange(len(mine))))
                 else:
                     caller.lookup(name)
+                if random.random() < 0.3:
+                    self._read_stale(store, name)
+
+    def _read_stale(self, store: NameStore, name: str) -> None:
+        limit, called = self._random.choice((None, 1.0)), time.monotonic()
+        with suppress(Unavailable):
+            revision = store.resolve(name, stale=True, max_staleness=limit).revision
+            self._stale.append(_StaleRead(self._name, called, limit, revision))
 
     def _draw(self, kind: str, count: int) -> str:
         """A name of this wave, sometimes of an earlier one."""
@@ -113,6 +137,29 @@ class _Worker:
             recorded.__exit__(None, None, None)
 
 
+def collect(tasks: Iterable[Task], history: History) -> int:
+    """Adds the operations of finished tasks to a history. Checks their stale reads; counts them."""
+    stale: list[_StaleRead] = []
+    for task in tasks:
+        history.operations += read_operations(Path(task.path))
+        stale += [_StaleRead(*each) for each in json.loads(_stale_path(task).read_text())]
+    # By client, and for all under "": when each answer came, and the highest revision by then.
+    seen: dict[str, list[tuple[float, int]]] = defaultdict(lambda: [(-inf, 0)])
+    for each in sorted(history.operations, key=lambda each: each.returned):
+        for known in (seen[each.client], seen[""]):
+            known.append((each.returned, max(known[-1][1], each.revision or 0)))
+    for read in stale:
+        for client, age in ((read.client, 0.0), ("", inf if read.limit is None else read.limit)):
+            _, needed = seen[client][bisect(seen[client], (read.called - age, inf)) - 1]
+            if read.revision < needed:
+                raise Violation(f"{read} lacks revision {needed} of {client or 'another caller'}")
+    return len(stale)
+
+
+def _stale_path(task: Task) -> Path:
+    return Path(task.path).with_suffix(".stale.json")
+
+
 def check_batches(operations: Iterable[Operation]) -> None:
     """Raises `Violation` if only some names of an all-or-nothing batch were granted.
 
@@ -135,10 +182,11 @@ def main() -> None:
     """Runs the task. An error that no caller expects is the process's failure."""
     task = Task(**json.loads(sys.stdin.readline()))
     history, stop, failures = History(time.monotonic), threading.Event(), list[str]()
+    stale: list[_StaleRead] = []
 
     def work(number: int) -> None:
         try:
-            _Worker(task, history, number).run(stop)
+            _Worker(task, history, stale, number).run(stop)
         except BaseException as error:  # noqa: BLE001  # becomes the exit code
             failures.append(repr(error))
 
@@ -150,6 +198,7 @@ def main() -> None:
     for thread in threads:
         thread.join()
     write_operations(Path(task.path), history.operations)
+    _stale_path(task).write_text(json.dumps(stale))
     sys.exit("\n".join(failures) or 0)
 
 

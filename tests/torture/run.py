@@ -8,7 +8,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
 from pathlib import Path
@@ -16,10 +16,10 @@ from random import Random
 
 from namestore.localcluster import LocalClusterError
 from tests.support.cluster import judge
-from tests.support.history import History, read_operations
+from tests.support.history import History
 from tests.support.linearizability import Violation
 from tests.torture import world
-from tests.torture.callers import Task, check_batches
+from tests.torture.callers import Task, check_batches, collect
 from tests.torture.faults import play
 from tests.torture.network import CALLERS, Network
 from tests.torture.stage import RECOVERY_SECONDS, PlacedCluster, Stage
@@ -55,19 +55,26 @@ def _play(path: Path, seed: int, nodes: int, seconds: float) -> str:
             cluster.start()
             cluster.wait_until_serving(timeout=RECOVERY_SECONDS)
             began = time.monotonic()
-            with Stage(cluster, path / "diary") as stage, _callers(path, network, seed) as crew:
+            endpoints = [grpc for grpc, _ in network.addresses().values()]
+            tasks = [
+                Task(place, endpoints, seed, began, str(path / f"{place}.jsonl"))
+                for place in CALLERS
+            ]
+            with (
+                Stage(cluster, path / "diary") as stage,
+                running_callers(tasks, network.command) as crew,
+            ):
 
                 def check() -> None:
                     stage.check()
                     for process in crew:
                         if process.poll() is not None:
-                            raise Violation(f"callers ended: {_tail(path)}")
+                            raise Violation(f"callers ended: {_tail(tasks)}")
                     _say(f"{time.monotonic() - began:5.0f} s: term {max(stage.leaders, default=0)}")
 
                 episodes = play(stage, seed, began + seconds, check)
-                _finish(crew, path)
-            for place in CALLERS:
-                history.operations += read_operations(path / f"{place}.jsonl")
+                finish_callers(crew, tasks)
+            collect(tasks, history)
             judge(cluster, history)
             check_batches(history.operations)
         except BaseException:
@@ -85,14 +92,15 @@ def _play(path: Path, seed: int, nodes: int, seconds: float) -> str:
 
 
 @contextmanager
-def _callers(path: Path, network: Network, seed: int) -> Iterator[list[subprocess.Popen[str]]]:
+def running_callers(
+    tasks: Sequence[Task], launcher: Callable[[str], Sequence[str]]
+) -> Iterator[list[subprocess.Popen[str]]]:
+    """Runs a process for each task. `launcher` gives the command to run a module in a place."""
     crew: list[subprocess.Popen[str]] = []
-    endpoints = [grpc for grpc, _ in network.addresses().values()]
     try:
-        for place in CALLERS:
-            task = Task(place, endpoints, seed, time.monotonic(), str(path / f"{place}.jsonl"))
-            with (path / f"{place}.log").open("w") as log:
-                command = [*network.command(place), "tests.torture.callers"]
+        for task in tasks:
+            with Path(task.path).with_suffix(".log").open("w") as log:
+                command = [*launcher(task.place), "tests.torture.callers"]
                 process = subprocess.Popen(
                     command, stdin=subprocess.PIPE, stdout=log, stderr=log, text=True
                 )
@@ -107,7 +115,7 @@ def _callers(path: Path, network: Network, seed: int) -> Iterator[list[subproces
             process.wait()
 
 
-def _finish(crew: list[subprocess.Popen[str]], path: Path) -> None:
+def finish_callers(crew: list[subprocess.Popen[str]], tasks: Sequence[Task]) -> None:
     """Lets callers finish their calls."""
     for process in crew:
         if process.stdin is not None:
@@ -118,11 +126,11 @@ def _finish(crew: list[subprocess.Popen[str]], path: Path) -> None:
         except subprocess.TimeoutExpired:
             raise Violation("a call hangs") from None
         if code != 0:
-            raise Violation(f"callers failed: {_tail(path)}")
+            raise Violation(f"callers failed: {_tail(tasks)}")
 
 
-def _tail(path: Path) -> str:
-    return "\n".join((path / f"{place}.log").read_text()[-3000:] for place in CALLERS)
+def _tail(tasks: Sequence[Task]) -> str:
+    return "\n".join(Path(task.path).with_suffix(".log").read_text()[-3000:] for task in tasks)
 
 
 def _say(text: str) -> None:
