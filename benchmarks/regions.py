@@ -39,7 +39,7 @@ from namestore.localcluster.regions import THREE_CONTINENTS, Link, Network, Regi
 REGIONS = HOME, NEAR, FAR = "us", "eu", "ap"
 _PARTS = ("calls", "faults", "spread", "snapshot")
 _CROWD, _CLIENTS = 64, 300
-_LINK_BYTES_PER_S, _SNAPSHOT_BATCHES = 100e6 / 8, 50
+_LINK_BYTES_PER_S, _SNAPSHOT_NAMES = 100e6 / 8, 30_000
 _FAULT_SECONDS = 12.0  # longer than the interval between a client's probes
 
 _names = map(seen_name, itertools.count())
@@ -76,7 +76,7 @@ class _Namestore:
         await self._names.close()
 
 
-# -- calls ------------------------------------------------------------------------------------------
+# -- calls -----------------------------------------------------------------------------------------
 
 
 def _round_trip_ms(one: str, other: str) -> float:
@@ -189,7 +189,7 @@ async def _feed_delays(client: Client, writer: Client, calls: int) -> list[float
     return [max(0.0, arrived[name] - at) * 1000 for name, at in answered.items()]
 
 
-# -- faults, clients and snapshots ------------------------------------------------------------------
+# -- faults, clients and snapshots -----------------------------------------------------------------
 
 
 async def only_a_follower(cluster: LocalCluster, regions: Regions) -> str:
@@ -255,7 +255,7 @@ def snapshot(cluster: LocalCluster, regions: Regions, round_trip_s: float) -> st
     cluster.kill(behind)
     with cluster.connect(leader, timeout=60) as names:
         # Random payloads do not compress. Many small entries make the leader drop the large ones.
-        while cluster.statuses()[leader].name_count < 1000 * _SNAPSHOT_BATCHES:
+        while cluster.statuses()[leader].name_count < _SNAPSHOT_NAMES:
             batch = itertools.islice(_names, 5000)
             names.register_many([NewName(name, payload=os.urandom(1000)) for name in batch])
         for name in itertools.islice(_names, 100):
@@ -280,7 +280,7 @@ def snapshot(cluster: LocalCluster, regions: Regions, round_trip_s: float) -> st
     return f"{size / 1e6 / (grown_at - began):.1f} MB/s ({size / 1e6:.0f} MB)"
 
 
-# -- the run ----------------------------------------------------------------------------------------
+# -- the run ---------------------------------------------------------------------------------------
 
 
 @contextmanager
@@ -335,8 +335,8 @@ def measure(path: Path, parts: Sequence[str], calls: int, with_etcd: bool) -> No
             _row(f"{_CLIENTS} clients of three equal nodes read at", asyncio.run(spread(cluster)))
     if "snapshot" in parts:
         short_log = {"raft": {"snapshot_entries": 20}}
-        with _cluster(path / "snapshot", is_local=True, settings=short_log) as (cluster, regions):
-            for ms in (220, 320):
+        for ms in (220, 320):
+            with _cluster(path / str(ms), is_local=True, settings=short_log) as (cluster, regions):
                 rate = snapshot(cluster, regions, ms / 1000)
                 _row(f"a snapshot at 100 Mbit/s (12.5 MB/s), round trip {ms} ms", rate)
 

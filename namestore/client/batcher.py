@@ -1,8 +1,8 @@
 """Sends concurrent calls to an endpoint in batches, over one `Session` stream.
 
-A single call is sent at once. While batches are in progress, new calls wait for the next batch, so
-batches grow with the load. Writes, linearizable reads and stale reads have separate queues, because
-stale reads may be answered even without a majority.
+A single call is sent at once. While batches are in progress, new calls wait briefly for the next
+batch, so batches grow with the load. Writes, linearizable reads and stale reads have separate
+queues, because stale reads may be answered even without a majority.
 
 Invariant: every call ends exactly once: with its answer, at its deadline, or with the stream. If it
 was not sent, the failure says so (`Silence.UNSENT`).
@@ -49,6 +49,9 @@ _HALF_CALLS_MIN = 128
 # A batch costs as much as many calls. A batch that is much smaller than those in progress therefore
 # waits for more calls.
 _UNDER_WAY_PER_CALL_MAX = 4
+# On a long link, the limits above would make calls wait for a part of the round trip. So if all
+# calls would fit into one batch, they wait at most this long after the last one.
+_OVERLAP_SECONDS = 0.01
 _WAITING_CALLS_MAX = 100_000
 # Searching for expired calls takes time for each call in progress. The next search waits this long
 # for each of them, so that searches take a small share of the time.
@@ -109,13 +112,15 @@ class _Queue:
         waiting: The calls that were not sent yet.
         batches: The number of batches in progress.
         owed: The number of unanswered calls in them.
+        sent_at: When the last batch was sent.
     """
 
-    __slots__ = ("batches", "owed", "waiting")
+    __slots__ = ("batches", "owed", "sent_at", "waiting")
 
     def __init__(self) -> None:
         self.waiting: deque[_Entry] = deque()
         self.batches = self.owed = 0
+        self.sent_at = -inf
 
     @property
     def may_send(self) -> bool:
@@ -185,7 +190,7 @@ class Batcher:
         )
         self._sent: dict[int, _Entry] = {}
         self._number = 0
-        self._flushes = False
+        self._flushes = self._flushes_later = False
         # One timer for all calls, because most are answered long before their deadline.
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
@@ -298,6 +303,22 @@ class Batcher:
         for queue in self._queues:
             while queue.may_send:
                 self._send(queue)
+            if queue.waiting and len(queue.waiting) + queue.owed <= _BATCH_CALLS_MAX:
+                self._overlap(queue)
+
+    def _overlap(self, queue: _Queue) -> None:
+        """Sends the waiting calls once the last batch is old enough."""
+        due_at = queue.sent_at + _OVERLAP_SECONDS
+        # Event loops can run a timer up to a millisecond early.
+        while queue.waiting and self._loop.time() >= due_at - 0.001:
+            self._send(queue)
+        if queue.waiting and not self._flushes_later:
+            self._flushes_later = True
+            self._loop.call_at(due_at, self._flush_late, context=Context())
+
+    def _flush_late(self) -> None:
+        self._flushes_later = False
+        self._flush_soon()
 
     def _send(self, queue: _Queue) -> None:
         """Sends one batch."""
@@ -338,7 +359,7 @@ class Batcher:
         self._sent.update(zip(range(first, self._number + 1), entries, strict=True))
         for entry in entries:
             entry.batch = batch
-        now = self._loop.time()
+        now = counted.sent_at = self._loop.time()
         self._silent_since = min(self._silent_since, now)
         left = max(entry.deadline for entry in entries) - now
         timeout_ms = max(1, int(left * 1000) + 1)  # 0 would mean the server's default

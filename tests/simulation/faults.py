@@ -249,6 +249,18 @@ class Faults:
         for follower in self.world.rng.sample(others, self.world.rng.randrange(1, len(others) + 1)):
             self._stall(follower, leader)
 
+    def stall_leader(self) -> None:
+        """Delays all messages to and from the leader, for just less than it takes to step down.
+
+        It may be replaced meanwhile, and then receives old answers before it learns of that.
+        """
+        leader, seconds = self._leader().node_id, self.world.rng.uniform(1.0, 1.15)
+        self.world.say(f"-- stall {leader} for {seconds:.2f} s")
+        for other in self.ids:
+            if other != leader:
+                self.network.stall(leader, other, seconds)
+                self.network.stall(other, leader, seconds)
+
     def _stall(self, source: str, target: str) -> None:
         seconds = self.world.rng.choice([0.5, 1.5, 3.0, 6.0])
         self.world.say(f"-- stall {source} -> {target} for {seconds} s")

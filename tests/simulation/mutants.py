@@ -826,7 +826,9 @@ FAULTS: dict[str, type[Any]] = {
 # changes the plan of each seed accordingly.
 _READERS = {"scene": "deposed", "homes": 3, "clients": 8, "official": 0.0, "lives.callers": 0}
 _REORDERED = {"size": 3, "wired": False, "links.reorder": True, "every.transfer": 0.3}
-_PAUSED = {"size": 5, "inbox": 1, "links.delay_max": 0.06, "every.pause_leader": 1.5}
+_STALLED = {"size": 3, "inbox": 1, "clients": 48, "pause": 1.5, "every.stall_leader": 1.0}
+_STALLED |= {"links.delay_max": 0.03, "bounds.pending_commands": 20_000, "names": 40}
+_STALLED |= {"lines.request_timeout": 5.0, "every.depose": None, "every.pause_leader": None}
 _STALE = {"scene": "deposed", "clients": 1, "lives.callers": 6, "every.isolate": 1.5}
 _LAGGING = {"every.isolate": None, "every.depose": None, "links.delay_max": 0.1, "pause": 0.005}
 _MONITORED = {
@@ -849,7 +851,7 @@ HUNTED_WITH: dict[str, dict[str, Any]] = {
     "FreshWithoutAnswer": _STALE,
     "IgnoresMinRevision": _STALE | _LAGGING,
     "AnswersFollowerTooEarly": _READERS | _REORDERED | {"links.delay_max": 0.06},
-    "OneRoundConfirmsAll": _READERS | _PAUSED | {"registers": 0.1, "releases": 0.0},
+    "OneRoundConfirmsAll": _READERS | _STALLED | {"registers": 0.02, "releases": 0.0},
     "ReadsTooEarly": _READERS | _REORDERED | {"links.delay_max": 0.06},
     "TwoAreAMajority": _READERS | {"size": 5, "registers": 0.1, "releases": 0.0},
 }

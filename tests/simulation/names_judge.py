@@ -642,7 +642,7 @@ def late_s(plan: Plan) -> float:
         seconds += 2 * links.slow_max
     if links.loss or links.late_chance:
         seconds += links.late_max
-    if kinds & {"stall", "stall_answers", "comeback", "meddle"}:
+    if kinds & {"stall", "stall_answers", "stall_leader", "comeback", "meddle"}:
         seconds += _STALLS_S
     if kinds & {"pause", "pause_leader", "comeback", "meddle"}:
         seconds += _PAUSES_S

@@ -39,7 +39,9 @@ KINDS = (
 CHANGES = ("grow", "shrink", "replace", "move", "meddle", "replicate")
 DAMAGES = ("rot", "rot_arrival", "empty")
 ENDS = ("drain",)
-ALL = (*KINDS, *CHANGES, *DAMAGES, *ENDS)
+# Only for the scenes that name them.
+DIRECTED = ("stall_leader",)
+ALL = (*KINDS, *CHANGES, *DAMAGES, *ENDS, *DIRECTED)
 
 
 @dataclass(frozen=True)
@@ -214,7 +216,7 @@ class Plan:
 
     def unchanging(self) -> Plan:
         """Returns the plan without changes of the members and disks."""
-        every = {k: v for k, v in self.every.items() if k in KINDS + ENDS}
+        every = {k: v for k, v in self.every.items() if k in KINDS + ENDS + DIRECTED}
         return replace(self, every=every, spares=0, monitors=0)
 
     def changed(self, settings: Mapping[str, Any]) -> Plan:

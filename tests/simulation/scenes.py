@@ -169,7 +169,7 @@ def _deposed(plan: Plan, rng: random.Random) -> Plan:
         releases=0.3,
         pause=0.05,
         links=replace(plan.links, loss=rng.choice([0, 0.01]), delay_max=rng.choice([0.002, 0.01])),
-        every=_only(plan, {"depose": 2.5, "pause_leader": 4.0}, rng),
+        every=_only(plan, {"depose": 2.5, "pause_leader": 4.0, "stall_leader": 4.0}, rng),
     )
 
 

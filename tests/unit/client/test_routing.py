@@ -129,6 +129,19 @@ async def test_stale_reads_do_not_move_to_a_leader_that_has_fallen_silent(scene:
 
 
 @simulated
+async def test_calls_do_not_wait_for_earlier_ones_on_a_long_link(scene: Scene) -> None:
+    await read_for(scene, 2)
+
+    async def register(after: float) -> float:
+        await asyncio.sleep(after)
+        began = scene.passed
+        await scene.names.register("user:a")
+        return scene.passed - began
+
+    assert max(await asyncio.gather(*(register(n / 300) for n in range(100)))) < 0.235
+
+
+@simulated
 async def test_scores_show_each_term(scene: Scene) -> None:
     scene.nodes["b:1"].reachable = False
     status = scene.nodes["c:1"].status
