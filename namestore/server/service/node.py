@@ -351,7 +351,7 @@ class Node:
         self._report.processor.sample()
         serving = not self.is_draining and status.serving
         warnings = *self._certificate_warnings(), *self.disk.warnings, *self.backup_status.warnings
-        delayed = delay_warnings(self._node_id, self.reads.barriers.delay_s)
+        delayed = delay_warnings(status, self.reads.barriers.delay_s)
         return serving, (*self._report.warnings(status), *delayed, *warnings)
 
     async def run_background(self) -> None:

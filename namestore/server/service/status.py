@@ -233,14 +233,15 @@ def closed_text(closure: Restored) -> str:
     )
 
 
-def delay_warnings(node_id: str, delay_s: float) -> list[str]:
+def delay_warnings(status: EngineStatus, delay_s: float) -> list[str]:
     """Returns a warning if a node's replication delay is too long."""
-    if delay_s <= _REPLICATION_DELAY_S_MAX:
+    # A node without a state has not joined yet, and other warnings say why.
+    if delay_s <= _REPLICATION_DELAY_S_MAX or not status.meta.applied_index:
         return []
     # Without the present value, because the log reports each change of the text.
     warning = (
-        f"the replication delay of {node_id} is above {_REPLICATION_DELAY_S_MAX:g} s, so its stale "
-        "reads and feeds are out of date; check its connections to the other nodes, and its disk"
+        f"the replication delay of {status.node_id} is above {_REPLICATION_DELAY_S_MAX:g} s, so "
+        "its stale reads and feeds are out of date; check its connections and its disk"
     )
     return [warning]
 

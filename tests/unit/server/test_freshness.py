@@ -116,6 +116,7 @@ async def test_the_delay_grows_until_a_barrier_passes(
     node: Node, replica: FakeReplica, clock: Clock
 ) -> None:
     """The node issues barriers without any caller, and warns above 2 s."""
+    await node.register(pb.RegisterRequest(name="user:a"), WAIT)
     issued: list[BarrierDone] = []
     replica.read_barrier = lambda timeout, done: issued.append(done)  # type: ignore[method-assign]
     measuring = asyncio.ensure_future(node.reads.barriers.measure())
