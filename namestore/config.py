@@ -98,7 +98,10 @@ class TlsConfig:
 
 # The first part of a right; `*` allows everything. A prefix limits a right to names that begin with
 # it, as in "register:user:".
-VERBS = ("check", "read", "register", "change", "claim", "list", "watch", "policy", "operate", "*")
+VERBS = (
+    *("check", "read", "register", "change", "claim", "list", "watch"),
+    *("policy", "override", "erase", "operate", "*"),
+)
 # The name of callers without credentials.
 ANONYMOUS = "anonymous"
 # What the claims of a token can grant by default: calls about names, but no administration.

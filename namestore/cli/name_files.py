@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
-from namestore.cli.options import DamagedFile, Session, command, owner_option
+from namestore.cli.options import DamagedFile, Session, command, override_option, owner_option
 from namestore.cli.output import (
     BAD_USAGE,
     DONE,
@@ -344,6 +344,7 @@ _COUNTED: Final = ("granted", "already_yours", "taken", "refused", "invalid")
     "--prefix", default="", metavar="TEXT", help="Put TEXT in front of every name, such as user:"
 )
 @click.option("--dry-run", is_flag=True, help="Show the results, and register nothing.")
+@override_option
 @format_option
 @name_column_option
 @owner_column_option
@@ -353,6 +354,7 @@ def import_command(
     file: BinaryIO,
     prefix: str,
     dry_run: bool,
+    override: bool,
     file_format: str | None,
     name_column: str | None,
     owner_column: str | None,
@@ -363,6 +365,8 @@ def import_command(
     input. Names that are invalid or taken are reported and do not stop the others. It is safe to
     run the same import again.
     """
+    if dry_run and override:
+        raise click.UsageError("--dry-run shows what --override would pass; give only one of them.")
     with seekable(file) as stream:
         layout = understand(stream, file_format, name_column, owner_column)
         layout.require_owners(session.owner)
@@ -371,7 +375,7 @@ def import_command(
         def rows() -> Iterator[Row]:
             return (_checked(row, prefix) for row in read_rows(stream, layout))
 
-        importing = _Import(session, dry_run=dry_run)
+        importing = _Import(session, dry_run=dry_run, override=override)
         lines = importing.check(rows())
         with session.store(timeout=_BATCH_SECONDS) as store:
             importing.send(store, (row for row in rows() if not row.problem), lines)
@@ -398,9 +402,10 @@ def _checked(row: Row, prefix: str) -> Row:
 class _Import:
     """The import of one file, and its results so far."""
 
-    def __init__(self, session: Session, *, dry_run: bool) -> None:
+    def __init__(self, session: Session, *, dry_run: bool, override: bool) -> None:
         self._session = session
         self._dry_run = dry_run
+        self._override = override
         # In a dry run: the records that earlier lines would have got, by canonical name.
         self._would_hold: dict[str, NameRecord] = {}
         self._owner = session.owner or ""
@@ -442,7 +447,9 @@ class _Import:
                 if self._dry_run:
                     results = list(self._predict(store, batch))
                 else:
-                    results = store.register_many(batch, self._owner, repair=True)
+                    results = store.register_many(
+                        batch, self._owner, override=self._override, repair=True
+                    )
                 for row, result in zip(batch, results, strict=True):
                     self._decided(row, result)
                 decided = batch[-1].line

@@ -1,11 +1,12 @@
-"""The commands for names: register, look up, change, release, list and watch."""
+"""The commands for names: register, look up, change, release, list, erase and watch."""
 
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Sequence
 from itertools import islice
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -16,6 +17,7 @@ from namestore.cli.options import (
     fence_option,
     limit_option,
     limited,
+    override_option,
     owner_option,
     request_id_option,
 )
@@ -45,8 +47,11 @@ from namestore.client.values import (
     RegisterResult,
 )
 from namestore.core.names import normalized_name
-from namestore.errors import InvalidRequest, NamestoreError, NameTaken, Refused
+from namestore.errors import InvalidRequest, NamestoreError, NameTaken, PermissionDenied, Refused
 from namestore.terminal import tell
+
+if TYPE_CHECKING:
+    from namestore import NameStore
 
 # Collects the commands of this module. The help of the program lists them in this order.
 group = click.Group()
@@ -68,6 +73,14 @@ _FRESHNESS_OPTIONS = (
         help="Like --stale, but at least as new as this revision.",
     ),
 )
+_skip_hold_back_option = click.option(
+    "--skip-hold-back",
+    is_flag=True,
+    help="Make an exception: any owner can register the freed name at once.",
+)
+# How many of an owner's names `erase` shows before it asks.
+_SHOWN_BEFORE_ERASING = 20
+_ERASE_SECONDS = 600.0
 
 
 def _freshness_options(function: Callable[..., int]) -> Callable[..., int]:
@@ -123,6 +136,7 @@ def _each_name(session: Session, names: Sequence[str], act: Callable[[str], int]
     "namespace's policy. The confirm command makes it permanent.  [default: permanent]",
 )
 @click.option("--first", is_flag=True, help="Register only the first NAME that can be granted.")
+@override_option
 @request_id_option
 @owner_option
 def register_command(
@@ -131,12 +145,15 @@ def register_command(
     payload: str,
     ttl: float | None,
     first: bool,
+    override: bool,
     request_id: bytes | None,
 ) -> int:
     """Register each NAME, such as user:alice, if it is free.
 
     Without --first, each name is registered independently, and the exit code is the highest one.
     """
+    if first and override:
+        raise click.UsageError("--first and --override cannot be used together.")
     if first:
         with session.store() as store:
             result = store.register_first(
@@ -152,6 +169,7 @@ def register_command(
             session.owner or "",
             os.fsencode(payload),
             ttl=ttl,
+            override=override,
             request_id=request_id,
         )
         return _registered(session, result)
@@ -337,6 +355,8 @@ def _changed(session: Session, word: str, record: NameRecord) -> int:
 @command("rename", group=group)
 @click.argument("from_name", metavar="FROM")
 @click.argument("to_name", metavar="TO")
+@override_option
+@_skip_hold_back_option
 @request_id_option
 @fence_option
 @owner_option
@@ -344,6 +364,8 @@ def rename_command(
     session: Session,
     from_name: str,
     to_name: str,
+    override: bool,
+    skip_hold_back: bool,
     request_id: bytes | None,
     create_revision: int,
 ) -> int:
@@ -356,6 +378,8 @@ def rename_command(
             from_name,
             to_name,
             session.owner or "",
+            override=override,
+            skip_hold_back=skip_hold_back,
             create_revision=create_revision,
             request_id=request_id,
         )
@@ -366,11 +390,16 @@ def rename_command(
 
 @command("release", group=group)
 @click.argument("name")
+@_skip_hold_back_option
 @request_id_option
 @fence_option
 @owner_option
 def release_command(
-    session: Session, name: str, request_id: bytes | None, create_revision: int
+    session: Session,
+    name: str,
+    skip_hold_back: bool,
+    request_id: bytes | None,
+    create_revision: int,
 ) -> int:
     """Release NAME, so that others can register it.
 
@@ -381,12 +410,57 @@ def release_command(
         revision = store.release(
             name,
             session.owner or "",
+            skip_hold_back=skip_hold_back,
             create_revision=create_revision,
             request_id=request_id,
         )
     value = {"name": canonical, "released": True, "revision": revision}
     session.result(f"released  {shown(canonical)}", value)
     return DONE
+
+
+@command("erase", group=group)
+@click.option("--namespace", default="", help="Erase only in this namespace.  [default: in all]")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@request_id_option
+@owner_option
+def erase_command(session: Session, namespace: str, yes: bool, request_id: bytes | None) -> int:
+    """Release all names of --owner, and remove its data from the history.
+
+    This cannot be undone. Hold-backs, logs and backups can keep names for some time. If the command
+    is interrupted, run it again. The exit code is 1 if you decline.
+    """
+    owner = session.owner
+    if not owner:
+        raise click.UsageError("give the owner to erase with --owner.")
+    if not yes and not sys.stdin.isatty():
+        raise click.UsageError("there is no terminal to confirm this; to confirm, add --yes.")
+    with session.store() as store:
+        if not yes and not _confirm_erasure(store, owner, namespace):
+            tell("nothing was erased")
+            return REFUSED
+        released = store.erase(
+            owner,
+            namespace=namespace,
+            request_id=request_id,
+            timeout=session.timeout or _ERASE_SECONDS,
+        )
+    value = {"erased": True, "namespace": namespace or None, "released": released}
+    session.result(f"erased  names released: {released:,}", value)
+    return DONE
+
+
+def _confirm_erasure(store: NameStore, owner: str, namespace: str) -> bool:
+    """Shows the owner's first names, and asks whether to erase it."""
+    try:
+        owned = store.list(namespace and f"{namespace}:", owner=owner)
+        records = list(islice(owned, _SHOWN_BEFORE_ERASING + 1))
+        lines = [record_line(record) for record in records[:_SHOWN_BEFORE_ERASING]]
+        lines += ["and more"] * (len(records) > _SHOWN_BEFORE_ERASING)
+        tell("\n".join(lines) or "this owner holds no names, but may have held some")
+    except PermissionDenied:
+        tell("the names of this owner cannot be shown without the right list")
+    return click.confirm(f"Erase {shown(owner)}? This cannot be undone.", err=True)
 
 
 # -- slugs -----------------------------------------------------------------------------------------
@@ -447,13 +521,17 @@ def slug_command(
 @click.argument("prefix", default="")
 @limit_option
 @_freshness_options
+@owner_option
 def list_command(session: Session, prefix: str, limit: int | None, **freshness: Any) -> int:
     """List the names that start with PREFIX.
 
-    PREFIX includes the namespace: user: or user:al. Without it, all names are listed.
+    PREFIX includes the namespace: user: or user:al. Without it, all names are listed. With --owner,
+    only the names of that owner are.
     """
     with session.store() as store:
-        for record in limited(store.list(prefix, **_reading(freshness)), limit):
+        for record in limited(
+            store.list(prefix, owner=session.owner, **_reading(freshness)), limit
+        ):
             session.result(record_line(record), record)
     return DONE
 
@@ -486,13 +564,15 @@ def _holding_line(holding: Holding) -> str:
     line = f"{since}  to {until}  owner={owner}  revision={holding.create_revision}"
     if holding.renamed_from is not None:
         line += f"  renamed from {shown(holding.renamed_from)}"
+    if holding.override:
+        line += "  override"
     if holding.by != holding.end_caller:
         line += by_text(holding.by)
     if holding.renamed_to is not None:
         line += f"  renamed to {shown(holding.renamed_to)}"
     elif holding.ended_by is not None:
         line += f"  {in_words(holding.ended_by.value)}"
-    return line + by_text(holding.end_caller)
+    return line + "  hold-back skipped" * holding.skipped_hold_back + by_text(holding.end_caller)
 
 
 @command("watch", group=group, reads=True)
@@ -537,12 +617,15 @@ def watch_command(
 
 def _event_line(event: NameEvent) -> str:
     parts = [str(event.revision), time_text(event.time), in_words(event.kind)]
+    caller = "  override" * event.override + by_text(event.by)
     if event.record is None:
-        namespace = shown(event.namespace or "")
-        return "  ".join((*parts, f"namespace {namespace}")) + by_text(event.by)
+        parts.append(f"namespace {shown(event.namespace or '')}")
+        if event.create_revision:
+            parts.append(f"revision={event.create_revision}")
+        return "  ".join(parts) + caller
     parts += [shown(event.record.name), f"owner={shown_owner(event.record.owner)}"]
     if event.other_name is not None:
         parts.append(f"{'from' if event.kind == 'RENAMED' else 'to'} {shown(event.other_name)}")
     if event.record.expire_time is not None and event.kind == "REGISTERED":
         parts.append(f"until {time_text(event.record.expire_time)}")
-    return "  ".join(parts) + by_text(event.by)
+    return "  ".join(parts) + caller

@@ -23,7 +23,7 @@ from namestore.cli.name_files import (
 )
 from namestore.cli.options import Session, command, limit_option, limited, request_id_option
 from namestore.cli.output import DONE, REFUSED, fields_of, shown
-from namestore.client.values import NamespaceState, PolicyConflict, PutResult
+from namestore.client.values import ConflictKind, NamespaceState, PolicyConflict, PutResult
 from namestore.policy import PRESETS, Policy, policy_from, policy_to, read_words
 from namestore.terminal import tell
 
@@ -125,6 +125,11 @@ def policy_command(session: Session) -> int:
     "any]",
 )
 @click.option("--dry-run", is_flag=True, help="Check the existing names, and change nothing.")
+@click.option(
+    "--keep-look-alikes",
+    is_flag=True,
+    help="Make an exception: accept existing names that look alike.",
+)
 @request_id_option
 def set_command(
     session: Session,
@@ -133,6 +138,7 @@ def set_command(
     policy_file: Path | None,
     expected_version: int | None,
     dry_run: bool,
+    keep_look_alikes: bool,
     request_id: bytes | None,
 ) -> int:
     """Replace the policy of NAMESPACE.
@@ -152,6 +158,7 @@ def set_command(
             policy,
             expected_version=expected_version,
             check_only=dry_run,
+            keep_look_alikes=keep_look_alikes,
             request_id=request_id,
             timeout=session.timeout or _SET_SECONDS,
         )
@@ -208,6 +215,8 @@ def _print_put(session: Session, result: PutResult, *, dry_run: bool) -> int:
     if len(result.conflicts) < result.conflict_count:
         left = result.conflict_count - len(result.conflicts)
         tell(f"and {left:,} more; to list them all: namestore-cli namespace check")
+    if any(conflict.kind is ConflictKind.LOOK_ALIKE for conflict in result.conflicts):
+        tell("rename one of each pair of look-alikes, or accept them with --keep-look-alikes")
     return DONE if result.accepted else REFUSED
 
 

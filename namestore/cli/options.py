@@ -231,6 +231,11 @@ request_id_option = click.option(
     help="Text, or hex:DIGITS. Running the command again with the same ID has no further effect.  "
     "[default: random]",
 )
+override_option = click.option(
+    "--override",
+    is_flag=True,
+    help="Make an exception: pass reserved words, look-alikes, hold-backs and limits.",
+)
 fence_option = click.option(
     "--create-revision",
     type=click.IntRange(min=0),

@@ -102,6 +102,7 @@ from namestore.v1 import registry_pb2 as registry
 
 # Default timeouts of calls that usually take longer than others.
 PUT_NAMESPACE_SECONDS = 60.0
+ERASE_SECONDS = 600.0
 ADD_MEMBER_SECONDS = 600.0
 REMOVE_MEMBER_SECONDS = 60.0
 TRANSFER_LEADERSHIP_SECONDS = 15.0
@@ -193,6 +194,7 @@ class NameStore:
         payload: bytes = b"",
         *,
         ttl: float | timedelta | None = None,
+        override: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> RegisterResult:
@@ -205,8 +207,28 @@ class NameStore:
             PERMANENT if ttl is None else _milliseconds(ttl),
         )
         channel, seconds = self._channel(), self._seconds(timeout)
+        if override:
+            return await self._register_as_exception(request, seconds)
         result: RegisterResult = await channel.call(methods.REGISTER, request, seconds)
         return result
+
+    async def _register_as_exception(self, wanted: Register, seconds: float) -> RegisterResult:
+        """Sends a batch of one name, because the columns of a session have no `override`."""
+        request = registry.RegisterManyRequest()
+        one = request.requests.add(
+            name=wanted.name,
+            owner=wanted.owner,
+            payload=wanted.payload,
+            request_id=wanted.request_id,
+            override=True,
+        )
+        if wanted.ttl_ms != PERMANENT:
+            one.ttl.FromMilliseconds(wanted.ttl_ms)
+        try:
+            return _batch_results(request, await self._call(request, seconds))[0]
+        except OutcomeUnknown as error:
+            error.metadata |= {"name": wanted.name, "request_id": wanted.request_id.hex()}
+            raise
 
     async def register_many(
         self,
@@ -216,6 +238,7 @@ class NameStore:
         *,
         ttl: float | timedelta | None = None,
         all_or_nothing: bool = False,
+        override: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
@@ -240,6 +263,9 @@ class NameStore:
         results: list[RegisterResult] = []
         for request in requests:
             request.repair = bool(repair)
+            if override:
+                for each in request.requests or (request,):
+                    each.override = True
             if all_or_nothing:
                 request.mode = registry.RegisterManyRequest.ALL_OR_NOTHING
             left = max(deadline - channel.loop.time(), 0.001)
@@ -464,6 +490,7 @@ class NameStore:
         owner: str = "",
         *,
         create_revision: int = 0,
+        skip_hold_back: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
@@ -475,6 +502,7 @@ class NameStore:
             request_id=_checked_request_id(request_id),
             create_revision=_checked_revision(create_revision),
             repair=bool(repair),
+            skip_hold_back=bool(skip_hold_back),
         )
         response = await self._call(request, self._seconds(timeout))
         return int(response.revision)
@@ -532,6 +560,8 @@ class NameStore:
         owner: str = "",
         *,
         create_revision: int = 0,
+        override: bool = False,
+        skip_hold_back: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> RegisterResult:
@@ -543,6 +573,8 @@ class NameStore:
             owner=_checked_text(owner),
             request_id=identity,
             create_revision=_checked_revision(create_revision),
+            override=bool(override),
+            skip_hold_back=bool(skip_hold_back),
         )
         response = await self._call(request, self._seconds(timeout))
         return rename_result_from(to_name, response, identity)
@@ -577,6 +609,23 @@ class NameStore:
         request = registry.HistoryRequest(name=_checked_name(name), **freshness)
         response = await self._call(request, self._seconds(timeout))
         return history_from(response)
+
+    async def erase(
+        self,
+        owner: str,
+        *,
+        namespace: str = "",
+        request_id: bytes | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Erases an owner; see `namestore.NameStore.erase`."""
+        request = registry.EraseRequest(
+            owner=_checked_text(owner),
+            namespace=_checked_text(namespace, "namespace"),
+            request_id=_checked_request_id(request_id),
+        )
+        response = await self._call(request, self._seconds(timeout, ERASE_SECONDS))
+        return int(response.released)
 
     # -- claims -------------------------------------------------------------------------------
 
@@ -641,6 +690,7 @@ class NameStore:
         self,
         prefix: str = "",
         *,
+        owner: str | None = None,
         stale: bool = False,
         max_staleness: float | None = None,
         min_revision: int | None = None,
@@ -649,10 +699,12 @@ class NameStore:
         """Iterates the records whose names start with `prefix`; see `namestore.NameStore.list`."""
         prefix, seconds = _checked_text(prefix, "prefix"), self._seconds(timeout)
         freshness = _freshness(stale, max_staleness, min_revision)
+        owner = None if owner is None else _checked_text(owner)
 
         async def read(token: str) -> tuple[list[NameRecord], str]:
             request = registry.ListRequest(
                 prefix=prefix,
+                owner=owner,
                 page_size=PAGE_SIZE_MAX,
                 page_token=token,
                 **freshness,
@@ -690,6 +742,7 @@ class NameStore:
         *,
         expected_version: int = 0,
         check_only: bool = False,
+        keep_look_alikes: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> PutResult:
@@ -706,6 +759,7 @@ class NameStore:
             request_id=identity,
             expected_version=_checked_revision(expected_version, "expected_version"),
             check_only=bool(check_only),
+            keep_look_alikes=bool(keep_look_alikes),
         )
         seconds = self._seconds(timeout, PUT_NAMESPACE_SECONDS)
         response = await self._call(request, seconds)

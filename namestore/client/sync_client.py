@@ -56,6 +56,8 @@ class NameStore:
     - `request_id`: The id of an earlier call whose outcome is unknown. None: a new request.
     - `repair`: Apply the write even while the cluster is closed; see `open_cluster`. Ignored if the
       caller lacks the right `operate`. Applications must not set it.
+    - `override`, `skip_hold_back`, `keep_look_alikes`: Exceptions from a policy, for staff. They
+      need the right `override`, and the history records them.
 
     Args:
         endpoints: "host:port,host:port", or a sequence of host:port. Any nodes of one cluster.
@@ -114,6 +116,7 @@ class NameStore:
         payload: bytes = b"",
         *,
         ttl: float | timedelta | None = None,
+        override: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> RegisterResult:
@@ -125,6 +128,8 @@ class NameStore:
             payload: Data to store with the name, at most 1 KiB.
             ttl: Reserve the name for this time, in seconds; it is free again afterwards, unless you
                 call `confirm`. None: permanent. 0: the time in the namespace's policy.
+            override: Pass reserved words, look-alikes, hold-backs and limits. A name that is held
+                or invalid is still refused.
             request_id: See the class.
             timeout: See the class.
 
@@ -136,6 +141,7 @@ class NameStore:
             owner,
             payload,
             ttl=ttl,
+            override=override,
             request_id=request_id,
             timeout=timeout,
         )
@@ -148,6 +154,7 @@ class NameStore:
         *,
         ttl: float | timedelta | None = None,
         all_or_nothing: bool = False,
+        override: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
@@ -164,6 +171,7 @@ class NameStore:
             payload: See `register`.
             ttl: See `register`.
             all_or_nothing: Register all names or none; at most 1000.
+            override: See `register`. With `all_or_nothing`, the names must not look alike.
             repair: See the class.
             request_id: See the class.
             timeout: See the class.
@@ -177,6 +185,7 @@ class NameStore:
             payload,
             ttl=ttl,
             all_or_nothing=all_or_nothing,
+            override=override,
             repair=repair,
             request_id=request_id,
             timeout=timeout,
@@ -457,13 +466,15 @@ class NameStore:
         owner: str = "",
         *,
         create_revision: int = 0,
+        skip_hold_back: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> int:
         """Releases a name, so that others can register it. Returns the revision of the change.
 
-        With `create_revision`, it fails if the name was registered again after that revision.
+        With `create_revision`, it fails if the name was registered again after that revision. With
+        `skip_hold_back`, any owner can register it at once.
 
         Raises:
             NameNotFound, NotOwner, StaleFence: The name was not released.
@@ -475,6 +486,7 @@ class NameStore:
             name,
             owner,
             create_revision=create_revision,
+            skip_hold_back=skip_hold_back,
             repair=repair,
             request_id=request_id,
             timeout=timeout,
@@ -551,12 +563,16 @@ class NameStore:
         owner: str = "",
         *,
         create_revision: int = 0,
+        override: bool = False,
+        skip_hold_back: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> RegisterResult:
         """Renames a name in one step. The result is falsy if `to_name` is refused.
 
         With `create_revision`, it fails if `from_name` was registered again after that revision.
+        `override` applies to `to_name`, as in `register`. With `skip_hold_back`, `from_name` is
+        neither held back nor redirected.
 
         Raises:
             NameNotFound, NotOwner, StaleFence: This owner does not hold `from_name`.
@@ -569,6 +585,8 @@ class NameStore:
             to_name,
             owner,
             create_revision=create_revision,
+            override=override,
+            skip_hold_back=skip_hold_back,
             request_id=request_id,
             timeout=timeout,
         )
@@ -637,6 +655,38 @@ class NameStore:
             max_staleness=max_staleness,
             min_revision=min_revision,
             timeout=timeout,
+        )
+
+    def erase(
+        self,
+        owner: str,
+        *,
+        namespace: str = "",
+        request_id: bytes | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Releases an owner's names, and removes its data from history, feeds and answers.
+
+        This cannot be undone. It needs the right `erase`. docs/guides/erasing-an-account.md says
+        what remains.
+
+        Args:
+            owner: Not empty.
+            namespace: Erase only in this namespace, given without a colon. Empty: in all.
+            request_id: See the class.
+            timeout: Seconds; default 600, because the node reads the whole history.
+
+        Returns:
+            The number of names that were released, without those of earlier attempts.
+
+        Raises:
+            ChangeUnderWay: The owner has a pending name. Repeat the call once it is settled.
+            OutcomeUnknown: A part of the data may be left.
+
+        Retry: safe. With a new `request_id`, it also erases names that the owner has got since.
+        """
+        return _run(
+            self._names.erase, owner, namespace=namespace, request_id=request_id, timeout=timeout
         )
 
     # -- claims -------------------------------------------------------------------------------
@@ -733,6 +783,7 @@ class NameStore:
         self,
         prefix: str = "",
         *,
+        owner: str | None = None,
         stale: bool = False,
         max_staleness: float | None = None,
         min_revision: int | None = None,
@@ -742,11 +793,15 @@ class NameStore:
 
         The client reads them page by page, and `timeout` applies to each page. Names that are
         registered or released meanwhile can be missing; use `export` for all names at one revision.
+
+        With `owner`, it returns only that owner's records. This is fast in namespaces whose policy
+        has `index_owners`, as all presets do. In others, the node reads all names.
         """
 
         async def begin() -> AsyncItems[NameRecord]:
             return self._names.list(
                 prefix,
+                owner=owner,
                 stale=stale,
                 max_staleness=max_staleness,
                 min_revision=min_revision,
@@ -814,6 +869,7 @@ class NameStore:
         *,
         expected_version: int = 0,
         check_only: bool = False,
+        keep_look_alikes: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> PutResult:
@@ -829,6 +885,7 @@ class NameStore:
             policy: Replaces the whole earlier policy.
             expected_version: The `policy_version` that it replaces. 0: there is none yet.
             check_only: Check the existing names, and change nothing.
+            keep_look_alikes: Accept existing names that look alike. New ones are refused.
             request_id: See the class.
             timeout: Seconds for the whole call; default 60.
 
@@ -844,6 +901,7 @@ class NameStore:
             policy,
             expected_version=expected_version,
             check_only=check_only,
+            keep_look_alikes=keep_look_alikes,
             request_id=request_id,
             timeout=timeout,
         )

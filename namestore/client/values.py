@@ -274,15 +274,18 @@ class NameEvent:
 
     Attributes:
         kind: `REGISTERED`, `RELEASED`, `UPDATED`, `CONFIRMED`, `EXPIRED`, `RENAMED`,
-            `RENAMED_AWAY` or `HANDED_OVER`; for policies `POLICY_PENDING`, `POLICY_ACTIVE` or
-            `POLICY_ABANDONED`. `OTHER`: unknown to this version.
+            `RENAMED_AWAY`, `HANDED_OVER` or `ERASED`; for policies `POLICY_PENDING`,
+            `POLICY_ACTIVE` or `POLICY_ABANDONED`. `OTHER`: unknown to this version.
         record: The record after the change or, if the name became free, before it. None: the event
-            is about a policy.
+            is about a policy, or is `ERASED`.
         time: In UTC, by the cluster's clock.
         other_name: RENAMED: the old name. RENAMED_AWAY: the new name.
-        namespace: The namespace of a policy.
+        namespace: The namespace of an event without a record.
         by: The caller that made the change. None: the nodes have no `[callers]`, or no caller made
             the change, as for `EXPIRED`.
+        override: The caller made an exception from the policy.
+        create_revision: `ERASED`: delete all that you keep about the record with this
+            `create_revision`. The event does not contain its name.
     """
 
     revision: int
@@ -292,6 +295,8 @@ class NameEvent:
     other_name: str | None = None
     namespace: str | None = None
     by: str | None = None
+    override: bool = False
+    create_revision: int | None = None
 
 
 class Ending(Enum):
@@ -320,6 +325,8 @@ class Holding:
         renamed_from: The previous name, if `rename` began it.
         renamed_to: The next name, if a rename ended it. Both are None if you may not read that
             name, if the feed no longer has the rename, and before the newest 20 holdings.
+        override: `by` gave the name with `override`.
+        skipped_hold_back: `end_caller` ended it with `skip_hold_back`.
     """
 
     owner: str
@@ -332,6 +339,8 @@ class Holding:
     end_caller: str | None = None
     renamed_from: str | None = None
     renamed_to: str | None = None
+    override: bool = False
+    skipped_hold_back: bool = False
 
 
 @value
@@ -486,6 +495,8 @@ def event_from(message: registry_pb2.Event) -> NameEvent:
         other_name=message.other_name or None,
         namespace=message.namespace or None,
         by=message.by or None,
+        override=message.override,
+        create_revision=message.create_revision or None,
     )
 
 
@@ -508,6 +519,8 @@ def _holding(message: registry_pb2.HistoryResponse.Holding) -> Holding:
         end_caller=message.end_caller or None,
         renamed_from=message.renamed_from or None,
         renamed_to=message.renamed_to or None,
+        override=message.override,
+        skipped_hold_back=message.skipped_hold_back,
     )
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import compress, count, cycle, pairwise, repeat, starmap
 from typing import Any
 
@@ -145,9 +145,10 @@ class Batch:
             "create_time_ms": repeat(txn.time_ms),
             "keys": self._own_keys[run.start : run.stop],
         }
-        counted = {each for each, space in spaces.items() if space.versions and space.limits_owners}
-        if counted:
-            fields["counts_for_owner"] = [namespace_of(name) in counted for name in command.names]
+        if counted := {each for each, space in spaces.items() if space.limits_owners}:
+            fields["counts_for_owner"] = _are_in(command.names, counted, spaces)
+        if indexed := {each for each, space in spaces.items() if space.indexes_owners}:
+            fields["indexed_by_owner"] = _are_in(command.names, indexed, spaces)
         if command.ttls_ms:
             many = list(rows(command))
             fields["expire_time_ms"] = fields["granted_until_ms"] = [
@@ -162,3 +163,10 @@ class Batch:
         start, stop = bisect_left(places, run.start), bisect_left(places, run.stop)
         holders = [names[place].encode() for place in places[start:stop]]
         self._txn.put_many(self._index[start:stop], holders)
+
+
+def _are_in(names: Sequence[str], some: set[str], every: Collection[str]) -> Iterable[bool]:
+    """Whether each name is in `some` of the namespaces. `every` has those of all names."""
+    if len(some) == len(every):
+        return repeat(True)
+    return [namespace_of(name) in some for name in names]

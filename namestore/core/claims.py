@@ -16,6 +16,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -28,10 +29,9 @@ from namestore.core.lifecycle import (
     holder,
     index,
     is_full,
-    names_with,
     owner_limit_reached,
 )
-from namestore.core.register import exclusion, held_back, is_checked, keys_of, look_alike
+from namestore.core.register import held_back, is_checked, keys_of, look_alike
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     Decision,
@@ -117,18 +117,8 @@ def _conflict(
 def _look_alike(
     txn: Transaction, command: Claim, name: str, own_keys: Sequence[UniqueKey], leaving: str
 ) -> Outcome | None:
-    """Like `look_alike`, which stops at `leaving` or at a hold-back of this owner.
-
-    While claims rename names to their look-alikes, further names with the key can be held.
-    """
-    if found := look_alike(txn, name, command.owner, own_keys, leaving=leaving):
-        return found
-    for key in own_keys:
-        for other in names_with(txn, keys.namespace_of(name), key):
-            record = None if other in (name, leaving) else holder(txn, other)
-            if record is not None and not _is_vacated(txn, record, command):
-                return Outcome(exclusion(name, other), txn.revision, record)
-    return None
+    is_vacated = partial(_is_vacated, txn, command=command)
+    return look_alike(txn, name, command.owner, own_keys, leaving=leaving, is_vacated=is_vacated)
 
 
 def _is_vacated(txn: Transaction, record: Record, command: Claim) -> bool:
@@ -195,6 +185,7 @@ def _begin_pending(txn: Transaction, name: str, mark: Mark, old: Record | None) 
         counts_for_owner=space.limits_owners and old is None,
         database=mark.database,
         pending=True,
+        indexed_by_owner=space.indexes_owners,
     )
     return begin(txn, record, EventKind.REGISTERED)
 
@@ -203,7 +194,12 @@ def _taken_by(txn: Transaction, record: Record, mark: Mark) -> Record:
     """The record of a held name after a row has taken it."""
     if mark.owner != record.owner:
         record = replace(
-            record, owner=mark.owner, owner_time_ms=txn.time_ms, payload=b"", by=mark.by
+            record,
+            owner=mark.owner,
+            owner_time_ms=txn.time_ms,
+            payload=b"",
+            by=mark.by,
+            override=False,
         )
     return replace(record, written=mark.written, database=mark.database)
 
@@ -303,7 +299,7 @@ def _restore_redirect(txn: Transaction, name: str, left: HeldBack | None) -> Non
     """Restores the redirect that a name had before a claim that rolled back."""
     if left is not None and left.redirect:
         restored = replace(
-            txn.held_back(name) or HeldBack("", 0, 0),
+            txn.held_back(name) or HeldBack(left.owner, 0, 0),
             create_revision=left.create_revision,
             redirect=left.redirect,
             redirect_revision=left.redirect_revision,

@@ -95,6 +95,7 @@ class Wanted(Part, frozen=True):
             means the policy's default, `PERMANENT` never.
         judgements: One for each policy of the namespace.
         by: The caller that sent the request; empty if unknown.
+        override: Whether reserved words, look-alikes, hold-backs and limits do not apply.
     """
 
     name: str
@@ -105,6 +106,7 @@ class Wanted(Part, frozen=True):
     ttl_ms: int = PERMANENT
     judgements: tuple[Judgement, ...] = ()
     by: str = ""
+    override: bool = False
 
     @property
     def display_name(self) -> str:
@@ -140,6 +142,7 @@ class Register(Command, frozen=True, tag=1):
     ttls_ms: tuple[TtlMs, ...] = ()
     judgements: tuple[Judgements, ...] = ()
     by: tuple[str, ...] = ()
+    overrides: tuple[bool, ...] = ()
 
     def __post_init__(self) -> None:
         """Raises `ValueError` if the columns do not fit together."""
@@ -224,7 +227,9 @@ class Change(Command, frozen=True):
 
 
 class Release(Change, frozen=True, tag=2):
-    """Releases a name."""
+    """Releases a name. With `skip_hold_back`, it is free for all owners at once."""
+
+    skip_hold_back: bool = False
 
 
 class Confirm(Change, frozen=True, tag=3):
@@ -245,11 +250,15 @@ class Rename(Change, frozen=True, tag=5, kw_only=True):
         to_name: The new canonical name.
         to_written: The new name as the caller wrote it; empty if that equals `to_name`.
         judgements: The judgements of the new name, as in `Wanted`.
+        override: For the new name, as in `Wanted`.
+        skip_hold_back: Whether the old name is left without hold-back and redirect.
     """
 
     to_name: Name
     to_written: str = ""
     judgements: Judgements = ()
+    override: bool = False
+    skip_hold_back: bool = False
 
 
 # -- claims -------------------------------------------------------------------------------------
@@ -333,6 +342,31 @@ class Settle(Command, frozen=True, tag=21):
     by: str = ""
 
 
+# -- erasing an owner ---------------------------------------------------------------------------
+
+# A row can be a chunk of 256 events.
+ERASED_ROWS_MAX = 64
+
+
+class Erase(Command, frozen=True, tag=25):
+    """One step of erasing an owner; see `erasure`. It is idempotent.
+
+    Attributes:
+        rows: Keys of the state. Those without data of the owner are skipped. Empty: the erasure is
+            complete, and later steps with its request id have no effect.
+        request_id: The id of the request, the same for all its steps.
+        owner: The owner.
+        namespace: Restricts the erasure to one namespace; empty for all.
+        by: The caller that sent the request; empty if unknown.
+    """
+
+    rows: Annotated[tuple[bytes, ...], Meta(max_length=ERASED_ROWS_MAX)]
+    request_id: RequestId
+    owner: Annotated[str, Meta(min_length=1)]
+    namespace: str = ""
+    by: str = ""
+
+
 # -- policies and background work ---------------------------------------------------------------
 
 
@@ -375,6 +409,7 @@ class PutNamespace(Command, frozen=True, tag=8):
         expected_version: The version of the active policy, which this one replaces; 0 if there is
             none.
         by: The caller that sent the request; empty if unknown.
+        keep_look_alikes: Whether existing names may look alike.
     """
 
     request_id: RequestId
@@ -382,6 +417,7 @@ class PutNamespace(Command, frozen=True, tag=8):
     policy: Annotated[bytes, Meta(min_length=1)]
     expected_version: RevisionOrNone
     by: str = ""
+    keep_look_alikes: bool = False
 
 
 class AbandonPolicy(Command, frozen=True, tag=9):
@@ -451,6 +487,7 @@ _decode: Any = Decoder(
     | Rename
     | Claim
     | Settle
+    | Erase
     | Expire
     | IndexNames
     | PutNamespace

@@ -30,6 +30,7 @@ from namestore.core.commands import (
     Change,
     Claim,
     Command,
+    Erase,
     PutNamespace,
     Register,
     Rename,
@@ -51,7 +52,8 @@ class Remembered(Value, frozen=True):
     """An entry of the outcome table.
 
     Attributes:
-        asked: The fingerprint of the request.
+        asked: The fingerprint of the request; empty if its owner was erased, so that no repeated
+            request matches it.
         outcome: The answer. If it is GRANTED, the record is the holding's last one; see
             `_first_answer`.
     """
@@ -75,7 +77,7 @@ def id_of(command: Command) -> ScopedId:
     name = ""
     if isinstance(command, Change):
         name = command.to_name if isinstance(command, Rename) else command.name
-    elif isinstance(command, PutNamespace):
+    elif isinstance(command, PutNamespace | Erase):
         name = command.namespace
     return scoped_id(command.request_id, name)  # type: ignore[attr-defined]
 
@@ -111,6 +113,8 @@ def asked_by_command(command: Command) -> bytes:
         )
     elif isinstance(command, PutNamespace):
         command = replace(command, by="")
+    elif isinstance(command, Erase):
+        command = replace(command, rows=(), by="")
     return _fingerprint(command)
 
 

@@ -93,6 +93,8 @@ KINDS = {
     keys.CLAIM_TIME_PREFIX: Kind("the index of claims", decode_open_claim, _entry),
     keys.PENDING_PREFIX: Kind("the marks of pending names", decode_pending, _marks),
     keys.OWNER_COUNT_PREFIX: Kind("the counts of names per owner", keys.read_number, _count),
+    keys.OWNER_PREFIX: Kind("the index of owners", bytes.decode, _entry),
+    keys.OWNER_HELD_BACK_PREFIX: Kind("the lists of hold-backs per owner", bytes.decode, _names),
     keys.NAME_COUNT_PREFIX: Kind("the counts of names per namespace", keys.read_number, _count),
     keys.HOLDING_PREFIX: Kind("the histories", decode_holding, None),
     keys.EVENTS_PREFIX: Kind("the feed of changes", decode_chunk, None),
@@ -164,6 +166,8 @@ def _derived(state: StateReader, meta: StateMeta) -> Iterator[Row]:
         name, left = key[1:].decode(), decode_held_back(value)
         if left.until_ms:
             yield keys.held_back_end_key(left.until_ms, name), b""
+        if left.counts_for_owner:
+            yield keys.owner_held_back_key(keys.namespace_of(name), left.owner), key[1:]
         places = [keys.unique_key(kind, keys.namespace_of(name), text) for kind, text in left.keys]
         for place, names in zip(places, state.get_many(places), strict=True):
             if key[1:] in (names or b"").split(b"\0"):  # a full list forgets held-back names

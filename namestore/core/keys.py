@@ -14,6 +14,8 @@
 | `u` + time (8) + claim id                 | the same; sorts claims by their age                 |
 | `j` + canonical name                      | `Pending`                                           |
 | `w` + (namespace, owner)                  | number of the owner's counted names there (8)       |
+| `a` + (owner) + canonical name            | empty; the index of owners                          |
+| `g` + (namespace, owner)                  | the owner's held-back names there, separated by NUL |
 | `s` + namespace                           | number of names held there (8)                      |
 | `p` + namespace                           | `NamespaceState`                                    |
 | `e` + revision of the first event (8)     | `EventChunk`                                        |
@@ -31,7 +33,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NewType, Protocol
 
 from namestore.core.policy import KeyKind
-from namestore.core.values import encode
+from namestore.core.values import Record, encode
 
 META_KEY = b"m"
 RESTORE_KEY = b"r"
@@ -46,6 +48,8 @@ CLAIM_PREFIX = b"q"
 CLAIM_TIME_PREFIX = b"u"
 PENDING_PREFIX = b"j"
 OWNER_COUNT_PREFIX = b"w"
+OWNER_PREFIX = b"a"
+OWNER_HELD_BACK_PREFIX = b"g"
 NAME_COUNT_PREFIX = b"s"
 NAMESPACE_PREFIX = b"p"
 EVENTS_PREFIX = b"e"
@@ -176,6 +180,25 @@ def pending_key(name: str) -> bytes:
 def owner_count_key(namespace: str, owner: str) -> bytes:
     """The key of the number of an owner's names in a namespace."""
     return OWNER_COUNT_PREFIX + encode((namespace, owner))
+
+
+def owner_key(owner: str, name: str) -> bytes:
+    """The key that sorts a name by its owner."""
+    return OWNER_PREFIX + encode(owner) + name.encode()
+
+
+def owner_keys(records: Iterable[Record]) -> list[bytes]:
+    """The `owner_key` of each record that is in the index of owners."""
+    return [
+        OWNER_PREFIX + encode(record.owner) + record.name.encode()
+        for record in records
+        if record.indexed_by_owner
+    ]
+
+
+def owner_held_back_key(namespace: str, owner: str | None) -> bytes:
+    """The key of the list of names that are held back for an owner in a namespace."""
+    return OWNER_HELD_BACK_PREFIX + encode((namespace, owner))
 
 
 def name_count_key(namespace: str) -> bytes:

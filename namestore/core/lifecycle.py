@@ -3,17 +3,18 @@
 Invariants:
 
 - Only the owner changes a holding, and only with a name checked under the active policy.
-- A unique key leads to exactly the names whose record or hold-back has it, newest first. If one of
-  them is held, it is the first. While a claim renames a name to its look-alike, both are held.
+- A unique key leads to the names whose record or hold-back has it, newest first. Several are held
+  only after an exception from the policy, or while a claim renames a name to its look-alike.
 - An owner's count is the number of the owner's records with `counts_for_owner`.
+- An owner's list of held-back names contains exactly the hold-backs with `counts_for_owner`.
+- The index of owners contains exactly the records with `indexed_by_owner`.
 - The expiry index contains exactly the reservations.
 - A name is never both held and held back.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from math import inf
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -21,6 +22,7 @@ from namestore.core import keys
 from namestore.core.commands import PERMANENT, Change, Confirm, Expire, Judgement, Release, Update
 from namestore.core.idempotency import asked_for, remember_holding
 from namestore.core.keys import namespace_of
+from namestore.core.policy import FOREVER_MS
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     ENDS_HOLDING,
@@ -38,7 +40,7 @@ from namestore.core.values import (
 
 # The separator in lists of names; no name contains it.
 _BETWEEN_NAMES = "\0"
-# How many look-alikes of one owner a key remembers. All but one of them are held back.
+# Beyond this many names, a unique key forgets a held-back one for each new one.
 _NAMES_OF_KEY_MAX = 8
 
 
@@ -50,7 +52,7 @@ def release(txn: Transaction, command: Release) -> Outcome:
     record = held(txn, command)
     if isinstance(record, Outcome):
         return record
-    end(txn, record, EventKind.RELEASED, by=command.by)
+    end(txn, record, EventKind.RELEASED, by=command.by, skip_hold_back=command.skip_hold_back)
     return Outcome(Verdict.RELEASED, txn.revision, record)
 
 
@@ -77,7 +79,9 @@ def update(txn: Transaction, command: Update) -> Outcome:
         if owner_limit_reached(txn, old.name, command.new_owner):
             return Outcome(Verdict.OWNER_LIMIT, txn.revision)
         kind = EventKind.HANDED_OVER
-        new = replace(new, owner=command.new_owner, owner_time_ms=txn.time_ms, by=command.by)
+        new = replace(
+            new, owner=command.new_owner, owner_time_ms=txn.time_ms, by=command.by, override=False
+        )
     if new != old:
         new = change(txn, old, new, kind, command.by)
     return Outcome(Verdict.UPDATED, txn.revision, new)
@@ -148,7 +152,9 @@ def expiry_ms(txn: Transaction, space: NamespaceState, ttl_ms: int) -> int:
 def begin(txn: Transaction, record: Record, kind: EventKind, other_name: str = "") -> Record:
     """Stores the record of a newly held name, and returns it. It must have the next revision."""
     if txn.namespace_count:
-        record = replace(record, held_back_until_ms=_drop_held_back(txn, record.name))
+        left = _drop_held_back(txn, record.name)
+        if left is not None and left.until_ms > txn.time_ms:
+            record = replace(record, held_back_until_ms=left.until_ms, held_before_ms=left.held_ms)
         _index_keys(txn, record.name, record.keys)
     enter_indexes(txn, (record,))
     data = encode(record)
@@ -158,7 +164,9 @@ def begin(txn: Transaction, record: Record, kind: EventKind, other_name: str = "
     return record
 
 
-def change(txn: Transaction, old: Record, new: Record, kind: EventKind, by: str) -> Record:
+def change(
+    txn: Transaction, old: Record, new: Record, kind: EventKind, by: str, *, override: bool = False
+) -> Record:
     """Stores new contents of a holding under the same name, and returns the stored record.
 
     Args:
@@ -167,6 +175,7 @@ def change(txn: Transaction, old: Record, new: Record, kind: EventKind, by: str)
         new: The record with its new contents.
         kind: The kind of the change.
         by: The caller that requested the change.
+        override: Whether the caller made an exception from the policy.
     """
     new = replace(new, mod_revision=txn.revision + 1, asked=asked_for(old))
     if new.keys != old.keys or old.pending:  # a pending name may not be the first of its keys
@@ -176,7 +185,7 @@ def change(txn: Transaction, old: Record, new: Record, kind: EventKind, by: str)
     enter_indexes(txn, (new,))
     data = encode(new)
     txn.put(keys.name_key(new.name), data)
-    _keep_holding(txn, old, kind, txn.add_event(kind, data, by=by), by)
+    _keep_holding(txn, old, kind, txn.add_event(kind, data, by=by, override=override), by)
     return new
 
 
@@ -187,6 +196,8 @@ def end(
     to_name: str = "",
     to_revision: int = 0,
     by: str = "",
+    *,
+    skip_hold_back: bool = False,
 ) -> None:
     """Ends a holding, and holds the name back or redirects it if the policy says so.
 
@@ -197,31 +208,58 @@ def end(
         to_name: For a rename, the new name.
         to_revision: For a rename, the `create_revision` of the new holding.
         by: The caller that requested the change; empty if unknown or if the reservation expired.
+        skip_hold_back: Whether to leave neither a hold-back nor a redirect.
     """
     txn.put(keys.name_key(record.name), None)
     txn.count_names(namespace_of(record.name), -1)
     remember_holding(txn, record)
     _leave_indexes(txn, record)
-    _keep_holding(txn, record, kind, txn.add_event(kind, encode(record), to_name, by), by)
-    if txn.namespace_count or record.keys:
+    if kind is EventKind.ERASED:
+        txn.add_erased(record, by)
+    else:
+        revision = txn.add_event(kind, encode(record), to_name, by, override=skip_hold_back)
+        _keep_holding(txn, record, kind, revision, by, skip_hold_back)
+    if skip_hold_back:
+        _unindex_keys(txn, record.name, record.keys)
+    elif txn.namespace_count or record.keys:
         _hold_back(txn, record, to_name, to_revision)
 
 
-def index(txn: Transaction, record: Record, new: tuple[UniqueKey, ...], *, counted: bool) -> Record:
-    """Adds unique keys to a record, and counts it. Returns the stored record. Causes no event."""
+def index(
+    txn: Transaction,
+    record: Record,
+    new: tuple[UniqueKey, ...],
+    *,
+    counted: bool,
+    by_owner: bool = False,
+) -> Record:
+    """Adds unique keys to a record, and returns the stored record. Causes no event.
+
+    With `counted`, the record counts for its owner. With `by_owner`, it enters the index of owners.
+    """
     merged = tuple(sorted({*new, *record.keys}))
-    indexed = replace(record, keys=merged, counts_for_owner=record.counts_for_owner or counted)
+    indexed = replace(
+        record,
+        keys=merged,
+        counts_for_owner=record.counts_for_owner or counted,
+        indexed_by_owner=record.indexed_by_owner or by_owner,
+    )
     if indexed == record:
         return record
     _index_keys(txn, record.name, tuple(key for key in merged if key not in record.keys))
-    if indexed.counts_for_owner and not record.counts_for_owner:
-        _count(txn, indexed, 1)
+    _leave_indexes(txn, record)
+    enter_indexes(txn, (indexed,))
     txn.put(keys.name_key(record.name), encode(indexed))
     return indexed
 
 
 def _keep_holding(
-    txn: Transaction, record: Record, kind: EventKind, revision: int, by: str
+    txn: Transaction,
+    record: Record,
+    kind: EventKind,
+    revision: int,
+    by: str,
+    skipped_hold_back: bool = False,
 ) -> None:
     """Adds the holding to the name's history if this change ends it or its owner's part."""
     if kind in ENDS_HOLDING:
@@ -234,6 +272,8 @@ def _keep_holding(
             kind,
             record.by,
             by,
+            record.override,
+            skipped_hold_back,
         )
         txn.put(keys.holding_key(record.name, revision), encode(past))
 
@@ -242,49 +282,80 @@ def _keep_holding(
 
 
 def _hold_back(txn: Transaction, record: Record, to_name: str, to_revision: int) -> None:
-    policy = txn.namespace_of(record.name).in_force
-    period_ms = 0
+    policy, name = txn.namespace_of(record.name).in_force, record.name
+    held_ms, period_ms = txn.time_ms - record.create_time_ms, 0
     if not (record.expire_time_ms or record.pending):  # only confirmed names are held back
-        period_ms = policy.hold_back.period_ms(txn.time_ms - record.create_time_ms)
+        period_ms = policy.hold_back.period_ms(held_ms)
     if not policy.redirect_after_rename:
         to_name, to_revision = "", 0
-    until_ms = max(txn.time_ms + period_ms, record.held_back_until_ms)
-    if until_ms == txn.time_ms:
-        _unindex_keys(txn, record.name, record.keys)
+    until_ms = min(max(txn.time_ms + period_ms, record.held_back_until_ms), FOREVER_MS)
+    left = HeldBack(record.owner, 0, record.create_revision, (), to_name, to_revision)
+    if until_ms <= txn.time_ms:
+        _unindex_keys(txn, name, record.keys)
         if to_name:
-            left = HeldBack("", 0, record.create_revision, (), to_name, to_revision)
-            txn.put(keys.held_back_key(record.name), encode(left))
+            txn.put(keys.held_back_key(name), encode(left))
         return
-    left = HeldBack(
-        record.owner, until_ms, record.create_revision, record.keys, to_name, to_revision
+    left = replace(
+        left,
+        until_ms=until_ms,
+        keys=record.keys,
+        held_ms=max(held_ms, record.held_before_ms),
+        counts_for_owner=policy.held_back_per_owner_max > 0,
     )
-    txn.put(keys.held_back_key(record.name), encode(left))
-    txn.put(keys.held_back_end_key(until_ms, record.name), b"")
+    txn.put(keys.held_back_key(name), encode(left))
+    txn.put(keys.held_back_end_key(until_ms, name), b"")
     txn.next_hold_end_ms = min(txn.next_hold_end_ms or until_ms, until_ms)
+    if left.counts_for_owner:
+        _limit_hold_backs(txn, name, record.owner, policy.held_back_per_owner_max)
+
+
+def _limit_hold_backs(txn: Transaction, name: str, owner: str, most: int) -> None:
+    """Adds a name to its owner's hold-backs, and keeps only the `most` that were held longest."""
+    place = keys.owner_held_back_key(namespace_of(name), owner)
+    names = [*_names_at(txn, place), name]
+    _put_names_at(txn, place, names)
+    if len(names) <= most:
+        return
+    hold_backs = [(other, left) for other in names if (left := txn.held_back(other))]
+    # Those that are over come last. Among equals, the older hold-back stays.
+    hold_backs.sort(key=lambda each: (each[1].until_ms <= txn.time_ms, -each[1].held_ms))
+    for other, left in hold_backs[most:]:
+        end_hold_back(txn, other, left)
 
 
 def end_hold_back(txn: Transaction, name: str, left: HeldBack) -> None:
-    """Ends a hold-back whose period is over. A redirect stays until the name is registered."""
-    txn.put(keys.held_back_end_key(left.until_ms, name), None)
-    _unindex_keys(txn, name, left.keys)
-    redirect = replace(left, owner="", until_ms=0, keys=()) if left.redirect else None
-    txn.put(keys.held_back_key(name), encode(redirect) if redirect else None)
+    """Ends a hold-back. A redirect stays until the name is registered."""
+    _drop_held_back(txn, name)
+    if left.redirect:
+        redirect = replace(left, until_ms=0, keys=(), held_ms=0, counts_for_owner=False)
+        txn.put(keys.held_back_key(name), encode(redirect))
 
 
-def _drop_held_back(txn: Transaction, name: str) -> int:
-    """Removes the hold-back and redirect of a name that is being registered.
-
-    Returns:
-        The log time at which the hold-back would have ended; 0 if there is none any more.
-    """
+def _drop_held_back(txn: Transaction, name: str) -> HeldBack | None:
+    """Removes the hold-back and the redirect of a name, and returns them."""
     left = txn.held_back(name)
-    if left is None:
-        return 0
-    if left.until_ms:
-        txn.put(keys.held_back_end_key(left.until_ms, name), None)
-    _unindex_keys(txn, name, left.keys)
-    txn.put(keys.held_back_key(name), None)
-    return left.until_ms if left.until_ms > txn.time_ms else 0
+    if left is not None:
+        txn.put(keys.held_back_key(name), None)
+        if left.until_ms:
+            txn.put(keys.held_back_end_key(left.until_ms, name), None)
+        _unindex_keys(txn, name, left.keys)
+        _leave_owner(txn, name, left)
+    return left
+
+
+def disown_hold_back(txn: Transaction, name: str, left: HeldBack) -> None:
+    """Removes the last owner and the redirect. The name stays held back, now for no owner."""
+    if left.until_ms <= txn.time_ms:
+        _drop_held_back(txn, name)
+        return
+    _leave_owner(txn, name, left)
+    txn.put(keys.held_back_key(name), encode(HeldBack(None, left.until_ms, 0, left.keys)))
+
+
+def _leave_owner(txn: Transaction, name: str, left: HeldBack) -> None:
+    if left.counts_for_owner:
+        place = keys.owner_held_back_key(namespace_of(name), left.owner)
+        _put_names_at(txn, place, [other for other in _names_at(txn, place) if other != name])
 
 
 # -- unique keys --------------------------------------------------------------------------------
@@ -309,10 +380,19 @@ def checked_keys(
 def names_with(txn: Transaction, namespace: str, item: UniqueKey) -> list[str]:
     """The names with a unique key, held or held back, newest first.
 
-    There are several only if the last owner of a held-back name registered a look-alike of it.
+    There are several after an exception from the policy, or if the last owner of a held-back name
+    registered a look-alike of it.
     """
-    data = txn.get(keys.unique_key(item[0], namespace, item[1]))
+    return _names_at(txn, keys.unique_key(item[0], namespace, item[1]))
+
+
+def _names_at(txn: Transaction, place: bytes) -> list[str]:
+    data = txn.get(place)
     return data.decode().split(_BETWEEN_NAMES) if data else []
+
+
+def _put_names_at(txn: Transaction, place: bytes, names: list[str]) -> None:
+    txn.put(place, _BETWEEN_NAMES.join(names).encode() if names else None)
 
 
 def _index_keys(txn: Transaction, name: str, added: tuple[UniqueKey, ...]) -> None:
@@ -327,19 +407,15 @@ def _put_names(txn: Transaction, name: str, items: tuple[UniqueKey, ...], first:
     namespace = namespace_of(name)
     for kind, key in items:
         others = [other for other in names_with(txn, namespace, (kind, key)) if other != name]
-        if len(first) + len(others) > _NAMES_OF_KEY_MAX:
+        if first and len(others) >= _NAMES_OF_KEY_MAX:
             # Forget the hold-back that ends first, which need not be the oldest name.
-            others.remove(min(others, key=lambda other: _held_back_until_ms(txn, other)))
-        names = _BETWEEN_NAMES.join([*first, *others])
-        txn.put(keys.unique_key(kind, namespace, key), names.encode() if names else None)
+            ends = {other: left.until_ms for other in others if (left := txn.held_back(other))}
+            if ends:
+                others.remove(min(ends, key=ends.__getitem__))
+        _put_names_at(txn, keys.unique_key(kind, namespace, key), [*first, *others])
 
 
-def _held_back_until_ms(txn: Transaction, name: str) -> float:
-    left = txn.held_back(name)
-    return inf if left is None else left.until_ms
-
-
-# -- counts and the expiry index ----------------------------------------------------------------
+# -- counts and indexes -------------------------------------------------------------------------
 
 
 def owner_limit_reached(txn: Transaction, name: str, owner: str, more: int = 0) -> bool:
@@ -379,8 +455,10 @@ def _count(txn: Transaction, record: Record, by: int) -> None:
     txn.put(place, keys.number(count) if count else None)
 
 
-def enter_indexes(txn: Transaction, records: Iterable[Record]) -> None:
+def enter_indexes(txn: Transaction, records: Sequence[Record]) -> None:
     """Adds records to the owners' counts and to the indexes, except that of unique keys."""
+    if places := keys.owner_keys(records):
+        txn.put_many(places, [b""] * len(places))
     for record in records:
         if record.counts_for_owner:
             _count(txn, record, 1)
@@ -392,5 +470,7 @@ def enter_indexes(txn: Transaction, records: Iterable[Record]) -> None:
 def _leave_indexes(txn: Transaction, record: Record) -> None:
     if record.counts_for_owner:
         _count(txn, record, -1)
+    if record.indexed_by_owner:
+        txn.put(keys.owner_key(record.owner, record.name), None)
     if record.expire_time_ms:
         txn.put(keys.expiry_key(record.expire_time_ms, record.name), None)

@@ -25,6 +25,10 @@ SECONDS_MAX = 100 * 366 * 24 * 3600
 NAMES_MAX = 1_000_000_000
 NAMES_PER_OWNER_MAX = 1_000_000
 HOLD_BACK_PERCENT_MAX = 1000
+# An owner's held-back names are stored as one list.
+HELD_BACK_PER_OWNER_MAX = 100
+# The end of a hold-back that lasts forever: 9999-01-01. Protobuf has no later year.
+FOREVER_MS = 253_370_764_800_000
 
 # These limits keep an encoded policy well below the smallest `entry_bytes_max` (64 KiB).
 CHARACTERS_CHARS_MAX = 256
@@ -41,7 +45,14 @@ EMAIL_FIELDS = (
     "email_any_dots_domains",
     "email_domain_aliases",
 )
-_FLAGS = ("scoped", "squeeze", "look_alikes", "reserved_shipped", "redirect_after_rename")
+_FLAGS = (
+    "scoped",
+    "squeeze",
+    "look_alikes",
+    "reserved_shipped",
+    "redirect_after_rename",
+    "index_owners",
+)
 _GROUP = re.compile(r"[a-z0-9-]{1,32}")
 
 
@@ -73,7 +84,8 @@ class HoldBack:
     """How long a released name is held back for its last owner.
 
     The period is `percent` of the time for which the name was held, but at least `minimum_s` and at
-    most `maximum_s`. Equal bounds give a fixed period.
+    most `maximum_s`. Equal bounds give a fixed period. The longest one, a hundred years, stands for
+    `forever`.
 
     Attributes:
         percent: The share of the time held, 0 to 1000.
@@ -102,8 +114,15 @@ class HoldBack:
         """Creates a rule with the same period for every name; 0 disables hold-backs."""
         return cls(0, seconds, seconds)
 
+    @classmethod
+    def forever(cls) -> HoldBack:
+        """Creates a rule whose hold-backs never end."""
+        return cls.fixed(SECONDS_MAX)
+
     def period_ms(self, held_ms: int) -> int:
         """The period in milliseconds for a name that was held for `held_ms` of log time."""
+        if self.minimum_s == SECONDS_MAX:
+            return FOREVER_MS
         share_ms = max(held_ms, 0) * self.percent // 100
         return min(max(share_ms, self.minimum_s * 1000), self.maximum_s * 1000)
 
@@ -135,10 +154,14 @@ class Policy:
         reserved_shipped: Whether namestore's own list of reserved words applies, too. Not available
             with the profile `email`.
         hold_back: How long released names are held back.
+        held_back_per_owner_max: The maximum number of names that are held back for one owner, up to
+            100; 0 means unlimited. The names that were held longest keep their hold-back.
         redirect_after_rename: Whether a look-up of the old name leads to the new one, until the old
             name is registered again.
         names_max: The maximum number of names in the namespace; 0 means unlimited.
         names_per_owner_max: The maximum number of names per owner; 0 means unlimited.
+        index_owners: Whether an index leads from each owner to its names. Without it, listing or
+            erasing the names of an owner reads the whole namespace.
         reservation_default_s: The duration of reservations that request none, in seconds.
         reservation_longest_s: The longest duration of reservations, in seconds;
             reservation_default_s <= reservation_longest_s.
@@ -164,9 +187,11 @@ class Policy:
     reserved: tuple[str, ...] = ()
     reserved_shipped: bool = False
     hold_back: HoldBack = field(default_factory=HoldBack)
+    held_back_per_owner_max: int = 0
     redirect_after_rename: bool = False
     names_max: int = 0
     names_per_owner_max: int = 0
+    index_owners: bool = False
     reservation_default_s: int = 600
     reservation_longest_s: int = 7 * 24 * 3600
     email_tag_domains: tuple[str, ...] = ()
@@ -192,6 +217,12 @@ class Policy:
         _check_number("policy.names_max", self.names_max, 0, NAMES_MAX)
         _check_number(
             "policy.names_per_owner_max", self.names_per_owner_max, 0, NAMES_PER_OWNER_MAX
+        )
+        _check_number(
+            "policy.held_back_per_owner_max",
+            self.held_back_per_owner_max,
+            0,
+            HELD_BACK_PER_OWNER_MAX,
         )
         _check_number("policy.reservation_longest_s", self.reservation_longest_s, 1, SECONDS_MAX)
         _check_number(
@@ -265,8 +296,8 @@ def checks_alike(one: Policy, other: Policy) -> bool:
     """Whether existing names need no check when one policy replaces the other.
 
     The policies then agree on canonical forms, characters, lengths and unique keys, and on whether
-    to count names by owner. They may differ in reserved words, which concern only new names, and in
-    the life cycle of names.
+    to count and index names by owner. They may differ in reserved words, which concern only new
+    names, and in the life cycle of names.
     """
     return _checking(one) == _checking(other)
 
@@ -283,6 +314,7 @@ def _checking(policy: Policy) -> tuple[object, ...]:
         *(getattr(policy, name) for name in EMAIL_FIELDS),
         policy.exclusion_group,
         policy.names_per_owner_max > 0,
+        policy.index_owners,
     )
 
 
@@ -303,7 +335,9 @@ PRESETS: Mapping[str, Policy] = MappingProxyType(
             look_alikes=True,
             reserved_shipped=True,
             hold_back=_HALF_THE_TIME_HELD,
+            held_back_per_owner_max=5,
             redirect_after_rename=True,
+            index_owners=True,
         ),
         "slug": Policy(
             profile=Profile.SLUG,
@@ -311,8 +345,9 @@ PRESETS: Mapping[str, Policy] = MappingProxyType(
             length_max=200,
             hold_back=_HALF_THE_TIME_HELD,
             redirect_after_rename=True,
+            index_owners=True,
         ),
-        "email": Policy(profile=Profile.EMAIL),
+        "email": Policy(profile=Profile.EMAIL, index_owners=True),
     }
 )
 
@@ -320,10 +355,10 @@ PRESETS: Mapping[str, Policy] = MappingProxyType(
 # -- JSON and TOML ------------------------------------------------------------------------------
 
 # Missing keys have their defaults. Unknown keys are refused: a misspelt rule would otherwise stay
-# unnoticed until the day it is needed. `hold_back` is "never", a number of seconds, or a table of
-# percent, minimum_s and maximum_s.
+# unnoticed until the day it is needed. `hold_back` is "none", "forever", a number of seconds, or a
+# table of percent, minimum_s and maximum_s.
 
-NEVER = "never"
+_HOLD_BACK_WORDS = {"none": HoldBack(), "forever": HoldBack.forever()}
 
 _WORD_LISTS = ("reserved", *EMAIL_FIELDS)
 _POLICY_KEYS = [field.name for field in fields(Policy)]
@@ -361,7 +396,8 @@ def policy_to(policy: Policy) -> dict[str, Any]:
         values[name] = list(values[name])
     hold_back = policy.hold_back
     if hold_back == HoldBack.fixed(hold_back.maximum_s):
-        values["hold_back"] = hold_back.maximum_s or NEVER
+        words = (word for word, rule in _HOLD_BACK_WORDS.items() if rule == hold_back)
+        values["hold_back"] = next(words, hold_back.maximum_s)
     else:
         values["hold_back"] = {name: getattr(hold_back, name) for name in _HOLD_BACK_KEYS}
     return values
@@ -388,12 +424,16 @@ def _profile(value: Any) -> Profile:
 
 def _hold_back(value: Any) -> HoldBack:
     where = "policy.hold_back"
-    if value == NEVER:
-        return HoldBack()
+    if isinstance(value, str) and value in _HOLD_BACK_WORDS:
+        return _HOLD_BACK_WORDS[value]
     if type(value) is int:
         return HoldBack.fixed(value)
     if not isinstance(value, Mapping):
-        _refuse(where, f'{value!a} must be "never", a number of seconds or a table')
+        _refuse(
+            where,
+            f'{value!a} must be "none" (released names are free at once), "forever", a number of '
+            "seconds or a table",
+        )
     _check_keys(where, value, _HOLD_BACK_KEYS)
     missing = [name for name in _HOLD_BACK_KEYS if name not in value]
     if missing:

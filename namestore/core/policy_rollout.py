@@ -1,12 +1,14 @@
 """PutNamespace, IndexNames and AbandonPolicy: applies new policies to existing names.
 
 Invariants: every name of a namespace was checked under the active policy, has the unique keys that
-the policy requires, and is counted if the policy limits owners. The same holds under a pending
-policy for the names up to its cursor and for those registered since. A pending policy either
-becomes active or is abandoned; the active one stays until then.
+the policy requires, and is counted and indexed by owner if the policy says so. The same holds under
+a pending policy for the names up to its cursor and for those registered since. A pending policy
+either becomes active or is abandoned; the active one stays until then.
 """
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -14,13 +16,14 @@ from namestore.core.commands import AbandonPolicy, IndexNames, PutNamespace
 from namestore.core.lifecycle import holder, index
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.policy import checks_alike
-from namestore.core.register import look_alike
+from namestore.core.register import holder_in_way, look_alike
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     EventKind,
     NamespaceState,
     Outcome,
     Record,
+    UniqueKey,
     Verdict,
     decode_policy,
     decode_terms,
@@ -44,9 +47,10 @@ def put_namespace(txn: Transaction, command: PutNamespace) -> Outcome:
         version = txn.add_event(EventKind.POLICY_ACTIVE, b"", namespace, command.by)
         txn.put_namespace(namespace, NamespaceState(version, command.policy))
         return Outcome(Verdict.POLICY_ACTIVE, txn.revision)
-    version = txn.add_event(EventKind.POLICY_PENDING, b"", namespace, command.by)
+    keeps = command.keep_look_alikes
+    version = txn.add_event(EventKind.POLICY_PENDING, b"", namespace, command.by, override=keeps)
     txn.put_namespace(
-        namespace, replace(space, pending_version=version, pending=command.policy, cursor="")
+        namespace, NamespaceState(space.version, space.policy, version, command.policy, "", keeps)
     )
     return Outcome(Verdict.POLICY_PENDING, txn.revision)
 
@@ -57,7 +61,8 @@ def index_names(txn: Transaction, command: IndexNames) -> Outcome:
     if space.pending_version != command.version:
         return Outcome(Verdict.STALE_FENCE, txn.revision)
     checked = dict(command.names)
-    counts = decode_terms(space.pending).names_per_owner_max > 0
+    terms = decode_terms(space.pending)
+    counts = terms.names_per_owner_max > 0
     cursor = space.cursor
     names = txn.names_after(namespace, cursor, _WALK_MAX)
     reached_end = len(names) < _WALK_MAX
@@ -70,11 +75,11 @@ def index_names(txn: Transaction, command: IndexNames) -> Outcome:
                 break
             # Check only new keys. The name keeps its own even if a held-back name shares them.
             new_keys = [key for key in checked[name] if key not in record.keys]
-            collision = look_alike(txn, name, None, new_keys)
+            collision = collision_of(txn, name, new_keys, keep_look_alikes=space.keeps_look_alikes)
             if collision is not None:
                 _abandon(txn, namespace, space)
                 return collided(txn, record, collision)
-            index(txn, record, checked[name], counted=counts)
+            index(txn, record, checked[name], counted=counts, by_owner=terms.index_owners)
         cursor = name
     if reached_end:
         txn.put_namespace(namespace, NamespaceState(space.pending_version, space.pending))
@@ -94,8 +99,17 @@ def abandon_policy(txn: Transaction, command: AbandonPolicy) -> Outcome:
 
 
 def _abandon(txn: Transaction, namespace: str, space: NamespaceState) -> None:
-    txn.put_namespace(namespace, replace(space, pending_version=0, pending=b"", cursor=""))
+    txn.put_namespace(namespace, NamespaceState(space.version, space.policy))
     txn.add_event(EventKind.POLICY_ABANDONED, b"", namespace)
+
+
+def collision_of(
+    txn: Transaction, name: str, new_keys: Sequence[UniqueKey], *, keep_look_alikes: bool
+) -> Outcome | None:
+    """The conflict that keeps an existing name from getting new unique keys, or None."""
+    if keep_look_alikes:
+        return holder_in_way(txn, name, new_keys)
+    return look_alike(txn, name, None, new_keys)
 
 
 def collided(txn: Transaction, record: Record, collision: Outcome) -> Outcome:

@@ -44,10 +44,14 @@ from namestore.core.values import (
     decode_namespace,
     decode_open_claim,
     decode_record,
+    encode,
 )
+from namestore.errors import InvariantViolation
 
 # Redirects are followed over several renames, but at most this many.
 _REDIRECTS_MAX = 16
+# How many records of an owner are read in one call to the store.
+_OWNED_AT_ONCE = 100
 
 # The maximum number of past holdings in one answer.
 HOLDINGS_MAX = 1000
@@ -121,6 +125,40 @@ def records(view: View, prefix: str, after: str = "") -> Iterator[Record]:
             yield record
 
 
+def owned_rows(
+    view: View, owner: str, prefix: str, after: str = ""
+) -> Iterator[tuple[str, Record | None]]:
+    """Searches the names that begin with `prefix`, after the name `after`, for those of an owner.
+
+    Yields each name that it reads, in order, and its record if the owner has it. That includes
+    expired reservations. It reads all names of a namespace that has no index of owners.
+    """
+    start = keys.name_key(after) + b"\0" if after else keys.name_key(prefix)
+    encoded = encode(owner)
+    while first := next(iter(view.scan(start, keys.name_key(prefix))), None):
+        name = first[0][1:].decode()
+        namespace = keys.namespace_of(name)
+        within = max(prefix, f"{namespace}:", key=len)
+        rows = view.scan(first[0], keys.name_key(within))
+        if namespace_state(view, namespace).in_force.index_owners:
+            rows = _indexed_rows(view, owner, within, name)
+        for key, data in rows:
+            record = decode_record(data) if encoded in data else None
+            yield key[1:].decode(), record if record and record.owner == owner else None
+        start = keys.name_key(f"{namespace};")  # the character after the colon
+
+
+def _indexed_rows(view: View, owner: str, prefix: str, first: str) -> Iterator[tuple[bytes, bytes]]:
+    """Yields the rows of an owner's records with a prefix, from the name `first` on."""
+    skipped = len(keys.owner_key(owner, ""))
+    index = view.scan(keys.owner_key(owner, first), keys.owner_key(owner, prefix))
+    while some := [keys.NAME_PREFIX + key[skipped:] for key, _ in islice(index, _OWNED_AT_ONCE)]:
+        for key, data in zip(some, view.get_many(some), strict=True):
+            if data is None:
+                raise InvariantViolation("the index of owners has a name that is not held")
+            yield key, data
+
+
 def open_claims(view: View, after: tuple[int, str] = (0, "")) -> Iterator[OpenClaim]:
     """Yields the claims that are not settled, oldest first, after this time and id."""
     if view.meta.claim_count:
@@ -166,7 +204,7 @@ def events(view: View, from_revision: int, count: int) -> Events:
 
 
 def latest(view: View, changes: Sequence[Event]) -> list[Event]:
-    """The latest event of each name, and all policy events.
+    """The latest event of each name, and all events without a record.
 
     At most one event of each name remains: the state tells which change of a name was the last.
 
@@ -218,7 +256,13 @@ def history(view: View, name: str, count: int = HOLDINGS_MAX) -> list[Holding]:
     (record,) = lookup(view, [name])
     if record is not None:
         holdings.append(
-            Holding(record.owner, record.create_revision, record.held_from_ms, by=record.by)
+            Holding(
+                record.owner,
+                record.create_revision,
+                record.held_from_ms,
+                by=record.by,
+                override=record.override,
+            )
         )
     return holdings[-count:]
 
@@ -243,7 +287,8 @@ def _other_name(view: View, revision: int) -> str:
     start = keys.events_key(max(0, revision - CHUNK_EVENTS_MAX + 1))
     chunks = ((keys.read_number(k[1:]), data) for k, data in view.scan(start, keys.EVENTS_PREFIX))
     for first, data in deque(takewhile(lambda chunk: chunk[0] <= revision, chunks), maxlen=1):
-        return decode_chunk(data).names.get(revision - first, "")
+        chunk, place = decode_chunk(data), revision - first
+        return "" if place in chunk.erased else chunk.names.get(place, "")
     return ""
 
 

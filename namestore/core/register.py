@@ -8,7 +8,7 @@ frees the old one in one step, or changes nothing.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -35,6 +35,7 @@ from namestore.core.lifecycle import (
     names_with,
     owner_limit_reached,
 )
+from namestore.core.policy import KeyKind
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     Decision,
@@ -45,6 +46,9 @@ from namestore.core.values import (
     UniqueKey,
     Verdict,
 )
+
+# Exceptions cannot give one unique key to more names than this, because they are stored as a list.
+LOOK_ALIKES_MAX = 100
 
 
 def register(txn: Transaction, command: Register) -> Decision:
@@ -124,7 +128,10 @@ def _grant(txn: Transaction, wanted: Wanted) -> Outcome:
     record = granted_record(wanted, txn.revision + 1, txn.time_ms, until_ms)
     if space.versions:
         record = replace(
-            record, keys=keys_of(space, wanted.judgements), counts_for_owner=space.limits_owners
+            record,
+            keys=keys_of(space, wanted.judgements),
+            counts_for_owner=space.limits_owners,
+            indexed_by_owner=space.indexes_owners,
         )
     record = begin(txn, record, EventKind.REGISTERED)
     return Outcome(Verdict.GRANTED, txn.revision, record)
@@ -154,7 +161,15 @@ def rename(txn: Transaction, command: Rename) -> Outcome:
     if conflict is not None:
         return replace(conflict, revision=txn.revision)
     revision = txn.revision + 2
-    end(txn, old, EventKind.RENAMED_AWAY, to_name, revision, command.by)
+    end(
+        txn,
+        old,
+        EventKind.RENAMED_AWAY,
+        to_name,
+        revision,
+        command.by,
+        skip_hold_back=command.skip_hold_back,
+    )
     new = replace(
         old,
         name=to_name,
@@ -170,6 +185,9 @@ def rename(txn: Transaction, command: Rename) -> Outcome:
         asked=asked,
         by=command.by,
         held_back_until_ms=0,
+        held_before_ms=0,
+        indexed_by_owner=space.indexes_owners,
+        override=command.override,
     )
     new = begin(txn, new, EventKind.RENAMED, command.name)
     return Outcome(Verdict.RENAMED, txn.revision, new)
@@ -182,11 +200,14 @@ def _respell(txn: Transaction, command: Rename, space: NamespaceState) -> Outcom
         return old
     new = replace(old, written=command.to_written, keys=keys_of(space, command.judgements))
     new_keys = [key for key in new.keys if key not in old.keys]
-    conflict = look_alike(txn, old.name, old.owner, new_keys)
+    if command.override:
+        conflict = holder_in_way(txn, old.name, new_keys)
+    else:
+        conflict = look_alike(txn, old.name, old.owner, new_keys)
     if conflict is not None:
         return conflict
     if new.written != old.written:
-        new = change(txn, old, new, EventKind.UPDATED, command.by)
+        new = change(txn, old, new, EventKind.UPDATED, command.by, override=command.override)
     return Outcome(Verdict.RENAMED, txn.revision, new)
 
 
@@ -196,8 +217,11 @@ def _conflict_of_rename(
     name, owner = command.to_name, command.owner
     if there is not None:
         return Outcome(Verdict.TAKEN, txn.revision, there)
+    own_keys = keys_of(space, command.judgements)
+    if command.override:
+        return holder_in_way(txn, name, own_keys, leaving=command.name)
     found = held_back(txn, name, owner) or look_alike(
-        txn, name, owner, keys_of(space, command.judgements), leaving=command.name
+        txn, name, owner, own_keys, leaving=command.name
     )
     if found is None and namespace_of(name) != namespace_of(command.name):
         found = _too_many(txn, name, owner, _Claims())
@@ -237,6 +261,12 @@ def _conflict(
     if not space.versions:
         return None
     own_keys = keys_of(space, wanted.judgements)
+    if wanted.override:
+        # The other names of an all-or-nothing request still count this one, and exclude it.
+        _too_many(txn, name, owner, claims)
+        return holder_in_way(txn, name, own_keys) or _look_alike_in_request(
+            txn, name, own_keys, claims
+        )
     return (
         held_back(txn, name, owner)
         or look_alike(txn, name, owner, own_keys)
@@ -267,9 +297,10 @@ def look_alike(
     txn: Transaction,
     name: str,
     owner: str | None,
-    own_keys: Iterable[UniqueKey],
+    own_keys: Sequence[UniqueKey],
     *,
     leaving: str = "",
+    is_vacated: Callable[[Record], bool] = lambda _: False,
 ) -> Outcome | None:
     """The conflict with another name that has one of these keys, or None.
 
@@ -281,25 +312,66 @@ def look_alike(
         owner: The owner who asks; None if there is no particular one.
         own_keys: The unique keys of `name`.
         leaving: A name that the same command frees.
+        is_vacated: Whether a held name is certain to be given up. This is asked only for names
+            that are older than `leaving`, or than a hold-back of this owner.
     """
-    namespace = namespace_of(name)
+    if conflict := _newest_look_alike(txn, name, owner, own_keys, leaving):
+        return conflict
+    # After an exception, or while claims rename names to their look-alikes, older ones are held.
+    older = _holders(txn, name, own_keys, leaving)
+    return next((each for each in older if each.record and not is_vacated(each.record)), None)
+
+
+def _newest_look_alike(
+    txn: Transaction, name: str, owner: str | None, own_keys: Sequence[UniqueKey], leaving: str
+) -> Outcome | None:
     for key in own_keys:
-        for other in names_with(txn, namespace, key):
+        for other in names_with(txn, namespace_of(name), key):
             if other == leaving:
                 break
             record = None if other == name else holder(txn, other)
             if record is not None:
-                return Outcome(exclusion(name, other), txn.revision, record)
+                return Outcome(_exclusion(name, other), txn.revision, record)
             left = txn.held_back(other)
             if left is None or left.until_ms <= txn.time_ms or key not in left.keys:
                 continue
+            if left.owner is None:  # the name of an erased owner is not shown
+                return Outcome(Verdict.HELD_BACK, txn.revision, None, left.until_ms)
             if other != name and left.owner != owner:
-                return Outcome(Verdict.HELD_BACK, txn.revision, None, left.until_ms, other)
+                return Outcome(
+                    Verdict.HELD_BACK, txn.revision, None, left.until_ms, other, left.owner
+                )
             break  # only the newest name counts, and it is held back for this owner
     return None
 
 
-def exclusion(name: str, other: str) -> Verdict:
+def holder_in_way(
+    txn: Transaction, name: str, own_keys: Sequence[UniqueKey], *, leaving: str = ""
+) -> Outcome | None:
+    """Like `look_alike`, but finds only the conflicts that no exception passes.
+
+    These are the holder of the same name in the exclusion group, and too many look-alikes.
+    """
+    strict = [
+        key
+        for key in own_keys
+        if key[0] == KeyKind.GROUP
+        or len(names_with(txn, namespace_of(name), key)) >= LOOK_ALIKES_MAX
+    ]
+    return next(_holders(txn, name, strict, leaving), None)
+
+
+def _holders(
+    txn: Transaction, name: str, own_keys: Sequence[UniqueKey], leaving: str
+) -> Iterator[Outcome]:
+    """Yields the conflict with each other held name that has one of these keys."""
+    for key in own_keys:
+        for other in names_with(txn, namespace_of(name), key):
+            if other not in (name, leaving) and (record := holder(txn, other)) is not None:
+                yield Outcome(_exclusion(name, other), txn.revision, record)
+
+
+def _exclusion(name: str, other: str) -> Verdict:
     """The verdict for a name that shares a unique key with another one."""
     alike = namespace_of(name) == namespace_of(other)
     return Verdict.CONFUSABLE if alike else Verdict.EXCLUDED
@@ -313,7 +385,7 @@ def _look_alike_in_request(
     for place in places:
         other = claims.keys.get(place)
         if other is not None:
-            return Outcome(exclusion(name, other), txn.revision, in_way=other)
+            return Outcome(_exclusion(name, other), txn.revision, in_way=other)
     claims.keys.update(dict.fromkeys(places, name))
     return None
 

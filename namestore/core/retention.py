@@ -59,15 +59,15 @@ def outcomes(txn: Transaction) -> int:
     horizon_ms = txn.time_ms - OUTCOME_RETENTION_MS
     if not oldest_ms or oldest_ms >= horizon_ms:
         return oldest_ms
-    start = keys.outcome_time_key(oldest_ms, 0)
+    start, stored_again = keys.outcome_time_key(oldest_ms, 0), set(txn.remembered)
     for swept, (key, value) in enumerate(txn.scan_beneath(start, keys.OUTCOME_TIME_PREFIX)):
         time_ms = keys.read_number(key[1:9])
         if time_ms >= horizon_ms or swept == _OUTCOME_ENTRIES_MAX:
             return time_ms
         txn.changes[key] = None
         for request_id in decode_request_ids(value):
-            # Keep an outcome that this entry has stored again.
-            txn.changes.setdefault(keys.outcome_key(request_id), None)
+            if request_id not in stored_again:
+                txn.changes[keys.outcome_key(request_id)] = None
     return txn.time_ms if txn.remembered else 0
 
 

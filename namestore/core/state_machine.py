@@ -25,6 +25,7 @@ from namestore.core.commands import (
     Command,
     Confirm,
     Entry,
+    Erase,
     Expire,
     IndexNames,
     KeepEvents,
@@ -40,6 +41,7 @@ from namestore.core.commands import (
     decode_command,
     names_count,
 )
+from namestore.core.erasure import erase
 from namestore.core.idempotency import (
     SCAN_MIN,
     answer_to_command,
@@ -108,6 +110,7 @@ def apply_entry(
         restored=txn.restored,
         claim_count=txn.claim_count,
         oldest_claim_ms=oldest_claim_ms(txn),
+        chunks_erased=txn.chunks_erased,
     )
     moved = skip_revisions(txn, moved)
     txn.changes[keys.META_KEY] = encode_meta(moved)
@@ -167,6 +170,8 @@ def _decide(txn: Transaction, command: Command) -> Decision:
             return (close(txn),)
         case Settle():
             return settle(txn, command)
+        case Erase():
+            return erase(txn, command)
         case Change() | Claim() | PutNamespace() | AbandonPolicy() | KeepEvents():
             request, asked = id_of(command), asked_by_command(command)
             known = answer_to_command(txn, request, asked)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import islice
+from typing import TypeVar
 
 from namestore.core import keys
 from namestore.core.keys import StateReader
@@ -26,6 +27,8 @@ from namestore.core.values import (
     decode_record,
     encode,
 )
+
+T = TypeVar("T")
 
 _NO_NAMESPACE = NamespaceState()
 
@@ -45,6 +48,7 @@ class Transaction:
         events_kept_ms: The age up to which the feed keeps events, in milliseconds.
         events_kept_ms_min: The age up to which it keeps events beyond `events_kept_max`.
         next_hold_end_ms: A lower limit of the time at which the next hold-back ends.
+        chunks_erased: As in `StateMeta`, up to date with the changes.
         has_settled: Whether this entry has settled a claim.
         restored: As in `StateMeta`, up to date with the changes.
         changes: Key to new value; None deletes the key.
@@ -66,6 +70,7 @@ class Transaction:
         self.events_kept_ms = meta.events_kept_ms
         self.events_kept_ms_min = meta.events_kept_ms_min
         self.next_hold_end_ms = meta.next_hold_end_ms
+        self.chunks_erased = meta.chunks_erased
         self.has_settled = False
         self.restored = meta.restored
         self.changes: dict[bytes, bytes | None] = {}
@@ -77,6 +82,8 @@ class Transaction:
         self._records: list[bytes] = []
         self._names: dict[int, str] = {}
         self._callers: dict[int, str] = {}
+        self._overrides: list[int] = []
+        self._erased: dict[int, int] = {}
         self._namespaces: dict[str, NamespaceState] = {}
 
     # -- reading ---------------------------------------------------------------------------------
@@ -203,7 +210,15 @@ class Transaction:
         count = self.names_in(namespace) + added
         self.put(keys.name_count_key(namespace), keys.number(count) if count else None)
 
-    def add_event(self, kind: EventKind, record: bytes, name: str = "", by: str = "") -> int:
+    def add_event(
+        self,
+        kind: EventKind,
+        record: bytes,
+        name: str = "",
+        by: str = "",
+        *,
+        override: bool = False,
+    ) -> int:
         """Records the event of a change and returns its revision.
 
         Args:
@@ -211,7 +226,10 @@ class Transaction:
             record: The encoded record; empty for a policy event.
             name: The other name of a rename, or the namespace of a policy event.
             by: The caller that requested the change, unless the record contains it.
+            override: Whether the caller made an exception, unless the record says so.
         """
+        if override:
+            self._overrides.append(len(self._records))
         if name:
             self._names[len(self._records)] = name
         if by:
@@ -220,6 +238,11 @@ class Transaction:
         self._records.append(record)
         self.revision += 1
         return self.revision
+
+    def add_erased(self, record: Record, by: str) -> None:
+        """Like `add_event`, for a holding that is erased. The event does not contain the record."""
+        self._erased[len(self._records)] = record.create_revision
+        self.add_event(EventKind.ERASED, b"", keys.namespace_of(record.name), by)
 
     def add_registered(self, records: Sequence[bytes]) -> None:
         """Like `add_event`, for the encoded records of many names that were registered."""
@@ -233,11 +256,19 @@ class Transaction:
         starts = range(0, len(self._records), CHUNK_EVENTS_MAX)
         for start in starts:
             end = start + CHUNK_EVENTS_MAX
-            names, callers = (
-                {place - start: text for place, text in texts.items() if start <= place < end}
-                for texts in (self._names, self._callers)
+            chunk = EventChunk(
+                self.time_ms,
+                bytes(self._kinds[start:end]),
+                self._records[start:end],
+                _part(self._names, start, end),
+                _part(self._callers, start, end),
+                overrides=tuple([at - start for at in self._overrides if start <= at < end]),
+                erased=_part(self._erased, start, end),
             )
-            kinds, records = bytes(self._kinds[start:end]), self._records[start:end]
-            chunk = EventChunk(self.time_ms, kinds, records, names, callers)
             self.changes[keys.events_key(first + start)] = encode(chunk)
         return len(starts)
+
+
+def _part(by_place: dict[int, T], start: int, end: int) -> dict[int, T]:
+    """The values from position `start` to before `end`, with positions counted from `start`."""
+    return {place - start: value for place, value in by_place.items() if start <= place < end}

@@ -87,6 +87,10 @@ class Record(Value, frozen=True):
             ends, the name is held back at least until then. 0: there was none.
         database: The database whose claim gave the name to a row; empty if no claim did.
         pending: Whether the name has claims that are not settled; see `claims`.
+        held_before_ms: The `held_ms` of the hold-back that the holding interrupted.
+        indexed_by_owner: Whether the record is in the index of owners, which exists only for a
+            policy with `index_owners`.
+        override: Whether this owner got the name as an exception from the policy.
     """
 
     name: str
@@ -107,6 +111,9 @@ class Record(Value, frozen=True):
     held_back_until_ms: int = 0
     database: str = ""
     pending: bool = False
+    held_before_ms: int = 0
+    indexed_by_owner: bool = False
+    override: bool = False
 
     @property
     def display_name(self) -> str:
@@ -130,21 +137,27 @@ class HeldBack(Value, frozen=True):
     """What an ended holding leaves under its name: a hold-back, a redirect, or both.
 
     Attributes:
-        owner: The last owner. No other owner may take the name before `until_ms`.
+        owner: The last owner. No other owner may take the name before `until_ms`. None: the owner
+            was erased.
         until_ms: The log time at which the hold-back ends; 0 if there is none.
         create_revision: The `create_revision` of the ended holding.
         keys: The unique keys of the name, which are held back with it.
         redirect: The new name after a rename, otherwise empty.
         redirect_revision: The `create_revision` of the holding under the new name. The redirect
             does not lead to later holdings of that name.
+        held_ms: For how long the name was held, in milliseconds.
+        counts_for_owner: Whether the name is in the list of its owner's held-back names, which
+            exists only for a policy with a limit.
     """
 
-    owner: str
+    owner: str | None
     until_ms: int
     create_revision: int
     keys: tuple[UniqueKey, ...] = ()
     redirect: str = ""
     redirect_revision: int = 0
+    held_ms: int = 0
+    counts_for_owner: bool = False
 
 
 decode_held_back: Callable[[bytes], HeldBack] = decoder(HeldBack, "a name held back")
@@ -241,9 +254,10 @@ class EventKind(IntEnum):
     POLICY_PENDING = 9  # the policy events concern a namespace, not a name
     POLICY_ACTIVE = 10
     POLICY_ABANDONED = 11
+    ERASED = 13  # concerns a holding, but has only its namespace and `create_revision`
 
 
-# The events that end a holding, or one owner's part of it.
+# The events that end a holding, or one owner's part of it, and add it to the history of its name.
 ENDS_HOLDING = frozenset(
     (EventKind.RELEASED, EventKind.EXPIRED, EventKind.RENAMED_AWAY, EventKind.HANDED_OVER)
 )
@@ -258,11 +272,13 @@ class EventChunk(Value, frozen=True):
     Attributes:
         time_ms: The log time.
         kinds: The `EventKind` of each event.
-        records: The encoded record of each event; empty for a policy event.
-        names: By position in the chunk: the other name of a rename, or the namespace of a policy
-            event.
+        records: The encoded record of each event; empty for a policy event and for ERASED.
+        names: By position in the chunk: the other name of a rename, or the namespace of an event
+            without a record.
         callers: By position in the chunk: the caller, if known and not in the record.
         skipped: The number of revisions without an event that follow. Only a restore skips any.
+        overrides: The positions of the exceptions from a policy that are not in the record.
+        erased: By position in the chunk: the `create_revision` of an erased holding.
     """
 
     time_ms: int
@@ -271,6 +287,8 @@ class EventChunk(Value, frozen=True):
     names: dict[int, str] = {}
     callers: dict[int, str] = {}
     skipped: int = 0
+    overrides: tuple[int, ...] = ()
+    erased: dict[int, int] = {}
 
 
 decode_chunk: Callable[[bytes], EventChunk] = decoder(EventChunk, "a chunk of events")
@@ -284,11 +302,13 @@ class Event(Value, frozen=True):
         kind: The kind of the change.
         time_ms: The log time.
         record: The record after the change, or the last one of an ended holding. None for a policy
-            event.
+            event and for ERASED.
         other_name: The other name of a rename, otherwise empty.
-        namespace: The namespace of a policy event, otherwise empty.
+        namespace: The namespace of an event without a record, otherwise empty.
         by: The caller that requested the change; empty if unknown, or if the registry itself made
             the change.
+        override: Whether the caller made an exception from the policy.
+        create_revision: ERASED: the `create_revision` of the erased holding. Otherwise 0.
     """
 
     revision: int
@@ -298,10 +318,12 @@ class Event(Value, frozen=True):
     other_name: str = ""
     namespace: str = ""
     by: str = ""
+    override: bool = False
+    create_revision: int = 0
 
     @property
     def name(self) -> str:
-        """The name, or the namespace of a policy event."""
+        """The name, or the namespace of an event without a record."""
         return self.namespace if self.record is None else self.record.name
 
 
@@ -312,6 +334,7 @@ def decode_events(first_revision: int, data: bytes) -> list[Event]:
     for place, (kind, data) in enumerate(zip(chunk.kinds, chunk.records, strict=True)):
         name = chunk.names.get(place, "")
         record = decode_record(data) if data else None
+        begun = record if kind in _BEGINS_HOLDING else None
         events.append(
             Event(
                 first_revision + place,
@@ -320,9 +343,9 @@ def decode_events(first_revision: int, data: bytes) -> list[Event]:
                 record,
                 other_name=name if record else "",
                 namespace="" if record else name,
-                by=record.by
-                if record and kind in _BEGINS_HOLDING
-                else chunk.callers.get(place, ""),
+                by=begun.by if begun else chunk.callers.get(place, ""),
+                override=begun.override if begun else place in chunk.overrides,
+                create_revision=chunk.erased.get(place, 0),
             )
         )
     return events
@@ -341,6 +364,8 @@ class Holding(Value, frozen=True):
         by: The caller that gave the name to this owner; empty if unknown.
         end_caller: The caller that ended the period; empty if unknown, if the reservation expired,
             or if the owner still holds the name.
+        override: Whether the owner got the name as an exception from the policy.
+        skipped_hold_back: Whether the period ended with the exception that skips the hold-back.
     """
 
     owner: str
@@ -351,6 +376,8 @@ class Holding(Value, frozen=True):
     ended_by: EventKind | None = None
     by: str = ""
     end_caller: str = ""
+    override: bool = False
+    skipped_hold_back: bool = False
 
 
 decode_holding: Callable[[bytes], Holding] = decoder(Holding, "a past holding")
@@ -390,6 +417,7 @@ class Verdict(IntEnum):
     CLAIMED = 30
     SETTLED = 31
     PENDING = 32  # the name cannot change before its claims are settled
+    ERASED = 40  # the erasure is complete
 
 
 class Outcome(Value, frozen=True):
@@ -406,6 +434,8 @@ class Outcome(Value, frozen=True):
         in_way: CONFUSABLE, EXCLUDED, HELD_BACK: the conflicting name, if it is neither the
             requested one nor that of `record`: another name of the same request, or one that is
             held back. POLICY_ABANDONED: the name that could not be indexed. Otherwise empty.
+        held_for: HELD_BACK with `in_way`: the last owner of that name, so that an erasure finds a
+            remembered outcome. Callers never see it.
     """
 
     verdict: Verdict
@@ -413,6 +443,7 @@ class Outcome(Value, frozen=True):
     record: Record | None = None
     until_ms: int = 0
     in_way: str = ""
+    held_for: str = ""
 
 
 # The outcomes of one command, in the order of its names.
@@ -473,9 +504,11 @@ class Terms(Struct, frozen=True):
     """The fields of `Policy` that the state machine needs."""
 
     hold_back: HoldBack = _NO_POLICY.hold_back
+    held_back_per_owner_max: int = _NO_POLICY.held_back_per_owner_max
     redirect_after_rename: bool = _NO_POLICY.redirect_after_rename
     names_max: int = _NO_POLICY.names_max
     names_per_owner_max: int = _NO_POLICY.names_per_owner_max
+    index_owners: bool = _NO_POLICY.index_owners
     reservation_default_s: int = _NO_POLICY.reservation_default_s
     reservation_longest_s: int = _NO_POLICY.reservation_longest_s
 
@@ -507,6 +540,7 @@ class NamespaceState(Value, frozen=True):
         pending: The pending policy, encoded.
         cursor: The last name that was checked, indexed and counted under the pending policy, in
             byte order; empty if none was.
+        keeps_look_alikes: Whether the pending policy accepts look-alikes among existing names.
     """
 
     version: int = 0
@@ -514,6 +548,7 @@ class NamespaceState(Value, frozen=True):
     pending_version: int = 0
     pending: bytes = b""
     cursor: str = ""
+    keeps_look_alikes: bool = False
 
     @property
     def in_force(self) -> Terms:
@@ -526,6 +561,11 @@ class NamespaceState(Value, frozen=True):
         return bool(
             self.in_force.names_per_owner_max or decode_terms(self.pending).names_per_owner_max
         )
+
+    @property
+    def indexes_owners(self) -> bool:
+        """Whether the active or the pending policy has an index of owners."""
+        return self.in_force.index_owners or decode_terms(self.pending).index_owners
 
     @property
     def versions(self) -> tuple[int, ...]:
@@ -577,6 +617,8 @@ class StateMeta(NamedTuple):
         oldest_claim_ms: The log time of the oldest of them; 0 if there is none.
         events_kept_ms_min: The age up to which the feed keeps events beyond `events_kept_max`.
         restored: The last restore of this registry; None if there was none.
+        chunks_erased: How often an erasure has rewritten events. Copies of events are outdated once
+            it changes.
     """
 
     applied_index: int = 0
@@ -595,6 +637,7 @@ class StateMeta(NamedTuple):
     oldest_claim_ms: int = 0
     events_kept_ms_min: int = EVENTS_KEPT_MS_MIN
     restored: Restored | None = None
+    chunks_erased: int = 0
 
     @property
     def closure(self) -> Restored | None:

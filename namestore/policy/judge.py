@@ -165,24 +165,27 @@ class Judge:
         _check_bytes(canonical, LABEL_BYTES_MAX)
         return canonical
 
-    def judge(self, label: str, *, exists: bool = False) -> Judged | Refusal:
+    def judge(
+        self, label: str, *, exists: bool = False, override: bool = False
+    ) -> Judged | Refusal:
         """Returns the keys to store for a label, or the reason why it cannot be registered.
 
         Args:
             label: The label as given.
             exists: The label is another spelling of an existing name. Ignores its length, its
                 characters, and reserved words that the name itself matches.
+            override: Ignores all reserved words.
         """
         try:
             if not self.policy.scoped:
-                return self._judge(label, "", exists=exists)
+                return self._judge(label, "", exists, override)
             scope, rest = _split_scope(label)
-            judged = self._judge(rest, scope, exists=exists)
+            judged = self._judge(rest, scope, exists, override)
             return judged if isinstance(judged, Refusal) else _in_scope(label, scope, judged)
         except InvalidName as error:
             return Refusal(Reason(error.metadata["reason"]), error.message)
 
-    def _judge(self, label: str, scope: str, *, exists: bool) -> Judged | Refusal:
+    def _judge(self, label: str, scope: str, exists: bool, override: bool) -> Judged | Refusal:
         """Judges a label without its scope. Raises `InvalidName` if its form is invalid."""
         policy = self.policy
         canonical = self._canonical(label)
@@ -192,11 +195,15 @@ class Judge:
                 raise invalid_character(canonical, position, characters.rule)
             if not policy.length_min <= len(canonical) <= policy.length_max:
                 self._check_length(label, canonical)
-        hit = self._reserved.find(canonical, label)
+        hit = None if override else self._reserved.find(canonical, label)
         # Names that are older than a reserved word can still be respelled.
         if hit and not (exists and self._reserved.find(canonical, canonical)):
             return _refuse_reserved(label, hit)
-        if policy.reserved_shipped and not exists and (breaker := path_breaker(canonical)):
+        if (
+            policy.reserved_shipped
+            and not (exists or override)
+            and (breaker := path_breaker(canonical))
+        ):
             finding = f"{shown(label)} contains '{breaker}', which has a special meaning in a URL"
             return Refusal(Reason.RESERVED_WORD, f"{finding}; choose another", breaker)
         squeezed = squeeze(canonical) if policy.squeeze else None

@@ -17,7 +17,7 @@ from google.protobuf.message_factory import GetMessageClass
 from namestore.v1 import cluster_pb2, namespaces_pb2, registry_pb2
 
 _NEEDS_CLUSTER = {"AddMember", "RemoveMember", "TransferLeadership"}
-_PATIENT = {*_NEEDS_CLUSTER, "PutNamespace"}
+_PATIENT = {*_NEEDS_CLUSTER, "PutNamespace", "Erase"}
 _SMALL_ANSWER = {"Register", "Lookup", "Release", "Update", "Confirm", "Rename", "Claim", "Status"}
 
 

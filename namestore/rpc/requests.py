@@ -29,6 +29,7 @@ from namestore.core.commands import (
     Candidate,
     Claim,
     Confirm,
+    Erase,
     Mode,
     PutNamespace,
     Register,
@@ -106,7 +107,7 @@ def register_many_command(request: pb.RegisterManyRequest) -> Register:
         ) from None
     if request.names:
         return _register_names(request, mode)
-    for field in ("owner", "payload", "request_id"):
+    for field in ("owner", "payload", "request_id", "override"):
         if getattr(request, field):
             raise InvalidRequest(
                 f"{field} of a batch applies only to names; set it in each of the requests",
@@ -149,6 +150,7 @@ def _register(
         places = member_ids(request_ids[0], len(names))
         request_ids = [own or derived for own, derived in zip(request_ids, places, strict=True)]
     payloads = [request.payload for request in requests]
+    overrides = [request.override for request in requests]
     return Register(
         tuple(names),
         mode,
@@ -157,6 +159,7 @@ def _register(
         tuple(payloads) if any(payloads) else (),
         _written(names, [request.name for request in requests]),
         tuple(ttls_ms) if max(ttls_ms) > PERMANENT else (),
+        overrides=tuple(overrides) if any(overrides) else (),
     )
 
 
@@ -182,6 +185,7 @@ def _register_names(request: pb.RegisterManyRequest, mode: Mode) -> Register:
         (owner,),
         (payload,) if payload else (),
         _written(names, written),
+        overrides=(True,) if request.override else (),
     )
 
 
@@ -255,7 +259,7 @@ def _written(names: Sequence[str], written: Sequence[str]) -> tuple[str, ...]:
 
 def release_command(request: pb.ReleaseRequest) -> Release:
     """Converts a Release request to a command. Raises the errors of `register_command`."""
-    return Release(**_holding(request, "name"))
+    return Release(**_holding(request, "name"), skip_hold_back=request.skip_hold_back)
 
 
 def confirm_command(request: pb.ConfirmRequest) -> Confirm:
@@ -284,6 +288,21 @@ def rename_command(request: pb.RenameRequest) -> Rename:
         **_holding(request, "from_name"),
         to_name=to_name,
         to_written=request.to_name if request.to_name != to_name else "",
+        override=request.override,
+        skip_hold_back=request.skip_hold_back,
+    )
+
+
+def erase_command(request: pb.EraseRequest) -> Erase:
+    """Converts an Erase request to its last step. Raises the errors of `register_command`."""
+    check_known(request)
+    if not request.owner:
+        raise InvalidRequest("owner is empty; give the owner to erase", field="owner")
+    return Erase(
+        (),
+        _request_id_of(request),
+        checked_owner(request.owner, "owner"),
+        request.namespace and checked_namespace(request.namespace, "namespace"),
     )
 
 
@@ -311,6 +330,7 @@ def put_command(request: namespaces_pb2.PutNamespaceRequest) -> PutNamespace:
         namespace=checked_namespace(request.namespace.name, "namespace.name"),
         policy=encode_policy(asked_policy(request.namespace.policy)),
         expected_version=request.expected_version,
+        keep_look_alikes=request.keep_look_alikes,
     )
 
 
@@ -480,11 +500,22 @@ class Page:
         prefix: Prefix of the names, in NFC.
         after: Canonical name after which the page begins. Empty: the first page.
         size: Maximum number of names.
+        owner: The owner of the names. None: any.
     """
 
     prefix: str
     after: str
     size: int
+    owner: str | None = None
+
+    def token_after(self, name: str) -> str:
+        """Returns the token of the page after a name."""
+        return write_token(name, _filter_of(self.prefix, self.owner))
+
+
+def _filter_of(prefix: str, owner: str | None) -> str:
+    """Returns the text for which the tokens of a list are valid."""
+    return prefix if owner is None else f"{prefix}\0{owner}"
 
 
 def list_page(request: pb.ListRequest) -> Page:
@@ -495,8 +526,9 @@ def list_page(request: pb.ListRequest) -> Page:
             field="page_size",
         )
     prefix = checked_prefix(request.prefix)
-    after = read_token(request.page_token, prefix) if request.page_token else ""
-    return Page(prefix, after, request.page_size or PAGE_SIZE_MAX)
+    owner = checked_owner(request.owner, "owner") if request.HasField("owner") else None
+    after = read_token(request.page_token, _filter_of(prefix, owner)) if request.page_token else ""
+    return Page(prefix, after, request.page_size or PAGE_SIZE_MAX, owner)
 
 
 PROGRESS_MS_MIN = 100
@@ -662,7 +694,7 @@ def read_token(token: str, prefix: str) -> str:
         return name.decode()
     except (ValueError, binascii.Error):
         raise InvalidRequest(
-            "page_token must be the next_page_token of a List with the same prefix",
+            "page_token must be the next_page_token of a List with the same prefix and owner",
             field="page_token",
         ) from None
 

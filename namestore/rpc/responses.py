@@ -384,6 +384,18 @@ def settle_response(command: Settle, results: Sequence[Result]) -> pb.SettleResp
     return response
 
 
+def erased_step(decision: Sequence[Outcome]) -> tuple[int, Outcome | None]:
+    """Returns how many names a step of an erasure released, and the final outcome if there is one.
+
+    Raises:
+        RequestIdReused: The request_id was used for another request.
+    """
+    verdicts = [outcome.verdict for outcome in decision]
+    if verdicts[0] is Verdict.REQUEST_ID_REUSED:
+        raise _reused("")
+    return verdicts.count(Verdict.RELEASED), decision[0] if verdicts[0] is Verdict.ERASED else None
+
+
 def fill_claim(message: pb.OpenClaim, claim: OpenClaim) -> None:
     """Fills an empty message with a claim."""
     message.claim_id, message.database, message.owner = claim.claim_id, claim.database, claim.owner
@@ -434,8 +446,8 @@ def _refused(outcome: Outcome) -> NamestoreError:
 
 def _reused(path: str) -> InvalidRequest:
     message = (
-        f"{path}request_id was used for a different request: a retry must repeat every field, "
-        "and a new request needs a new request_id"
+        f"{path}request_id was used for a different request, or for an owner that was erased: a "
+        "retry must repeat every field, and a new request needs a new request_id"
     )
     if path:
         message += (
@@ -540,6 +552,8 @@ def event_message(event: Event) -> pb.Event:
         other_name=event.other_name,
         namespace=event.namespace,
         by=event.by,
+        override=event.override,
+        create_revision=event.create_revision,
     )
     fill_time(message.time, event.time_ms)
     if event.record is not None:

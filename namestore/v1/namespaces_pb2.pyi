@@ -27,7 +27,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class HoldBack(_message.Message):
     """How long only the last owner can register a released name: `percent` of the time for which it was
     held, at least `minimum_s` and at most `maximum_s`. For a fixed time, set both to the same
-    number; absent or 0 means never.
+    number; absent or 0 means no hold-back. 3162240000 (a hundred years) for both means forever.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -99,8 +99,10 @@ class Policy(_message.Message):
     RESERVED_FIELD_NUMBER: _builtins.int
     RESERVED_SHIPPED_FIELD_NUMBER: _builtins.int
     HOLD_BACK_FIELD_NUMBER: _builtins.int
+    HELD_BACK_PER_OWNER_MAX_FIELD_NUMBER: _builtins.int
     REDIRECT_AFTER_RENAME_FIELD_NUMBER: _builtins.int
     NAMES_PER_OWNER_MAX_FIELD_NUMBER: _builtins.int
+    INDEX_OWNERS_FIELD_NUMBER: _builtins.int
     RESERVATION_DEFAULT_S_FIELD_NUMBER: _builtins.int
     RESERVATION_LONGEST_S_FIELD_NUMBER: _builtins.int
     EMAIL_TAG_DOMAINS_FIELD_NUMBER: _builtins.int
@@ -131,10 +133,16 @@ class Policy(_message.Message):
     """Labels that look alike (UTS #39) exclude each other."""
     reserved_shipped: _builtins.bool
     """Also reserves the words of namestore's own list. Not with EMAIL."""
+    held_back_per_owner_max: _builtins.int
+    """Maximum number of names that are held back for one owner, up to 100. The names that were held
+    longest keep their hold-back. 0: no limit.
+    """
     redirect_after_rename: _builtins.bool
     """A look-up of a renamed name returns the new name, until the old one is registered again."""
     names_per_owner_max: _builtins.int
     """Maximum number of names per owner, up to 1,000,000. 0: no limit."""
+    index_owners: _builtins.bool
+    """Keeps an index from owners to their names, for List with `owner` and for Erase."""
     reservation_default_s: _builtins.int
     """Default length of a reservation in seconds. 0: 600, or the maximum if that is less."""
     reservation_longest_s: _builtins.int
@@ -190,8 +198,10 @@ class Policy(_message.Message):
         reserved: _abc.Iterable[_builtins.str] | None = ...,
         reserved_shipped: _builtins.bool = ...,
         hold_back: Global___HoldBack | None = ...,
+        held_back_per_owner_max: _builtins.int = ...,
         redirect_after_rename: _builtins.bool = ...,
         names_per_owner_max: _builtins.int = ...,
+        index_owners: _builtins.bool = ...,
         reservation_default_s: _builtins.int = ...,
         reservation_longest_s: _builtins.int = ...,
         email_tag_domains: _abc.Iterable[_builtins.str] | None = ...,
@@ -203,7 +213,7 @@ class Policy(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hold_back", b"hold_back"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["characters", b"characters", "email_any_dots_domains", b"email_any_dots_domains", "email_domain_aliases", b"email_domain_aliases", "email_dotless_domains", b"email_dotless_domains", "email_tag_domains", b"email_tag_domains", "exclusion_group", b"exclusion_group", "hold_back", b"hold_back", "length_max", b"length_max", "length_min", b"length_min", "look_alikes", b"look_alikes", "names_max", b"names_max", "names_per_owner_max", b"names_per_owner_max", "profile", b"profile", "redirect_after_rename", b"redirect_after_rename", "reservation_default_s", b"reservation_default_s", "reservation_longest_s", b"reservation_longest_s", "reserved", b"reserved", "reserved_shipped", b"reserved_shipped", "scoped", b"scoped", "squeeze", b"squeeze"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["characters", b"characters", "email_any_dots_domains", b"email_any_dots_domains", "email_domain_aliases", b"email_domain_aliases", "email_dotless_domains", b"email_dotless_domains", "email_tag_domains", b"email_tag_domains", "exclusion_group", b"exclusion_group", "held_back_per_owner_max", b"held_back_per_owner_max", "hold_back", b"hold_back", "index_owners", b"index_owners", "length_max", b"length_max", "length_min", b"length_min", "look_alikes", b"look_alikes", "names_max", b"names_max", "names_per_owner_max", b"names_per_owner_max", "profile", b"profile", "redirect_after_rename", b"redirect_after_rename", "reservation_default_s", b"reservation_default_s", "reservation_longest_s", b"reservation_longest_s", "reserved", b"reserved", "reserved_shipped", b"reserved_shipped", "scoped", b"scoped", "squeeze", b"squeeze"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -265,12 +275,17 @@ class PutNamespaceRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     EXPECTED_VERSION_FIELD_NUMBER: _builtins.int
     CHECK_ONLY_FIELD_NUMBER: _builtins.int
+    KEEP_LOOK_ALIKES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.bytes
     """See RegisterRequest."""
     expected_version: _builtins.int
     """The `policy_version` to replace. 0: there is none yet."""
     check_only: _builtins.bool
     """Only check existing names and change nothing; `accepted` shows the result."""
+    keep_look_alikes: _builtins.bool
+    """For staff: existing names may look alike. New names must not look like any of them. Needs the
+    right `override`. The feed records it.
+    """
     @_builtins.property
     def namespace(self) -> Global___Namespace:
         """Only `name` and `policy` are used. Without `policy`, all fields have their defaults."""
@@ -282,10 +297,11 @@ class PutNamespaceRequest(_message.Message):
         request_id: _builtins.bytes = ...,
         expected_version: _builtins.int = ...,
         check_only: _builtins.bool = ...,
+        keep_look_alikes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["check_only", b"check_only", "expected_version", b"expected_version", "namespace", b"namespace", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["check_only", b"check_only", "expected_version", b"expected_version", "keep_look_alikes", b"keep_look_alikes", "namespace", b"namespace", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

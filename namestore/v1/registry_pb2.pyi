@@ -307,6 +307,7 @@ class RegisterRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     TTL_FIELD_NUMBER: _builtins.int
     PAYLOAD_FIELD_NUMBER: _builtins.int
+    OVERRIDE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     owner: _builtins.str
     """The owner: at most 256 bytes of UTF-8, chosen by the caller; may be empty. Later changes need
@@ -319,6 +320,11 @@ class RegisterRequest(_message.Message):
     """
     payload: _builtins.bytes
     """At most 1 KiB."""
+    override: _builtins.bool
+    """For staff: an exception from reserved words, look-alikes, hold-backs and limits. A name that is
+    held, also elsewhere in its exclusion group, or that is invalid is still refused. Needs the
+    right `override`. The history records it.
+    """
     @_builtins.property
     def ttl(self) -> _duration_pb2.Duration:
         """Makes a reservation, which ends after this time unless it is confirmed. Absent: permanent.
@@ -335,10 +341,11 @@ class RegisterRequest(_message.Message):
         request_id: _builtins.bytes = ...,
         ttl: _duration_pb2.Duration | None = ...,
         payload: _builtins.bytes = ...,
+        override: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "owner", b"owner", "payload", b"payload", "request_id", b"request_id", "ttl", b"ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "override", b"override", "owner", b"owner", "payload", b"payload", "request_id", b"request_id", "ttl", b"ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -441,6 +448,7 @@ class RegisterManyRequest(_message.Message):
     OWNER_FIELD_NUMBER: _builtins.int
     PAYLOAD_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    OVERRIDE_FIELD_NUMBER: _builtins.int
     SHORT_ANSWER_FIELD_NUMBER: _builtins.int
     REPAIR_FIELD_NUMBER: _builtins.int
     mode: Global___RegisterManyRequest.Mode.ValueType
@@ -448,6 +456,8 @@ class RegisterManyRequest(_message.Message):
     payload: _builtins.bytes
     request_id: _builtins.bytes
     """At most 62 random bytes. A retry must send the same list."""
+    override: _builtins.bool
+    """As in RegisterRequest."""
     short_answer: _builtins.bool
     """Allows the answer to put granted names into `granted`, which costs less than `results`."""
     repair: _builtins.bool
@@ -477,12 +487,13 @@ class RegisterManyRequest(_message.Message):
         owner: _builtins.str = ...,
         payload: _builtins.bytes = ...,
         request_id: _builtins.bytes = ...,
+        override: _builtins.bool = ...,
         short_answer: _builtins.bool = ...,
         repair: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode", "names", b"names", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id", "requests", b"requests", "short_answer", b"short_answer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode", "names", b"names", "override", b"override", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id", "requests", b"requests", "short_answer", b"short_answer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -816,6 +827,7 @@ class ReleaseRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     CREATE_REVISION_FIELD_NUMBER: _builtins.int
     REPAIR_FIELD_NUMBER: _builtins.int
+    SKIP_HOLD_BACK_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     owner: _builtins.str
     """The current owner."""
@@ -824,6 +836,10 @@ class ReleaseRequest(_message.Message):
     """Optional fence: release only the holding with this `create_revision`. 0: any."""
     repair: _builtins.bool
     """As in RegisterManyRequest."""
+    skip_hold_back: _builtins.bool
+    """For staff: any owner can register the name at once. Needs the right `override`. The history
+    records it.
+    """
     def __init__(
         self,
         *,
@@ -832,10 +848,11 @@ class ReleaseRequest(_message.Message):
         request_id: _builtins.bytes = ...,
         create_revision: _builtins.int = ...,
         repair: _builtins.bool = ...,
+        skip_hold_back: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "name", b"name", "owner", b"owner", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "name", b"name", "owner", b"owner", "repair", b"repair", "request_id", b"request_id", "skip_hold_back", b"skip_hold_back"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1004,12 +1021,18 @@ class RenameRequest(_message.Message):
     OWNER_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     CREATE_REVISION_FIELD_NUMBER: _builtins.int
+    OVERRIDE_FIELD_NUMBER: _builtins.int
+    SKIP_HOLD_BACK_FIELD_NUMBER: _builtins.int
     from_name: _builtins.str
     to_name: _builtins.str
     owner: _builtins.str
     request_id: _builtins.bytes
     create_revision: _builtins.int
     """Optional fence on the holding of `from_name`, as in ReleaseRequest."""
+    override: _builtins.bool
+    """For `to_name`, as in RegisterRequest."""
+    skip_hold_back: _builtins.bool
+    """For `from_name`, as in ReleaseRequest. It does not redirect either."""
     def __init__(
         self,
         *,
@@ -1018,10 +1041,12 @@ class RenameRequest(_message.Message):
         owner: _builtins.str = ...,
         request_id: _builtins.bytes = ...,
         create_revision: _builtins.int = ...,
+        override: _builtins.bool = ...,
+        skip_hold_back: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "from_name", b"from_name", "owner", b"owner", "request_id", b"request_id", "to_name", b"to_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "from_name", b"from_name", "override", b"override", "owner", b"owner", "request_id", b"request_id", "skip_hold_back", b"skip_hold_back", "to_name", b"to_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1317,6 +1342,58 @@ class OpenClaim(_message.Message):
 Global___OpenClaim: _TypeAlias = OpenClaim  # noqa: Y015
 
 @_typing.final
+class EraseRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OWNER_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
+    """Not empty."""
+    namespace: _builtins.str
+    """Restricts the erasure to one namespace, such as "user". Empty: all namespaces."""
+    request_id: _builtins.bytes
+    """See RegisterRequest. Once the erasure is complete, a retry changes nothing."""
+    def __init__(
+        self,
+        *,
+        owner: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        request_id: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "owner", b"owner", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EraseRequest: _TypeAlias = EraseRequest  # noqa: Y015
+
+@_typing.final
+class EraseResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RELEASED_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    released: _builtins.int
+    """The number of names that this attempt released."""
+    revision: _builtins.int
+    """The revision after the erasure."""
+    def __init__(
+        self,
+        *,
+        released: _builtins.int = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["released", b"released", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EraseResponse: _TypeAlias = EraseResponse  # noqa: Y015
+
+@_typing.final
 class ListRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1326,6 +1403,7 @@ class ListRequest(_message.Message):
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     MIN_REVISION_FIELD_NUMBER: _builtins.int
     MAX_STALENESS_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
     """Start of the name, such as "user:" or "user:al". Empty: all names. The namespace's policy folds
     it like a name, so "user:Al" also finds "user:alice".
@@ -1337,6 +1415,10 @@ class ListRequest(_message.Message):
     consistency: Global___Consistency.ValueType
     min_revision: _builtins.int
     """See LookupRequest."""
+    owner: _builtins.str
+    """Lists only the names of this owner. Absent: all owners. Unless a namespace's policy has
+    `index_owners`, this reads all its names.
+    """
     @_builtins.property
     def max_staleness(self) -> _duration_pb2.Duration: ...
     def __init__(
@@ -1348,14 +1430,20 @@ class ListRequest(_message.Message):
         consistency: Global___Consistency.ValueType = ...,
         min_revision: _builtins.int | None = ...,
         max_staleness: _duration_pb2.Duration | None = ...,
+        owner: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "max_staleness", b"max_staleness", "min_revision", b"min_revision"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "_owner", b"_owner", "max_staleness", b"max_staleness", "min_revision", b"min_revision", "owner", b"owner"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "consistency", b"consistency", "max_staleness", b"max_staleness", "min_revision", b"min_revision", "page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "_owner", b"_owner", "consistency", b"consistency", "max_staleness", b"max_staleness", "min_revision", b"min_revision", "owner", b"owner", "page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__min_revision: _TypeAlias = _typing.Literal["min_revision"]  # noqa: Y015
     _WhichOneofArgType__min_revision: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision"]  # noqa: Y015
+    _WhichOneofReturnType__owner: _TypeAlias = _typing.Literal["owner"]  # noqa: Y015
+    _WhichOneofArgType__owner: _TypeAlias = _typing.Literal["_owner", b"_owner"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__min_revision) -> _WhichOneofReturnType__min_revision | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__owner) -> _WhichOneofReturnType__owner | None: ...
 
 Global___ListRequest: _TypeAlias = ListRequest  # noqa: Y015
 
@@ -1373,7 +1461,9 @@ class ListResponse(_message.Message):
     others appear exactly once.
     """
     @_builtins.property
-    def records(self) -> _containers.RepeatedCompositeFieldContainer[Global___NameRecord]: ...
+    def records(self) -> _containers.RepeatedCompositeFieldContainer[Global___NameRecord]:
+        """With `owner`, a page can be short or empty although others follow."""
+
     def __init__(
         self,
         *,
@@ -1458,7 +1548,7 @@ class WatchRequest(_message.Message):
     EVENTS_MAX_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
     """Start of the canonical name, such as "user:" or "user:al". Empty: all names. A policy's events
-    are sent if the prefix covers its whole namespace.
+    are sent if the prefix covers its whole namespace, and ERASED if it covers a part of it.
     """
     from_revision: _builtins.int
     """The first revision to send; may be in the future. 0: only new changes. The feed then omits
@@ -1531,6 +1621,11 @@ class Event(_message.Message):
         """Not a change. Sent only if `progress_ms` is set: all requested changes up to `revision` have
         been sent. Only `revision` and `caught_up` are set.
         """
+        ERASED: Event._Kind.ValueType  # 13
+        """The owner of a holding was erased: delete all that you keep about the holding with this
+        `create_revision`. The event has no record, so it does not contain the name. It also takes the
+        place of the owner's earlier events.
+        """
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     KIND_UNSPECIFIED: Event.Kind.ValueType  # 0
@@ -1558,6 +1653,11 @@ class Event(_message.Message):
     """Not a change. Sent only if `progress_ms` is set: all requested changes up to `revision` have
     been sent. Only `revision` and `caught_up` are set.
     """
+    ERASED: Event.Kind.ValueType  # 13
+    """The owner of a holding was erased: delete all that you keep about the holding with this
+    `create_revision`. The event has no record, so it does not contain the name. It also takes the
+    place of the owner's earlier events.
+    """
 
     REVISION_FIELD_NUMBER: _builtins.int
     KIND_FIELD_NUMBER: _builtins.int
@@ -1568,22 +1668,32 @@ class Event(_message.Message):
     CAUGHT_UP_FIELD_NUMBER: _builtins.int
     MORE_FIELD_NUMBER: _builtins.int
     BY_FIELD_NUMBER: _builtins.int
+    OVERRIDE_FIELD_NUMBER: _builtins.int
+    CREATE_REVISION_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The revision of the change. Revisions between two events were not requested."""
     kind: Global___Event.Kind.ValueType
     other_name: _builtins.str
     """For renames: see the kind."""
     namespace: _builtins.str
-    """For policies: the namespace."""
+    """For policies and ERASED: the namespace."""
     caught_up: _builtins.bool
     """For PROGRESS: this node has no newer changes."""
     by: _builtins.str
     """The caller that requested the change: its name in [callers], or the subject of its token. Empty
     if the nodes have no [callers], and for changes without a caller, such as EXPIRED.
     """
+    override: _builtins.bool
+    """Whether the caller made an exception from the policy: with `override`, with `skip_hold_back`
+    (RELEASED, RENAMED_AWAY), or with `keep_look_alikes` (POLICY_PENDING).
+    """
+    create_revision: _builtins.int
+    """For ERASED: the `create_revision` of the holding."""
     @_builtins.property
     def record(self) -> Global___NameRecord:
-        """The record after the change; for a holding that ended, its last state. Absent for policies."""
+        """The record after the change; for a holding that ended, its last state. Absent for policies and
+        for ERASED.
+        """
 
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
@@ -1605,10 +1715,12 @@ class Event(_message.Message):
         caught_up: _builtins.bool = ...,
         more: _abc.Iterable[Global___Event] | None = ...,
         by: _builtins.str = ...,
+        override: _builtins.bool = ...,
+        create_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["record", b"record", "time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "caught_up", b"caught_up", "kind", b"kind", "more", b"more", "namespace", b"namespace", "other_name", b"other_name", "record", b"record", "revision", b"revision", "time", b"time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "caught_up", b"caught_up", "create_revision", b"create_revision", "kind", b"kind", "more", b"more", "namespace", b"namespace", "other_name", b"other_name", "override", b"override", "record", b"record", "revision", b"revision", "time", b"time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1662,6 +1774,8 @@ class HistoryResponse(_message.Message):
         END_REVISION_FIELD_NUMBER: _builtins.int
         BY_FIELD_NUMBER: _builtins.int
         END_CALLER_FIELD_NUMBER: _builtins.int
+        OVERRIDE_FIELD_NUMBER: _builtins.int
+        SKIPPED_HOLD_BACK_FIELD_NUMBER: _builtins.int
         RENAMED_FROM_FIELD_NUMBER: _builtins.int
         RENAMED_TO_FIELD_NUMBER: _builtins.int
         owner: _builtins.str
@@ -1675,6 +1789,10 @@ class HistoryResponse(_message.Message):
         """The caller that gave the name to this owner. See Event.by."""
         end_caller: _builtins.str
         """The caller that ended it. See Event.by. Empty: still held, or expired."""
+        override: _builtins.bool
+        """Whether `by` gave the name with `override`."""
+        skipped_hold_back: _builtins.bool
+        """Whether `end_caller` ended it with `skip_hold_back`."""
         renamed_from: _builtins.str
         """If Rename began it: the previous name. If a rename ended it: the next name. Both are set only
         in the newest 20 holdings, while the feed has the rename, and if the caller may read that name.
@@ -1697,12 +1815,14 @@ class HistoryResponse(_message.Message):
             end_revision: _builtins.int = ...,
             by: _builtins.str = ...,
             end_caller: _builtins.str = ...,
+            override: _builtins.bool = ...,
+            skipped_hold_back: _builtins.bool = ...,
             renamed_from: _builtins.str = ...,
             renamed_to: _builtins.str = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "create_revision", b"create_revision", "end_caller", b"end_caller", "end_revision", b"end_revision", "ended_by", b"ended_by", "from_time", b"from_time", "owner", b"owner", "renamed_from", b"renamed_from", "renamed_to", b"renamed_to", "to_time", b"to_time"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "create_revision", b"create_revision", "end_caller", b"end_caller", "end_revision", b"end_revision", "ended_by", b"ended_by", "from_time", b"from_time", "override", b"override", "owner", b"owner", "renamed_from", b"renamed_from", "renamed_to", b"renamed_to", "skipped_hold_back", b"skipped_hold_back", "to_time", b"to_time"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

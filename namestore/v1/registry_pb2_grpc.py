@@ -94,6 +94,11 @@ class NameRegistryStub(object):
                 request_serializer=namestore_dot_v1_dot_registry__pb2.ListClaimsRequest.SerializeToString,
                 response_deserializer=namestore_dot_v1_dot_registry__pb2.ListClaimsResponse.FromString,
                 _registered_method=True)
+        self.Erase = channel.unary_unary(
+                '/namestore.v1.NameRegistry/Erase',
+                request_serializer=namestore_dot_v1_dot_registry__pb2.EraseRequest.SerializeToString,
+                response_deserializer=namestore_dot_v1_dot_registry__pb2.EraseResponse.FromString,
+                _registered_method=True)
         self.List = channel.unary_unary(
                 '/namestore.v1.NameRegistry/List',
                 request_serializer=namestore_dot_v1_dot_registry__pb2.ListRequest.SerializeToString,
@@ -224,9 +229,20 @@ class NameRegistryServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Erase(self, request, context):
+        """Erases an owner: releases its names, and removes its data from history, feeds and remembered
+        answers. docs/guides/erasing-an-account.md says what remains. The call reads the whole history,
+        which can take minutes, and returns once nothing is left. After OUTCOME_UNKNOWN, a part may be
+        erased: retry. Error: CHANGE_UNDER_WAY while the owner has a pending name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def List(self, request, context):
         """Lists names that start with a prefix, sorted by the bytes of their canonical form, page by
-        page. Each page is from one revision; use Export to get all names at one revision.
+        page; optionally only those of one owner. Each page is from one revision; use Export to get all
+        names at one revision.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -347,6 +363,11 @@ def add_NameRegistryServicer_to_server(servicer, server):
                     servicer.ListClaims,
                     request_deserializer=namestore_dot_v1_dot_registry__pb2.ListClaimsRequest.FromString,
                     response_serializer=namestore_dot_v1_dot_registry__pb2.ListClaimsResponse.SerializeToString,
+            ),
+            'Erase': grpc.unary_unary_rpc_method_handler(
+                    servicer.Erase,
+                    request_deserializer=namestore_dot_v1_dot_registry__pb2.EraseRequest.FromString,
+                    response_serializer=namestore_dot_v1_dot_registry__pb2.EraseResponse.SerializeToString,
             ),
             'List': grpc.unary_unary_rpc_method_handler(
                     servicer.List,
@@ -698,6 +719,33 @@ class NameRegistry(object):
             '/namestore.v1.NameRegistry/ListClaims',
             namestore_dot_v1_dot_registry__pb2.ListClaimsRequest.SerializeToString,
             namestore_dot_v1_dot_registry__pb2.ListClaimsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Erase(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/namestore.v1.NameRegistry/Erase',
+            namestore_dot_v1_dot_registry__pb2.EraseRequest.SerializeToString,
+            namestore_dot_v1_dot_registry__pb2.EraseResponse.FromString,
             options,
             channel_credentials,
             insecure,

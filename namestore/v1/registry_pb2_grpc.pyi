@@ -90,9 +90,16 @@ class NameRegistryStub:
     """
     ListClaims: _grpc.UnaryUnaryMultiCallable[_registry_pb2.ListClaimsRequest, _registry_pb2.ListClaimsResponse]
     """Lists the claims that are not settled, oldest first, page by page. The answer is linearizable."""
+    Erase: _grpc.UnaryUnaryMultiCallable[_registry_pb2.EraseRequest, _registry_pb2.EraseResponse]
+    """Erases an owner: releases its names, and removes its data from history, feeds and remembered
+    answers. docs/guides/erasing-an-account.md says what remains. The call reads the whole history,
+    which can take minutes, and returns once nothing is left. After OUTCOME_UNKNOWN, a part may be
+    erased: retry. Error: CHANGE_UNDER_WAY while the owner has a pending name.
+    """
     List: _grpc.UnaryUnaryMultiCallable[_registry_pb2.ListRequest, _registry_pb2.ListResponse]
     """Lists names that start with a prefix, sorted by the bytes of their canonical form, page by
-    page. Each page is from one revision; use Export to get all names at one revision.
+    page; optionally only those of one owner. Each page is from one revision; use Export to get all
+    names at one revision.
     """
     Export: _grpc.UnaryStreamMultiCallable[_registry_pb2.ExportRequest, _registry_pb2.ExportResponse]
     """Returns all names that start with a prefix at one revision, sorted by the bytes of their
@@ -181,9 +188,16 @@ class NameRegistryAsyncStub(NameRegistryStub):
     """
     ListClaims: _aio.UnaryUnaryMultiCallable[_registry_pb2.ListClaimsRequest, _registry_pb2.ListClaimsResponse]  # type: ignore[assignment]
     """Lists the claims that are not settled, oldest first, page by page. The answer is linearizable."""
+    Erase: _aio.UnaryUnaryMultiCallable[_registry_pb2.EraseRequest, _registry_pb2.EraseResponse]  # type: ignore[assignment]
+    """Erases an owner: releases its names, and removes its data from history, feeds and remembered
+    answers. docs/guides/erasing-an-account.md says what remains. The call reads the whole history,
+    which can take minutes, and returns once nothing is left. After OUTCOME_UNKNOWN, a part may be
+    erased: retry. Error: CHANGE_UNDER_WAY while the owner has a pending name.
+    """
     List: _aio.UnaryUnaryMultiCallable[_registry_pb2.ListRequest, _registry_pb2.ListResponse]  # type: ignore[assignment]
     """Lists names that start with a prefix, sorted by the bytes of their canonical form, page by
-    page. Each page is from one revision; use Export to get all names at one revision.
+    page; optionally only those of one owner. Each page is from one revision; use Export to get all
+    names at one revision.
     """
     Export: _aio.UnaryStreamMultiCallable[_registry_pb2.ExportRequest, _registry_pb2.ExportResponse]  # type: ignore[assignment]
     """Returns all names that start with a prefix at one revision, sorted by the bytes of their
@@ -343,13 +357,26 @@ class NameRegistryServicer(metaclass=_abc_1.ABCMeta):
         """Lists the claims that are not settled, oldest first, page by page. The answer is linearizable."""
 
     @_abc_1.abstractmethod
+    def Erase(
+        self,
+        request: _registry_pb2.EraseRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_registry_pb2.EraseResponse, _abc.Awaitable[_registry_pb2.EraseResponse]]:
+        """Erases an owner: releases its names, and removes its data from history, feeds and remembered
+        answers. docs/guides/erasing-an-account.md says what remains. The call reads the whole history,
+        which can take minutes, and returns once nothing is left. After OUTCOME_UNKNOWN, a part may be
+        erased: retry. Error: CHANGE_UNDER_WAY while the owner has a pending name.
+        """
+
+    @_abc_1.abstractmethod
     def List(
         self,
         request: _registry_pb2.ListRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_registry_pb2.ListResponse, _abc.Awaitable[_registry_pb2.ListResponse]]:
         """Lists names that start with a prefix, sorted by the bytes of their canonical form, page by
-        page. Each page is from one revision; use Export to get all names at one revision.
+        page; optionally only those of one owner. Each page is from one revision; use Export to get all
+        names at one revision.
         """
 
     @_abc_1.abstractmethod

@@ -32,7 +32,7 @@ from tests.applications import django_site
 from tests.applications.django_site.models import Guest, Member, Note, Post, User
 
 POLICIES = {
-    "user": {"preset": "username", "names_per_owner_max": 1, "hold_back": "never"},
+    "user": {"preset": "username", "names_per_owner_max": 1, "hold_back": "none"},
     "post": {"preset": "slug"},
     "note": {"preset": "slug", "scoped": True},
 }

@@ -220,6 +220,37 @@ def test_the_console_shows_names_and_confirms_changes(page: Any) -> None:
     assert page.get_by_role("main").get_by_role("button").count() == 0
 
 
+def test_staff_make_an_exception_and_erase_an_owner(page: Any) -> None:
+    sign_in(page, "operator")
+    search(page, "user:login")
+    page.get_by_role("button", name="Register as an exception…").click()
+    page.get_by_label("Owner").fill("account-20")
+    page.get_by_role("button", name="Continue").click()
+    page.get_by_role("button", name="Register", exact=True).click()
+    page.get_by_text("given as an exception by operator").wait_for()
+
+    page.get_by_role("button", name="Rename…").click()
+    page.get_by_label("New name").fill("user:helper")
+    page.get_by_label("As an exception, free the old one at once").check()
+    page.get_by_role("button", name="Continue").click()
+    page.get_by_role("button", name="Rename", exact=True).click()
+    page.get_by_role("heading", name="user:helper", exact=True).wait_for()
+    search(page, "user:login")
+    page.get_by_text("renamed without hold-back by operator").wait_for()
+
+    page.get_by_role("link", name="Names", exact=True).click()
+    page.get_by_label("Names of the owner").fill("account-20")
+    page.get_by_role("button", name="Show").click()
+    page.get_by_role("link", name="user:helper").wait_for()
+    assert page.get_by_role("row").count() == 2
+    page.get_by_role("button", name="Erase owner…").click()
+    page.get_by_role("button", name="Erase", exact=True).click()
+    page.get_by_text("No names match.").wait_for()
+    page.get_by_role("link", name="Changes").click()
+    page.get_by_role("row", name="a name in user erased").first.wait_for()
+    assert page.get_by_text("account-20").count() == 0
+
+
 def test_people_sign_in_with_their_provider(
     page: Any, guarded: ServedNode, authority: Authority
 ) -> None:

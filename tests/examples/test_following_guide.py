@@ -84,6 +84,7 @@ def test_the_index_equals_the_registry(
     keeper.stop()
 
     names.register("user:meanwhile", "ann")
+    names.erase("bob")
     last = names.release("user:before", "ann")
     keeper = Keeper(guide, names, path)
     eventually(lambda: held(guide, path)[1] == last, "it goes on from where it was")
@@ -128,7 +129,7 @@ def test_the_index_advances_while_only_other_names_change(
                     await asyncio.sleep(0.01)
             keeping.cancel()
             await asyncio.gather(keeping, return_exceptions=True)
-            rows = index.database.execute("SELECT * FROM held").fetchall()
+            rows = index.database.execute("SELECT name, owner FROM held").fetchall()
             assert rows == [("user:a", "ann")]
             index.database.close()
 

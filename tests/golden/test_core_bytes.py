@@ -9,8 +9,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
-from namestore.core import keys
+from namestore.core import erasure, keys
 from namestore.core.backup import chunks, read_chunk
 from namestore.core.commands import (
     ENTRY_VERSION,
@@ -21,6 +22,7 @@ from namestore.core.commands import (
     Close,
     Command,
     Confirm,
+    Erase,
     IndexNames,
     Judgement,
     KeepEvents,
@@ -59,7 +61,9 @@ _USER = Policy(
     reserved=("admin", "root*"),
     hold_back=HoldBack.fixed(3600),
     redirect_after_rename=True,
+    held_back_per_owner_max=5,
     names_per_owner_max=9,
+    index_owners=True,
 )
 
 
@@ -105,6 +109,10 @@ def life() -> RegistryDriver:
         Claim("c3", "us", "bob", (Candidate("post:b"), Candidate("post:z"))),
     )
     registry.apply(Settle((("c1", True), ("c0", False)), "eu"), Settle((("c3", False),), "us"))
+    registry.apply(register([replace(_judged("l0", version, "lo"), owner="cy", override=True)]))
+    registry.apply(Erase((keys.name_key("user:l0"),), b"e1", "cy", by="ops"))
+    erased = tuple(filter(None, erasure.search(registry.view(), Erase((), b"e1", "cy"))))
+    registry.apply(Erase(erased, b"e1", "cy"), Erase((), b"e1", "cy"))
     pending = PutNamespace(b"n4", "user", encode_policy(Policy(length_max=9)), version)
     registry.apply(
         pending, Restore(((keys.name_key("post:y"), b""),), encode_meta(StateMeta()), is_last=False)

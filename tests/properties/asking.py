@@ -8,6 +8,7 @@ from namestore.core.commands import (
     Change,
     Claim,
     Command,
+    Erase,
     Mode,
     PutNamespace,
     Register,
@@ -37,7 +38,13 @@ def asked(request: Wanted | Command) -> object:
     """What a caller asked for, whatever a policy made of it."""
     match request:
         case Wanted():
-            return request.display_name, request.owner, request.payload, request.ttl_ms
+            return (
+                request.display_name,
+                request.owner,
+                request.payload,
+                request.ttl_ms,
+                request.override,
+            )
         case Rename():
             to_name = request.to_written or request.to_name
             request = replace(request, to_name=to_name, to_written="", judgements=())
@@ -50,6 +57,8 @@ def asked(request: Wanted | Command) -> object:
             return "claim", request.database, request.owner, names, old_name, request.follows
         case PutNamespace():
             return replace(request, by="")
+        case Erase():
+            return replace(request, rows=(), by="")
         case _:
             return request
 

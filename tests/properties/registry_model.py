@@ -7,6 +7,7 @@ were forgotten already, it is told, and checks that it was allowed.
 
 from __future__ import annotations
 
+from itertools import takewhile
 from typing import NamedTuple
 
 from namestore.core.commands import (
@@ -17,6 +18,7 @@ from namestore.core.commands import (
     Claim,
     Command,
     Confirm,
+    Erase,
     Expire,
     ExpireItem,
     IndexNames,
@@ -32,11 +34,13 @@ from namestore.core.commands import (
     Wanted,
     rows,
 )
-from namestore.core.policy import KeyKind, Policy
-from namestore.core.values import Decision, Record, decode_policy
+from namestore.core.policy import FOREVER_MS, KeyKind, Policy
+from namestore.core.values import Decision, Event, Record, decode_policy
+from namestore.core.values import Holding as Period
 from tests.properties.asking import Keys, asked, keys_of
 
 DAY_MS = 24 * 60 * 60 * 1000
+_REFUSALS = ("TAKEN", "CONFUSABLE", "EXCLUDED", "NOT_OWNER", "STALE_FENCE")
 
 
 class Holding(NamedTuple):
@@ -56,11 +60,13 @@ class Holding(NamedTuple):
 class Left(NamedTuple):
     """What is left of a holding: for whom the name waits until when, and where he went."""
 
-    owner: str
+    owner: str | None
     until_ms: int
     revision: int
     redirect: str
     redirect_revision: int
+    held_ms: int = 0
+    counts: bool = False
 
 
 class Space(NamedTuple):
@@ -71,6 +77,7 @@ class Space(NamedTuple):
     pending_version: int = 0
     pending: Policy | None = None
     cursor: str = ""
+    keeps_look_alikes: bool = False
 
     @property
     def in_force(self) -> Policy:
@@ -85,6 +92,7 @@ class Answer(NamedTuple):
     holding: Holding | None = None
     until_ms: int = 0
     in_way: str = ""
+    held_for: str = ""
 
 
 class Memory(NamedTuple):
@@ -96,13 +104,15 @@ class Memory(NamedTuple):
 
 
 class Told(NamedTuple):
-    """One event."""
+    """One event. `since` is the revision at which its holding began."""
 
     kind: str
     name: str
     other: str
     owner: str
     by: str
+    override: bool
+    since: int
 
 
 class Past(NamedTuple):
@@ -113,6 +123,9 @@ class Past(NamedTuple):
     to_ms: int
     by: str
     end_caller: str
+    override: bool
+    skipped_hold_back: bool
+    end_revision: int
 
 
 class Mark(NamedTuple):
@@ -157,8 +170,17 @@ class RegistryModel:
         self.skipped = 0  # revisions without an event
         self.past: dict[str, list[Past]] = {}
         self.since: dict[str, int] = {}
-        # When the hold-back before each holding would have ended.
-        self.interrupted_ms: dict[str, int] = {}
+        # The hold-back that each holding interrupted.
+        self.interrupted: dict[str, Left | None] = {}
+        # The names that their owners got as an exception, and those that may have look-alikes.
+        self.overridden: set[str] = set()
+        self.excepted: set[str] = set()
+        # The revisions of erased events, and those at which erased parts of histories ended.
+        self.erased: set[int] = set()
+        self.erased_ends: set[int] = set()
+        # The revision before each entry. Erasing an event needs them, and the oldest one kept.
+        self.entries: list[int] = []
+        self.oldest_revision = 0
         # Who gave each name to its owner, and whose command is being decided.
         self.given_by: dict[str, str] = {}
         self.by = ""
@@ -177,7 +199,24 @@ class RegistryModel:
         return self.spaces.get(name.partition(":")[0], Space())
 
     def pass_time(self, time_ms: int) -> None:
+        """Begins an entry."""
         self.time_ms = max(self.time_ms, time_ms)
+        self.entries.append(self.revision)
+
+    def event(self, revision: int) -> Told:
+        """An event as the feed has it now."""
+        told = self.told[revision - 1]
+        if revision in self.erased:
+            told = Told("ERASED", told.name, "", "", "", override=False, since=told.since)
+        if told.kind == "ERASED":
+            return told._replace(name=told.name.partition(":")[0], owner="")
+        return told
+
+    def history(self, name: str) -> list[Past]:
+        """The periods of a name that have ended, and are not erased."""
+        return [
+            past for past in self.past.get(name, ()) if past.end_revision not in self.erased_ends
+        ]
 
     def forget_all_but(self, remembered: set[bytes]) -> None:
         """Forgets what the registry forgot, if it was time."""
@@ -205,6 +244,8 @@ class RegistryModel:
         match command:
             case Expire():
                 return [self._expire(item) for item in command.items]
+            case Erase():
+                return self._erase(command)
             case IndexNames():
                 return [self._index(command)]
             case Settle():
@@ -339,16 +380,22 @@ class RegistryModel:
         if holding is not None:
             return self._say("TAKEN", holding)
         space = self.space(name)
-        found = self._waits(name, owner) or self._twin(name, owner, self._keys(name))
+        namespace = name.partition(":")[0]
+        if wanted.override:
+            more.append((namespace, owner))
+            found = self._in_group(name, self._keys(name))
+        else:
+            found = self._waits(name, owner) or self._twin(name, owner, self._keys(name))
         if found is not None or not (space.version or space.pending_version):
             return found
-        namespace = name.partition(":")[0]
         places = [place_of(name, key) for key in self._keys(name)]
         for place in places:
             if place in taken:
                 other = taken[place]
                 return Answer(_exclusion(name, other), self.revision, in_way=other)
         taken.update(dict.fromkeys(places, name))
+        if wanted.override:
+            return None
         more.append((namespace, owner))
         others = [place for place in more[:-1] if place[0] == namespace]
         return self._full(name, len(others)) or self._too_many(name, owner, others.count(more[-1]))
@@ -370,7 +417,9 @@ class RegistryModel:
             self.time_ms,
             expire_ms,
         )
-        return self._say("GRANTED", self._begin(holding, "REGISTERED", asked(wanted)))
+        return self._say(
+            "GRANTED", self._begin(holding, "REGISTERED", asked(wanted), wanted.override)
+        )
 
     # -- changes ---------------------------------------------------------------------------------
 
@@ -380,7 +429,7 @@ class RegistryModel:
             return old
         match command:
             case Release():
-                self._end(old, "RELEASED")
+                self._end(old, "RELEASED", skip=command.skip_hold_back)
                 return self._say("RELEASED", old)
             case Confirm():
                 if old.expire_ms:
@@ -392,6 +441,7 @@ class RegistryModel:
                     if refused := self._too_many(name, new_owner, 0):
                         return refused
                     self._note_past(old, self.by)
+                    self.overridden.discard(name)
                     new = new._replace(owner=new_owner)
                     self.since[name], self.given_by[name] = self.time_ms, self.by
                     return self._say("UPDATED", self._replace(new, "HANDED_OVER"))
@@ -413,16 +463,18 @@ class RegistryModel:
         old = self._held(command)
         if isinstance(old, Answer):
             return old
-        found = (
-            (self._say("TAKEN", self.standing(to_name)) if self.standing(to_name) else None)
-            or self._waits(to_name, owner)
-            or self._twin(to_name, owner, self._keys(to_name), from_name)
-        )
-        if found is None and to_name.partition(":")[0] != from_name.partition(":")[0]:
-            found = self._full(to_name, 0) or self._too_many(to_name, owner, 0)
+        keys = self._keys(to_name)
+        if there is not None:
+            found: Answer | None = self._say("TAKEN", there)
+        elif command.override:
+            found = self._in_group(to_name, keys, from_name)
+        else:
+            found = self._waits(to_name, owner) or self._twin(to_name, owner, keys, from_name)
+            if found is None and to_name.partition(":")[0] != from_name.partition(":")[0]:
+                found = self._full(to_name, 0) or self._too_many(to_name, owner, 0)
         if found is not None:
             return found._replace(revision=self.revision)
-        self._end(old, "RENAMED_AWAY", to_name)
+        self._end(old, "RENAMED_AWAY", to_name, skip=command.skip_hold_back)
         new = old._replace(
             name=to_name,
             display_name=command.to_written or to_name,
@@ -431,19 +483,27 @@ class RegistryModel:
             changed=self.revision + 1,
             time_ms=self.time_ms,
         )
-        return self._say("RENAMED", self._begin(new, "RENAMED", asked(command), from_name))
+        new = self._begin(new, "RENAMED", asked(command), command.override, from_name)
+        return self._say("RENAMED", new)
 
     def _respell(self, command: Rename) -> Answer:
         """Another spelling of the same name."""
         old = self._held(command)
         if isinstance(old, Answer):
             return old
-        if found := self._twin(command.name, command.owner, self._new_keys(command.name)):
+        keys = self._new_keys(old.name)
+        found = (
+            self._in_group(old.name, keys)
+            if command.override
+            else self._twin(old.name, old.owner, keys)
+        )
+        if found:
             return found
         new = old._replace(display_name=command.to_written or command.name)
         if new != old:
-            self._give_keys(old.name, self._new_keys(old.name))
-        return self._say("RENAMED", self._replace(new, "UPDATED") if new != old else old)
+            self._give_keys(old.name, keys)
+            new = self._replace(new, "UPDATED", override=command.override)
+        return self._say("RENAMED", new)
 
     def _expire(self, item: ExpireItem) -> Answer:
         holding, means = self.held.get(item.name), (item.create_revision, item.expire_time_ms)
@@ -492,15 +552,9 @@ class RegistryModel:
         return (None if there else self._full(name, 0)) or self._too_many(name, owner, 0)
 
     def _any_twin(self, command: Claim, name: str, keys: Keys, leaving: str = "") -> Answer | None:
-        if found := self._twin(name, command.owner, keys, leaving):
-            return found
-        for key in keys:
-            for other in self.keys.get(place_of(name, key), ()):
-                if other not in (name, leaving) and key in self.keys_of[other]:
-                    there = self.standing(other)
-                    if there is not None and not self._is_vacated(there, command):
-                        return self._say(_exclusion(name, other), there)
-        return None
+        return self._newest_twin(name, command.owner, keys, leaving) or self._held_twin(
+            name, keys, leaving, command
+        )
 
     def _is_vacated(self, there: Holding, command: Claim) -> bool:
         marks = self._marks(there.name)
@@ -512,7 +566,8 @@ class RegistryModel:
             self.time_ms - there.time_ms
         )
         redirects = self.space(there.name).in_force.redirect_after_rename
-        waits = redirects or period_ms > 0 or self.interrupted_ms[there.name] > self.time_ms
+        before = self.interrupted[there.name]
+        waits = redirects or period_ms > 0 or bool(before and before.until_ms > self.time_ms)
         is_kept_for_another = waits and marks[-1].claim.owner != command.owner
         return taken <= sum(mark.rows < 0 for mark in sure) and not is_kept_for_another
 
@@ -543,7 +598,7 @@ class RegistryModel:
         holding = Holding(
             name, mark.display_name, claim.owner, payload, claim.request_id, *start, 0
         )
-        return self._begin(holding, "REGISTERED", claim)
+        return self._begin(holding, "REGISTERED", claim, override=False)
 
     def _marks(self, name: str) -> list[Mark]:
         return self.pending[name].marks if name in self.pending else []
@@ -580,8 +635,11 @@ class RegistryModel:
         if not marks and not was_held:
             self._end(holding, "RELEASED")
             if left is not None and left.redirect:
-                waits = self.left.get(name, Left("", 0, 0, "", 0))
-                self.left[name] = left._replace(owner=waits.owner, until_ms=waits.until_ms)
+                self.left[name] = self.left.get(name, left._replace(until_ms=0))._replace(
+                    revision=left.revision,
+                    redirect=left.redirect,
+                    redirect_revision=left.redirect_revision,
+                )
         del self.pending[name]
         if name not in self.held:
             return
@@ -596,6 +654,7 @@ class RegistryModel:
         if new.owner != holding.owner:
             self.by = taken[-1].claim.by
             self._note_past(holding, self.by)
+            self.overridden.discard(name)
             self.since[name], self.given_by[name] = self.time_ms, self.by
         self._replace(new, "CONFIRMED" if new.owner == holding.owner else "HANDED_OVER")
 
@@ -615,8 +674,11 @@ class RegistryModel:
             self._tell("POLICY_ACTIVE", namespace)
             self.spaces[namespace] = Space(self.revision, policy)
             return self._say("POLICY_ACTIVE")
-        self._tell("POLICY_PENDING", namespace)
-        self.spaces[namespace] = Space(space.version, space.policy, self.revision, policy)
+        keeps = command.keep_look_alikes
+        self._tell("POLICY_PENDING", namespace, override=keeps)
+        self.spaces[namespace] = Space(
+            space.version, space.policy, self.revision, policy, "", keeps
+        )
         return self._say("POLICY_PENDING")
 
     def _index(self, command: IndexNames) -> Answer:
@@ -635,15 +697,18 @@ class RegistryModel:
                     self.spaces[namespace] = space._replace(cursor=cursor)
                     return self._say("POLICY_PENDING")
                 new = tuple(key for key in judged[name] if key not in self.keys_of[name])
-                twin = self._twin(name, None, new)
+                keeps = space.keeps_look_alikes
+                twin = self._in_group(name, new) if keeps else self._twin(name, None, new)
                 if twin is not None:
                     self._abandon(namespace)
                     return twin._replace(
-                        verdict="POLICY_ABANDONED", revision=self.revision, in_way=name
+                        verdict="POLICY_ABANDONED", revision=self.revision, in_way=name, held_for=""
                     )
                 self._give_keys(name, new)
                 if space.pending and space.pending.names_per_owner_max:
                     self.uncounted.discard(name)
+                if keeps:
+                    self.excepted.add(name)
             cursor = name
         self._tell("POLICY_ACTIVE", namespace)
         self.spaces[namespace] = Space(space.pending_version, space.pending)
@@ -654,6 +719,64 @@ class RegistryModel:
         self._tell("POLICY_ABANDONED", namespace)
         self.spaces[namespace] = Space(space.version, space.policy)
         return self._say("POLICY_ABANDONED")
+
+    # -- erasing ---------------------------------------------------------------------------------
+
+    def _erase(self, command: Erase) -> list[Answer]:
+        request_id = _scoped(command.request_id, command.namespace)
+        if known := self.memory.get(request_id):
+            is_same = known.asked == asked(command)
+            answer = known.answer if is_same else self._say("REQUEST_ID_REUSED")
+            return [answer] * max(1, len(command.rows))
+        if not command.rows:
+            return [self._remember(request_id, asked(command), self._say("ERASED"))]
+        self.by = "" if command.by == command.owner else command.by
+        return [self._say(self._erase_row(command, key[:1], key[1:])) for key in command.rows]
+
+    def _erase_row(self, command: Erase, kind: bytes, rest: bytes) -> str:
+        """The keys say what the proposer has found. The model decides whose it is."""
+        if kind == b"n":
+            holding = self.held.get(rest.decode())
+            is_free = holding and holding.name not in self.pending
+            if holding and is_free and _is_erased(command, holding.name, holding.owner):
+                self._end(holding, "ERASED")
+                return "RELEASED"
+        elif kind == b"b":
+            left = self.left.get(name := rest.decode())
+            if left and _is_erased(command, name, left.owner):
+                self.left[name] = Left(None, left.until_ms, 0, "", 0)
+        elif kind == b"h":
+            name, revision = rest[:-9].decode(), int.from_bytes(rest[-8:])
+            (past,) = (each for each in self.past[name] if each.end_revision == revision)
+            if _is_erased(command, name, past.owner):
+                self.erased_ends.add(revision)
+        elif kind == b"e" and (first := int.from_bytes(rest)) >= self.oldest_revision:
+            last = min(before for before in self.entries if before >= first)
+            for revision in range(first, min(last, first + 255) + 1):
+                self._erase_event(command, revision)
+        elif kind == b"o" and rest in self.memory:
+            self._erase_memory(command, rest)
+        return "ACCEPTED"
+
+    def _erase_event(self, command: Erase, revision: int) -> None:
+        told = self.event(revision)
+        if _is_erased(command, told.name, told.owner):
+            self.erased.add(revision)
+            self.erased_ends.add(revision)
+            if told.kind in ("RELEASED", "EXPIRED", "RENAMED_AWAY"):
+                prefix = told.name.partition(":")[0] + ":"
+                self.told.append(
+                    Told("ERASED", prefix, "", "", self.by, override=False, since=told.since)
+                )
+
+    def _erase_memory(self, command: Erase, request_id: bytes) -> None:
+        what, answer, time_ms = self.memory[request_id]
+        whose = answer.holding
+        name, owner = (whose.name, whose.owner) if whose else (answer.in_way, answer.held_for)
+        if _is_erased(command, name, owner):
+            is_own = whose and answer.verdict not in _REFUSALS
+            bare = Answer(answer.verdict, answer.revision, until_ms=answer.until_ms)
+            self.memory[request_id] = Memory(None if is_own else what, bare, time_ms)
 
     # -- what is in the way ----------------------------------------------------------------------
 
@@ -683,21 +806,42 @@ class RegistryModel:
         return Answer("HELD_BACK", self.revision, until_ms=left.until_ms)
 
     def _twin(self, name: str, owner: str | None, keys: Keys, leaving: str = "") -> Answer | None:
+        return self._newest_twin(name, owner, keys, leaving) or self._held_twin(name, keys, leaving)
+
+    def _newest_twin(self, name: str, owner: str | None, keys: Keys, leaving: str) -> Answer | None:
         for key in keys:
-            for other in self.keys.get(place_of(name, key), ()):
-                if other == leaving:
-                    break
-                if key not in self.keys_of[other]:
-                    continue
+            for other in takewhile(leaving.__ne__, self._names_with(name, key)):
                 if other != name and (holding := self.standing(other)) is not None:
                     return self._say(_exclusion(name, other), holding)
                 left = self.left.get(other)
                 if not left or left.until_ms <= self.time_ms:
                     continue
+                if left.owner is None:
+                    return Answer("HELD_BACK", self.revision, None, left.until_ms)
                 if other != name and left.owner != owner:
-                    return Answer("HELD_BACK", self.revision, None, left.until_ms, other)
+                    return Answer(
+                        "HELD_BACK", self.revision, None, left.until_ms, other, left.owner
+                    )
                 break
         return None
+
+    def _held_twin(
+        self, name: str, keys: Keys, leaving: str, claim: Claim | None = None
+    ) -> Answer | None:
+        for key in keys:
+            for other in self._names_with(name, key):
+                there = None if other in (name, leaving) else self.standing(other)
+                if there is not None and not (claim and self._is_vacated(there, claim)):
+                    return self._say(_exclusion(name, other), there)
+        return None
+
+    def _in_group(self, name: str, keys: Keys, leaving: str = "") -> Answer | None:
+        """All that an exception does not pass, apart from the name's own holder."""
+        return self._held_twin(name, tuple(key for key in keys if key[0] == KeyKind.GROUP), leaving)
+
+    def _names_with(self, name: str, key: tuple[int, str]) -> list[str]:
+        names = self.keys.get(place_of(name, key), ())
+        return [other for other in names if key in self.keys_of[other]]
 
     def _full(self, name: str, more: int) -> Answer | None:
         most = self.space(name).in_force.names_max
@@ -731,20 +875,32 @@ class RegistryModel:
 
     # -- changing --------------------------------------------------------------------------------
 
-    def _begin(self, holding: Holding, kind: str, what: object, other: str = "") -> Holding:
+    def _begin(
+        self, holding: Holding, kind: str, what: object, override: bool, other: str = ""
+    ) -> Holding:
         name = holding.name
         left = self.left.pop(name, None)
-        self.interrupted_ms[name] = 0 if left is None else left.until_ms
+        self.interrupted[name] = left if left and left.until_ms > self.time_ms else None
+        for names in (self.overridden, self.excepted):
+            (names.add if override else names.discard)(name)
         self.keys_of[name] = ()
         self._give_keys(name, self._keys(name))
         self.held[name] = holding
         self.since[name], self.given_by[name] = self.time_ms, self.by
         self.granted[holding.revision] = what, holding
-        self._tell(kind, name, other, holding.owner)
+        self._tell(kind, name, other, holding, override=override)
         return holding
 
-    def _end(self, holding: Holding, kind: str, to_name: str = "", to_revision: int = 0) -> None:
-        name, policy = holding.name, self.space(holding.name).in_force
+    def _end(
+        self,
+        holding: Holding,
+        kind: str,
+        to_name: str = "",
+        to_revision: int = 0,
+        *,
+        skip: bool = False,
+    ) -> None:
+        name = holding.name
         del self.held[name]
         self.uncounted.discard(name)
         request_id = _scoped(holding.request_id, name)
@@ -752,25 +908,42 @@ class RegistryModel:
             granted = Answer("GRANTED", holding.revision, holding)
             what = self.granted[holding.revision][0]
             self.memory[request_id] = Memory(what, granted, self.time_ms)
-        self._note_past(holding, "" if kind == "EXPIRED" else self.by)
-        self._tell(kind, name, to_name, holding.owner)
-        period_ms = policy.hold_back.period_ms(self.time_ms - holding.time_ms)
-        if holding.expire_ms or name in self.pending:
-            period_ms = 0
-        redirect = to_name if policy.redirect_after_rename else ""
-        until_ms = max(self.time_ms + period_ms, self.interrupted_ms[name])
-        is_held_back = until_ms > self.time_ms
-        if is_held_back or redirect:
-            self.left[name] = Left(
-                holding.owner if is_held_back else "",
-                until_ms if is_held_back else 0,
-                holding.revision,
-                redirect,
-                (to_revision or self.revision + 1) if redirect else 0,
-            )
+        if kind != "ERASED":
+            self._note_past(holding, "" if kind == "EXPIRED" else self.by, skip=skip)
+        self._tell(kind, name, to_name, holding, override=skip)
+        if not skip:
+            self._leave(holding, to_name, to_revision or self.revision + 1)
 
-    def _replace(self, holding: Holding, kind: str) -> Holding:
-        self._tell(kind, holding.name, "", holding.owner)
+    def _leave(self, holding: Holding, to_name: str, to_revision: int) -> None:
+        name, policy = holding.name, self.space(holding.name).in_force
+        held_ms, before = self.time_ms - holding.time_ms, self.interrupted[name]
+        period_ms = (
+            0 if holding.expire_ms or name in self.pending else policy.hold_back.period_ms(held_ms)
+        )
+        until_ms = min(self.time_ms + period_ms, FOREVER_MS)
+        if before is not None:
+            until_ms, held_ms = max(until_ms, before.until_ms), max(held_ms, before.held_ms)
+        redirect = to_name if policy.redirect_after_rename else ""
+        most = policy.held_back_per_owner_max
+        if until_ms <= self.time_ms:
+            until_ms = most = 0
+        if until_ms or redirect:
+            to_revision = to_revision if redirect else 0
+            self.left[name] = Left(
+                holding.owner, until_ms, holding.revision, redirect, to_revision, held_ms, most > 0
+            )
+        counted = [
+            other
+            for other, left in self.left.items()
+            if left.counts and left.owner == holding.owner and left.until_ms > self.time_ms
+            if other.partition(":")[0] == name.partition(":")[0]
+        ]
+        counted.sort(key=lambda other: -self.left[other].held_ms)
+        for other in counted[most:] if most else ():
+            self.left[other] = self.left[other]._replace(until_ms=0)
+
+    def _replace(self, holding: Holding, kind: str, *, override: bool = False) -> Holding:
+        self._tell(kind, holding.name, "", holding, override=override)
         self.held[holding.name] = holding._replace(changed=self.revision)
         return self.held[holding.name]
 
@@ -780,14 +953,26 @@ class RegistryModel:
             names = self.keys.setdefault(place_of(name, key), [])
             names[:] = [name, *(other for other in names if other != name)]
 
-    def _note_past(self, holding: Holding, by: str) -> None:
+    def _note_past(self, holding: Holding, by: str, *, skip: bool = False) -> None:
         name = holding.name
-        past = Past(holding.owner, self.since[name], self.time_ms, self.given_by[name], by)
+        period = holding.owner, self.since[name], self.time_ms
+        past = Past(
+            *period, self.given_by[name], by, name in self.overridden, skip, self.revision + 1
+        )
         self.past.setdefault(name, []).append(past)
 
-    def _tell(self, kind: str, name: str, other: str = "", owner: str = "") -> None:
+    def _tell(
+        self,
+        kind: str,
+        name: str,
+        other: str = "",
+        holding: Holding | None = None,
+        *,
+        override: bool = False,
+    ) -> None:
         by = "" if kind == "EXPIRED" else self.by
-        self.told.append(Told(kind, name, other, owner, by))
+        owner, since = (holding.owner, holding.revision) if holding else ("", 0)
+        self.told.append(Told(kind, name, other, owner, by, override, since))
 
     def _say(self, verdict: str, holding: Holding | None = None) -> Answer:
         return Answer(verdict, self.revision, holding)
@@ -801,6 +986,10 @@ def _taken_by(holding: Holding, mark: Mark) -> Holding:
 def place_of(name: str, key: tuple[int, str]) -> tuple[str, int, str]:
     """Where a key of a name is unique: in its namespace, or in all of an exclusion group."""
     return ("" if key[0] == KeyKind.GROUP else name.partition(":")[0], *key)
+
+
+def _is_erased(command: Erase, name: str, owner: str | None) -> bool:
+    return owner == command.owner and command.namespace in ("", name.partition(":")[0])
 
 
 def _exclusion(name: str, other: str) -> str:
@@ -817,9 +1006,24 @@ def as_answers(decision: Decision) -> list[Answer]:
             as_holding(outcome.record),
             outcome.until_ms,
             outcome.in_way,
+            outcome.held_for,
         )
         for outcome in decision
     ]
+
+
+def as_told(event: Event) -> Told:
+    """An event in the words of the model."""
+    record = event.record
+    owner, since = (record.owner, record.create_revision) if record else ("", event.create_revision)
+    return Told(
+        event.kind.name, event.name, event.other_name, owner, event.by, event.override, since
+    )
+
+
+def as_past(period: Period) -> Past:
+    """A period of a history in the words of the model."""
+    return Past(*(getattr(period, field) for field in Past._fields))
 
 
 def as_holding(record: Record | None) -> Holding | None:
@@ -842,5 +1046,5 @@ def as_holding(record: Record | None) -> Holding | None:
 def _judging(policy: Policy) -> tuple[object, ...]:
     limits_owners = policy.names_per_owner_max > 0
     lengths = (policy.length_min, policy.length_max)
-    group = policy.exclusion_group
-    return (policy.profile, lengths, policy.look_alikes, policy.squeeze, limits_owners, group)
+    keys = policy.look_alikes, policy.squeeze, policy.exclusion_group
+    return (policy.profile, lengths, keys, limits_owners, policy.index_owners)

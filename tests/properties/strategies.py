@@ -50,6 +50,14 @@ POLICIES = (
     ),
     Policy(names_per_owner_max=1, hold_back=HoldBack.fixed(60)),
     Policy(names_max=2, look_alikes=True, redirect_after_rename=True),
+    Policy(hold_back=HoldBack.forever(), held_back_per_owner_max=1, index_owners=True),
+    Policy(
+        look_alikes=True,
+        hold_back=HoldBack(100, 60, 7200),
+        held_back_per_owner_max=2,
+        redirect_after_rename=True,
+        index_owners=True,
+    ),
 )
 
 Make = Callable[[bytes, RegistryModel], Command]
@@ -80,6 +88,7 @@ class Made(NamedTuple):
 
 _owners = st.sampled_from(("ann", "bob"))
 _names = st.sampled_from(NAMES)
+_rarely = st.sampled_from((False, False, False, True))
 
 
 @st.composite
@@ -89,7 +98,7 @@ def _wanted(draw: st.DrawFn) -> Wanted:
     payload = draw(st.sampled_from((b"", b"pay")))
     ttl_ms = draw(st.sampled_from((PERMANENT, PERMANENT, 0, 60_000, 10**12)))
     written = "" if shown == name else shown
-    return Wanted(name, b"", draw(_owners), payload, written, ttl_ms)
+    return Wanted(name, b"", draw(_owners), payload, written, ttl_ms, override=draw(_rarely))
 
 
 _one = st.lists(_wanted(), min_size=1, max_size=1)
@@ -174,13 +183,14 @@ class Target(NamedTuple):
         return name, holding.owner if self.right else "bob", fence
 
 
-def _rename(target: Target, to_name: str, title: bool) -> Make:
+def _rename(target: Target, to_name: str, title: bool, **exceptions: bool) -> Make:
     written = to_name.title() if title else ""
     return lambda request_id, model: Rename(
         **target.fields(model, request_id),
         to_name=to_name,
         to_written=written,
         judgements=_judged(model, to_name),
+        **exceptions,
     )
 
 
@@ -190,8 +200,8 @@ def _update(target: Target, payload: bytes | None, new_owner: str | None) -> Mak
     )
 
 
-def _owned(kind: type[Release] | type[Confirm], target: Target) -> Make:
-    return lambda request_id, model: kind(**target.fields(model, request_id))
+def _owned(kind: type[Release] | type[Confirm], target: Target, **more: Any) -> Make:
+    return lambda request_id, model: kind(**target.fields(model, request_id), **more)
 
 
 def _claim(target: Target | None, names: list[str], owner: str, follow: bool) -> Make:
@@ -230,10 +240,12 @@ def _settle(outcomes: list[tuple[int, bool]], database: str) -> Make:
     return make
 
 
-def _put(namespace: str, policy: Policy, right: bool) -> Make:
+def _put(namespace: str, policy: Policy, right: bool, keep: bool = False) -> Make:
     def make(request_id: bytes, model: RegistryModel) -> Command:
         version = model.space(namespace).version + (not right)
-        return PutNamespace(request_id, namespace, encode_policy(policy), version, _caller(model))
+        return PutNamespace(
+            request_id, namespace, encode_policy(policy), version, _caller(model), keep
+        )
 
     return make
 
@@ -295,7 +307,7 @@ _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_register, _different, _mostly, st.just(Mode.ALL_OR_NOTHING)),
     st.builds(_register, _several, _mostly, st.just(Mode.FIRST)),
     st.builds(_owned, st.sampled_from((Release, Confirm)), _targets),
-    st.builds(_owned, st.just(Release), _targets),
+    st.builds(_owned, st.just(Release), _targets, skip_hold_back=_rarely),
     st.builds(
         _update,
         _targets,
@@ -303,8 +315,10 @@ _makes: st.SearchStrategy[Make] = st.one_of(
         st.sampled_from((None, "ann", "bob")),
     ),
     st.builds(_rename, _targets, _names, st.booleans()),
-    st.builds(_rename, _targets, _names, st.booleans()),
-    st.builds(_put, _spaces, st.sampled_from(POLICIES), _mostly),
+    st.builds(
+        _rename, _targets, _names, st.booleans(), override=st.booleans(), skip_hold_back=_rarely
+    ),
+    st.builds(_put, _spaces, st.sampled_from(POLICIES), _mostly, st.booleans()),
     st.builds(_put, _spaces, st.sampled_from(POLICIES), _mostly),
     st.builds(_index, _spaces, st.sampled_from((9, 9, 1, 0)), _mostly),
     st.builds(_index, _spaces, st.sampled_from((9, 9, 1, 0)), _mostly),

@@ -23,7 +23,13 @@ from tests.support.policies import EVERYTHING, NAME
 from tests.support.registry_driver import RegistryDriver
 
 NAMES = ("a:x", "a:y", "a:z") * 3 + ("b:x", "a", ":", "a:x\0a:y")
-LIMITED = Policy(look_alikes=True, hold_back=HoldBack.fixed(60), names_per_owner_max=2, names_max=3)
+LIMITED = Policy(
+    look_alikes=True,
+    hold_back=HoldBack.fixed(60),
+    held_back_per_owner_max=1,
+    names_per_owner_max=2,
+    names_max=3,
+)
 POLICIES = [encode_policy(policy) for policy in (Policy(), LIMITED, EVERYTHING, NAME)]
 
 
@@ -83,11 +89,9 @@ def draw(info: Any, field: str, registry: RegistryDriver, rng: Random) -> Any:
             }
             return "" if fits and "written" in field else rng.choice(pools.get(field, NAMES))
         case inspect.BytesType():
-            return (
-                rng.choice(POLICIES)
-                if field == "policy"
-                else b"%d" % rng.randrange(1000 if "request_id" in field else 3)
-            )
+            rows = [b"", b"n\xff", *registry.state.content] if field == "rows" else None
+            number = b"%d" % rng.randrange(1000 if "request_id" in field else 3)
+            return rng.choice(rows or (POLICIES if field == "policy" else [number]))
         case inspect.EnumType(cls=enum):
             return rng.choice(list(enum))
         case inspect.BoolType():

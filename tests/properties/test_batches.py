@@ -51,6 +51,7 @@ _wanted = st.builds(
     ttl_ms=st.sampled_from((PERMANENT, PERMANENT, 0, 1000)),
     judgements=st.just(()),
     by=st.sampled_from(("", "page")),
+    override=st.sampled_from((False, False, True)),
 )
 
 

@@ -15,10 +15,14 @@ LOOKS = Policy(
     redirect_after_rename=True,
     names_per_owner_max=3,
 )
+FEW = Policy(
+    look_alikes=True, hold_back=HoldBack.forever(), held_back_per_owner_max=1, index_owners=True
+)
 
 
 def take(*names: str, owner: str = "ann", ttl_ms: int = PERMANENT, **options: bool) -> Make:
-    many = [Wanted(name, b"", owner, ttl_ms=ttl_ms) for name in names]
+    override = options.get("override", False)
+    many = [Wanted(name, b"", owner, ttl_ms=ttl_ms, override=override) for name in names]
     return make._register(many, options.get("judge", True), options.get("mode", Mode.INDEPENDENT))
 
 
@@ -27,8 +31,8 @@ def held(name: str, *, right: bool = True, fence: str = "none", policy: str = "r
 
 
 # Requests, hours that pass, and retries: `-n` repeats the n-th request before it, and with another
-# request it is only its request_id.
-SCRIPT: tuple[Make | float | int | tuple[int, Make], ...] = (
+# request it is only its request_id. A text is an owner to erase.
+SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     take("user:lo"),
     take("user:lo", owner="bob"),
     -1,
@@ -91,6 +95,20 @@ SCRIPT: tuple[Make | float | int | tuple[int, Make], ...] = (
     make._claim(held("user:m"), ["user:n"], "", follow=True),
     make._settle([(1, True)], "us"),
     make._settle([(1, False), (0, True)], "eu"),
+    take("post:b", override=True),
+    make._put("user", FEW, right=True, keep=True),
+    make._index("user", 9, right=True),
+    take("user:l0", owner="bob", override=True),
+    make._rename(held("user:y"), "user:b", title=False, override=True, skip_hold_back=True),
+    make._owned(Release, held("user:z"), skip_hold_back=True),
+    take("user:c", "user:d"),
+    make._owned(Release, held("user:c")),
+    0.1,
+    make._owned(Release, held("user:d")),
+    take("user:c", "user:d", owner="bob"),
+    "ann",
+    -3,
+    take("user:d"),
 )
 
 
@@ -108,6 +126,8 @@ def test_every_rule_matches_the_model() -> None:
     for step in SCRIPT:
         if isinstance(step, float):
             machine.registry.pass_hours(step)
+        elif isinstance(step, str):
+            machine.erase(step, "", [])
         elif isinstance(step, tuple):
             machine.entry([Ask(step[1], -step[0] - 1, "id")])
         elif isinstance(step, int):

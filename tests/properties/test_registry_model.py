@@ -8,14 +8,22 @@ from itertools import pairwise
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
+from msgspec.structs import replace
 
-from namestore.core import integrity, keys, queries
-from namestore.core.commands import Command, PutNamespace
+from namestore.core import erasure, integrity, keys, queries
+from namestore.core.commands import ERASED_ROWS_MAX, Command, Erase, PutNamespace
 from namestore.core.keys import namespace_of
 from namestore.core.policy import Policy
 from namestore.core.retention import OUTCOME_RETENTION_MS
-from namestore.core.values import ENDS_HOLDING, decode_held_back, decode_record, encode_policy
-from tests.properties.registry_model import RegistryModel, as_answers, as_holding
+from namestore.core.values import (
+    ENDS_HOLDING,
+    decode_held_back,
+    decode_record,
+    encode,
+    encode_policy,
+)
+from namestore.errors import ChangeUnderWay
+from tests.properties.registry_model import RegistryModel, as_answers, as_holding, as_past, as_told
 from tests.properties.strategies import NAMES, POLICIES, Ask, Made, asks, resolve
 from tests.support.registry_driver import RegistryDriver, register
 
@@ -32,6 +40,7 @@ class RegistryMachine(RuleBasedStateMachine):
     def _apply(self, commands: list[Command]) -> None:
         self.model.pass_time(self.registry.clock_ms)
         self.model.forget_all_but(self.registry.remembered())
+        self.model.oldest_revision = self.registry.meta.oldest_revision
         decisions = self.registry.apply(*commands)
         expected = [self.model.decide(command) for command in commands]
         assert list(map(as_answers, decisions)) == expected
@@ -59,6 +68,27 @@ class RegistryMachine(RuleBasedStateMachine):
         """Entries of one command, each judged with everything before it decided."""
         for ask in several:
             self.entry([ask])
+
+    @rule(
+        owner=st.sampled_from(("ann", "bob")),
+        namespace=st.sampled_from(("", "", "user")),
+        meanwhile=st.lists(asks, max_size=3),
+    )
+    def erase(self, owner: str, namespace: str, meanwhile: list[Ask]) -> None:
+        """Erases an owner as a node does. Other requests come between a search and its steps."""
+        command = Erase((), b"erase%d" % len(self.registry.log), owner, namespace, "ops")
+        try:
+            while rows := tuple(filter(None, erasure.search(self.registry.view(), command))):
+                self.entry(meanwhile[:1])
+                meanwhile = meanwhile[1:]
+                self._apply([replace(command, rows=rows[:ERASED_ROWS_MAX])])
+        except ChangeUnderWay:
+            assert self.model.pending
+            return
+        self._apply([command])
+        if not namespace:
+            for key, value in self.registry.state.content.items():
+                assert encode(owner) not in key + value, key
 
     @rule(hours=st.sampled_from((-50.0, -1.0, 0.001, 0.02, 0.3, 1.0, 5.0, 23.9, 26.0, 1000.0)))
     def time_jumps(self, hours: float) -> None:
@@ -93,6 +123,9 @@ class RegistryMachine(RuleBasedStateMachine):
             if waits is not None and left is not None:
                 assert (waits.owner, waits.until_ms) == (left.owner, left.until_ms)
             assert as_holding(queries.redirected(view, name)) == self._redirected(name)
+        for owner in ("ann", "bob"):
+            found = [name for name, record in queries.owned_rows(view, owner, "") if record]
+            assert found == sorted(name for name, each in model.held.items() if each.owner == owner)
         for namespace, space in queries.namespaces(view):
             expected = model.spaces[namespace]
             assert (space.version, space.pending_version) == (
@@ -132,23 +165,20 @@ class RegistryMachine(RuleBasedStateMachine):
         feed = queries.events(view, oldest, 10_000)
         assert [event.revision for event in feed.events] == [*range(oldest, view.meta.revision + 1)]
         for event in feed.events:
-            owner = "" if event.record is None else event.record.owner
-            said = (event.kind.name, event.name, event.other_name, owner, event.by)
-            assert said == self.model.told[event.revision - 1]
-        ended = [event for event in feed.events if event.kind in ENDS_HOLDING]
+            assert as_told(event) == self.model.event(event.revision)
+        ended = {event.revision for event in feed.events if event.kind in ENDS_HOLDING}
         kept = [key for key in self.registry.state.content if key[:1] == keys.HOLDING_PREFIX]
-        assert len(kept) == len(ended)
+        assert len(kept) == len(ended - self.model.erased_ends)
         for name in NAMES:
             holdings = queries.history(view, name)
-            spans = [
-                (past.owner, past.from_ms, past.to_ms, past.by, past.end_caller)
-                for past in holdings
-                if past.to_ms
-            ]
-            every = self.model.past.get(name, [])
+            spans, every = (
+                [as_past(each) for each in holdings if each.to_ms],
+                self.model.history(name),
+            )
             assert spans == every[len(every) - len(spans) :]
             if holdings and not holdings[-1].to_ms:
                 assert holdings[-1].by == self.model.given_by[name]
+                assert holdings[-1].override == (name in self.model.overridden)
 
     @invariant()
     def indexes_follow_records(self) -> None:
@@ -163,8 +193,7 @@ class RegistryMachine(RuleBasedStateMachine):
             if key[:1] == keys.HELD_BACK_PREFIX
         }
         assert not records.keys() & left.keys()
-        # By unique key: the names that have it. Several where the last owner of a name that is held
-        # back took one that looks like it; the one that is held comes first.
+        # By unique key: the names that have it. Without an exception, only one of them is held.
         named = {
             place: value.decode().split("\0")
             for place, value in content.items()
@@ -172,12 +201,11 @@ class RegistryMachine(RuleBasedStateMachine):
         }
         for name, record in records.items():
             for kind, key in record.keys:
-                names = named[keys.unique_key(kind, namespace_of(name), key)]
-                # A claim can rename a name to its look-alike; see test_claims.py.
-                held = [records[each] for each in names if each in records]
-                assert name in names
-                assert names[0] == name or any(each.database or each.pending for each in held)
+                assert name in named[keys.unique_key(kind, namespace_of(name), key)]
         for place, names in named.items():
+            # A claim can rename a name to its look-alike; see test_claims.py.
+            held = [records[each] for each in (records.keys() & names) - self.model.excepted]
+            assert len(held) <= 1 or any(each.database or each.pending for each in held)
             for name in names:
                 own = records[name].keys if name in records else left[name].keys
                 assert place in [
@@ -196,6 +224,11 @@ class RegistryMachine(RuleBasedStateMachine):
             keys.expiry_key(record.expire_time_ms, name): record.create_revision
             for name, record in records.items()
             if record.expire_time_ms
+        }
+        assert {key for key in content if key[:1] == keys.OWNER_PREFIX} == {
+            keys.owner_key(record.owner, name)
+            for name, record in records.items()
+            if record.indexed_by_owner
         }
         ends = {keys.held_back_end_key(item.until_ms, name) for name, item in left.items()}
         waiting = {key for key in content if key[:1] == keys.HELD_BACK_END_PREFIX}

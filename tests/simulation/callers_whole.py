@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial
 from math import inf
@@ -228,6 +228,8 @@ class Wishes:
             wish: Wish = self._put(self._first.pop(), POLICIES[self._lives.policy])
         elif rng.random() < self._lives.policies:
             wish = self._policy()
+        elif self._lives.staff and rng.random() < self._lives.staff:
+            wish = self._staff()
         else:
             (kind,) = rng.choices([w for _, w in _WISHES], [weight for weight, _ in _WISHES])
             wish = getattr(self, f"_{kind}")()
@@ -255,7 +257,8 @@ class Wishes:
                 for record in answer.records:
                     self._know(record)
                 last = answer.records[-1].name if answer.records else ""
-                self._reached = (request.prefix, answer.next_page_token, last)
+                if not request.HasField("owner"):
+                    self._reached = (request.prefix, answer.next_page_token, last)
             case ns.GetNamespaceResponse() | ns.PutNamespaceResponse():
                 self._versions[answer.namespace.name] = answer.namespace.policy_version
             case pb.RenameResponse():
@@ -401,8 +404,39 @@ class Wishes:
             request_id=self._identity(), expected_version=self._versions[namespace]
         )
         request.namespace.name = namespace
+        if self._lives.staff:
+            rng = self._rng
+            most, indexes = rng.randrange(3), rng.random() < 0.7
+            policy = replace(policy, held_back_per_owner_max=most, index_owners=indexes)
+            request.keep_look_alikes = rng.random() < 0.3
         fill_policy(request.namespace.policy, policy)
         return Wish(methods.METHODS[ns.PutNamespaceRequest], request)
+
+    def _staff(self) -> Wish:
+        """Makes an exception, lists the names of an owner, or erases one."""
+        rng = self._rng
+        kind = rng.choice(["register", "register", "release", "rename", "list", "list", "erase"])
+        request: Any
+        if kind == "register":
+            request = pb.RegisterManyRequest(requests=[self._wanted(self._name(), 0.2)])
+            request.requests[0].override = True
+        elif kind == "release":
+            request = self._release().request
+            request.skip_hold_back = True
+        elif kind == "rename":
+            request = self._rename().request
+            request.override, request.skip_hold_back = rng.random() < 0.7, rng.random() < 0.5
+        elif kind == "list":
+            request = pb.ListRequest(
+                prefix=rng.choice(["", "life:", "page:l"]),
+                owner=rng.choice(_OWNERS),
+                page_size=3,
+                **self._freshness(),
+            )
+        else:
+            owner, namespace = rng.choice(_OWNERS), rng.choice(NAMESPACES)
+            request = pb.EraseRequest(owner=owner, namespace=namespace, request_id=self._identity())
+        return Wish(methods.METHODS[type(request)], request)
 
     # -- reads ------------------------------------------------------------------------------
 
@@ -734,6 +768,7 @@ class Recorded(NameStore):
         payload: bytes = b"",
         *,
         ttl: float | timedelta | None = None,
+        override: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> RegisterResult:

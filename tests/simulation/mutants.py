@@ -486,9 +486,9 @@ class TakesAllThatAreFree(Planted):
 _keep_holding = lifecycle._keep_holding
 
 
-def _unless_handed_over(step: Any, record: Any, kind: EventKind, revision: int, by: str) -> None:
+def _unless_handed_over(step: Any, record: Any, kind: EventKind, *more: Any) -> None:
     if kind is not EventKind.HANDED_OVER:
-        _keep_holding(step, record, kind, revision, by)
+        _keep_holding(step, record, kind, *more)
 
 
 class HistoryForgetsOwners(Planted):

@@ -18,11 +18,20 @@ from namestore.core import queries
 from namestore.core.commands import AbandonPolicy, Expire, IndexNames, KeepEvents, claim_request_id
 from namestore.core.policy import Profile
 from namestore.core.values import encode_policy
-from namestore.errors import NamestoreError
+from namestore.errors import ChangeUnderWay, NamestoreError
 from namestore.rpc.responses import name_record
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
-from tests.properties.registry_model import Answer, Holding, RegistryModel, Space, place_of
+from tests.properties.registry_model import (
+    Answer,
+    Holding,
+    Past,
+    RegistryModel,
+    Space,
+    as_past,
+    as_told,
+    place_of,
+)
 from tests.simulation.callers_whole import Followed, max_staleness_s
 from tests.simulation.names_model import (
     Asked,
@@ -72,6 +81,21 @@ class Judge:
         self._check_real_time(asked)
         self._check_stale(asked)
         self._check_freshness(asked)
+        self._check_erased(asked)
+
+    def _check_erased(self, asked: list[Asked]) -> None:
+        """Checks that an erasure leaves no event of its owner from before its first attempt."""
+        ledger = self._ledger
+        erasures = [each for each in asked if isinstance(each.request, pb.EraseRequest)]
+        for each in filter(lambda each: isinstance(each.heard, pb.EraseResponse), erasures):
+            request, index = each.request, ledger.decided[each.request.request_id].index
+            called = min(other.called for other in erasures if other.request == request)
+            for event in ledger.happened[max(0, ledger.oldest_at[index] - 1) :]:
+                is_owners = event.holding is not None and event.holding.owner == request.owner
+                is_left = is_owners and ledger.erased_at.get(event.revision, inf) > index
+                is_earlier = self._committed_at[event.index] < called
+                if is_left and is_earlier and event.subject.startswith(f"{request.namespace}:"):
+                    raise Violation("erased", _told(each, f"{event} is left"))
 
     def _check_asked_for(self, asked: list[Asked], others: set[bytes]) -> None:
         """Checks that the log contains only requests that callers sent, without changes."""
@@ -125,6 +149,10 @@ class Judge:
             return self._problem_of_policy(each)
         if isinstance(each.request, pb.SettleRequest):
             return self._problem_of_settle(each)
+        if isinstance(each.request, pb.EraseRequest) and isinstance(each.heard, ChangeUnderWay):
+            return ""  # a search found a pending name, at a revision that the answer does not have
+        if self._is_erased(each):
+            return ""  # tests/properties compares these answers with the model
         if _is_first(each.request) and not isinstance(each.heard, NamestoreError):
             return self._problem_of_first(each)
         if never_proposed(each.heard):
@@ -156,6 +184,12 @@ class Judge:
             if getattr(decided.command, "items", ()) == items and heard == expected and is_in_time:
                 return ""
         return "no committed entry has this answer"
+
+    def _is_erased(self, each: Asked) -> bool:
+        """Whether an erasure may have changed the remembered answer before it was repeated."""
+        members = [one.request_id for one in getattr(each.request, "requests", ())]
+        indexes = map(self._ledger.erased_answers.get, members or each.request_ids)
+        return any(index and self._committed_at[index] <= each.returned for index in indexes)
 
     def _problem_of_first(self, each: Asked) -> str:
         """Checks a request for the first available name, and all its retries."""
@@ -279,6 +313,8 @@ class Judge:
             case pb.ListRequest():
                 every = self._ledger.with_prefix(request.prefix, revision, time_ms)
                 rest = [holding for holding in every if holding.name.encode() > each.after.encode()]
+                if request.HasField("owner"):
+                    rest = [holding for holding in rest if holding.owner == request.owner]
                 return page_differs(request, heard, rest)
             case pb.ExportRequest():
                 every = self._ledger.with_prefix(request.prefix, revision, time_ms)
@@ -301,6 +337,8 @@ class Judge:
             return f"{name} was held by {holding} then"
         leads = as_shown(ledger.redirected(name, revision, time_ms))
         redirect = shown(heard.redirect) if heard.HasField("redirect") else None
+        if redirect is None and name in ledger.erased_names:
+            return ""  # an erasure removes a redirect without a new revision
         return "" if redirect == leads else f"{name} led to {leads} then"
 
     def _problem_of_check(
@@ -324,6 +362,7 @@ class Judge:
         if heard.refusal == pb.HELD_BACK:
             stood = self._ledger.stood(heard.in_way or name, revision)
             was_left = stood.left is not None and stood.left.owner != owner
+            was_left |= bool(self._ledger.erased_names)  # held back for no owner, and not shown
             if (was_left or stood.holding is not None) and milliseconds(heard.until) > time_ms:
                 return ""
         if heard.refusal in (pb.NAMESPACE_FULL, pb.OWNER_LIMIT):  # they count until they are ended
@@ -397,6 +436,8 @@ class Judge:
         """Returns the position of an answer in the order of changes, or None if it is unknown."""
         if isinstance(each.request, ns.PutNamespaceRequest) and not _accepted(each.heard):
             return None
+        if isinstance(each.request, pb.EraseRequest):
+            return revision_of(each.heard)
         if not each.request_ids or never_proposed(each.heard):
             return revision_of(each.heard)
         decided = [self._ledger.decided.get(request_id) for request_id in each.request_ids]
@@ -474,7 +515,6 @@ def _told(each: Asked, problem: str) -> str:
 # -- answers ----------------------------------------------------------------------------------
 
 _REFUSED_BEFORE_THE_LOG = (pb.RESERVED_WORD, pb.INVALID_BY_POLICY)
-_ENDS = ("RELEASED", "EXPIRED", "RENAMED_AWAY", "HANDED_OVER")
 
 
 def as_shown(holding: Holding | None) -> Shown | None:
@@ -536,6 +576,8 @@ def _view(result: Any) -> tuple[object, ...]:
     match result:
         case pb.ReleaseResponse():
             return ("RELEASED" if result.released else "", result.revision)
+        case pb.EraseResponse():
+            return "ERASED", result.revision
         case pb.ConfirmResponse():
             return "CONFIRMED", result.revision, record
         case pb.UpdateResponse():
@@ -555,7 +597,7 @@ def _view(result: Any) -> tuple[object, ...]:
 def _view_of(answer: Answer, result: Any) -> tuple[object, ...]:
     record = as_shown(answer.holding)
     match result:
-        case pb.ReleaseResponse():
+        case pb.ReleaseResponse() | pb.EraseResponse():
             return answer.verdict, answer.revision
         case pb.ConfirmResponse() | pb.UpdateResponse():
             return answer.verdict, answer.revision, record
@@ -577,8 +619,14 @@ def history_differs(
     """Returns how a history differs from the model, or ""."""
     ended = [span for span in heard.holdings if span.HasField("to_time")]
     spans = [
-        (s.owner, milliseconds(s.from_time), milliseconds(s.to_time), s.by, s.end_caller)
+        Past(
+            s.owner,
+            milliseconds(s.from_time),
+            milliseconds(s.to_time),
+            *(s.by, s.end_caller, s.override, s.skipped_hold_back, s.end_revision),
+        )
         for s in ended
+        if s.end_revision not in model.erased_ends
     ]
     present = [span for span in heard.holdings if not span.HasField("to_time")]
     now = [(span.owner, milliseconds(span.from_time), span.by) for span in present]
@@ -593,15 +641,10 @@ def history_differs(
     return _ends_differ(model, stood, spans, heard)
 
 
-def _ends_differ(
-    model: RegistryModel, stood: Stood, spans: list[tuple[str, int, int, str, str]], heard: Any
-) -> str:
-    past = model.past.get(stood.name, [])[: stood.ended]
-    kept = [
-        event
-        for event in model.told[heard.oldest_revision - 1 : heard.revision]
-        if event.name == stood.name and event.kind in _ENDS
-    ]
+def _ends_differ(model: RegistryModel, stood: Stood, spans: list[Past], heard: Any) -> str:
+    """Compares the periods that are never erased."""
+    past = [each for each in model.history(stood.name) if each.end_revision <= heard.revision]
+    kept = [each for each in past if each.end_revision >= heard.oldest_revision]
     if len(kept) != len(spans) or spans != past[len(past) - len(spans) :]:
         return f"it was held by {past}, and {len(kept)} of that is kept"
     return ""
@@ -755,29 +798,22 @@ def _check_feed(model: RegistryModel, view: Any) -> None:
     feed = queries.events(view, meta.oldest_revision, _EVENTS_MAX).events
     revisions = [event.revision for event in feed]
     _differ("feed", list(range(meta.oldest_revision, meta.revision + 1)), revisions)
-    said = [
-        (e.kind.name, e.name, e.other_name, "" if e.record is None else e.record.owner, e.by)
-        for e in feed
-    ]
-    _differ("events", model.told[meta.oldest_revision - 1 :], said)
+    _differ("events", list(map(model.event, revisions)), list(map(as_told, feed)))
     if meta.events_kept_max and len(feed) < min(meta.events_kept_max, meta.revision):
         raise Violation("state of the model", f"only {len(feed)} events are kept")
 
 
 def _check_pasts(model: RegistryModel, view: Any) -> None:
-    for name, past in model.past.items():
-        spans = [
-            (h.owner, h.from_ms, h.to_ms, h.by, h.end_caller)
-            for h in queries.history(view, name)
-            if h.to_ms
-        ]
+    for name in model.past:
+        past = model.history(name)
+        spans = [as_past(each) for each in queries.history(view, name) if each.to_ms]
         _differ(f"history of {name}", past[len(past) - len(spans) :], spans)
 
 
 def _check_unique(model: RegistryModel) -> None:
-    """Checks that no two held names share a unique key."""
+    """Checks that no two held names share a unique key, unless staff made an exception."""
     owners: dict[tuple[object, ...], str] = {}
-    for name in model.held:
+    for name in sorted(model.held.keys() - model.excepted):
         policy = model.space(name).policy
         for key in keys_of(policy, name) if policy is not None else ():
             other = owners.setdefault(place_of(name, key), name)
@@ -821,11 +857,14 @@ class FollowJudge:
             happened
             for happened in self._ledger.happened[start - 1 : followed.reached]
             if happened.subject.startswith(followed.prefix)
+            or (happened.kind == "ERASED" and followed.prefix.startswith(happened.subject))
         ]
         by_revision = {happened.revision: happened for happened in wanted}
         before = 0
         for when, event in followed.events:
             happened = by_revision.get(event.revision)
+            if event.kind == "ERASED" and event.revision in self._ledger.erased_at:
+                happened = self._erased(event.revision, followed.prefix)
             if happened is None or _as_told(event) != _as_happened(happened):
                 return f"{event} is not what happened: {happened}"
             if event.revision <= before:
@@ -838,6 +877,17 @@ class FollowJudge:
         if followed.squash:
             missing = self._missing_though_squashed(followed, wanted, missing)
         return f"{[each.revision for each in missing]} are missing" if missing else ""
+
+    def _erased(self, revision: int, prefix: str) -> Happened | None:
+        """Returns a change as it is after its erasure, if a watch with this prefix gets it."""
+        happened = self._ledger.happened[revision - 1]
+        subject = happened.subject.partition(":")[0] + ":"
+        if not (subject.startswith(prefix) or prefix.startswith(subject)):
+            return None
+        index = self._ledger.erased_at[revision]
+        return happened._replace(
+            kind="ERASED", other="", index=index, holding=None, by="", override=False
+        )
 
     def _missing_though_squashed(
         self, followed: Followed, wanted: list[Happened], missing: list[Happened]
@@ -852,8 +902,12 @@ class FollowJudge:
             each
             for each in missing
             if each.revision > end
-            or each.kind.startswith("POLICY")
-            or (latest[each.subject] == each.revision and followed.caught_up is not None)
+            or each.holding is None  # about a policy, or an erasure
+            or (
+                latest[each.subject] == each.revision
+                and followed.caught_up is not None
+                and each.subject not in self._ledger.erased_names
+            )
         ]
 
     def _is_now(self, followed: Followed) -> bool:
@@ -870,12 +924,13 @@ class FollowJudge:
 def _as_told(event: NameEvent) -> tuple[Any, ...]:
     content = None if event.record is None else shown(record_message(event.record))
     told = event.revision, event.kind, event.other_name or "", _ms(event.time), event.by or ""
-    return (*told, content)
+    since = event.record.create_revision if event.record else event.create_revision or 0
+    return (*told, event.override, since, content)
 
 
 def _as_happened(happened: Happened) -> tuple[Any, ...]:
     told = happened.revision, happened.kind, happened.other, happened.time_ms, happened.by
-    return (*told, as_shown(happened.holding))
+    return (*told, happened.override, happened.since, as_shown(happened.holding))
 
 
 def _ms(time: Any) -> int:

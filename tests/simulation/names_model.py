@@ -25,6 +25,7 @@ from namestore.core.commands import (
     Claim,
     Command,
     Confirm,
+    Erase,
     IndexNames,
     Mode,
     PutNamespace,
@@ -53,9 +54,10 @@ from tests.properties.asking import Keys, asked, singles, written
 from tests.properties.registry_model import Answer, Holding, Left, RegistryModel, Space, Told
 from tests.simulation.watch import Violation, Watch
 from tests.support.batches import member_requests, member_results
+from tests.support.registry_driver import RegistryDriver
 
 # Kinds of events that leave the name without a holder.
-ENDS = ("RELEASED", "EXPIRED", "RENAMED_AWAY")
+ENDS = ("RELEASED", "EXPIRED", "RENAMED_AWAY", "ERASED")
 _LOOK_ALIKE = str.maketrans("1", "l")
 _PUNCTUATION = str.maketrans("", "", "-_.")
 
@@ -105,7 +107,6 @@ class Stood(NamedTuple):
 
     Attributes:
         name: The name.
-        ended: How many of its holdings had ended.
         since_ms: When the current owner got it.
         by: The caller that gave it to this owner.
     """
@@ -114,7 +115,6 @@ class Stood(NamedTuple):
     revision: int
     holding: Holding | None
     left: Left | None
-    ended: int
     since_ms: int
     by: str
 
@@ -127,6 +127,8 @@ class Happened(NamedTuple):
         index: Index of its log entry.
         holding: The holding after the change, or its last state if it ended.
         by: The caller that requested the change.
+        override: Whether that caller made an exception.
+        since: The revision at which the holding began.
     """
 
     revision: int
@@ -137,6 +139,8 @@ class Happened(NamedTuple):
     time_ms: int
     holding: Holding | None
     by: str
+    override: bool
+    since: int
 
 
 class Ledger:
@@ -148,6 +152,10 @@ class Ledger:
         happened: All changes, in order.
         times: By revision, the log times of its states. Reads reflect one of these states.
         spaces: By namespace, its states with their first revisions.
+        erased_at: By revision, the index of the entry that erased the event.
+        erased_answers: The same for the remembered answers, by request_id.
+        erased_names: The names of which something was erased.
+        oldest_at: By the index of an entry that erases, the oldest revision kept before it.
     """
 
     def __init__(self) -> None:
@@ -159,6 +167,13 @@ class Ledger:
         self.spaces: dict[str, list[tuple[int, Space]]] = defaultdict(list)
         self._names: dict[str, list[Stood]] = defaultdict(list)
         self._last: dict[str, Holding] = {}
+        self.erased_at: dict[int, int] = {}
+        self.erased_answers: dict[bytes, int] = {}
+        self.erased_names: set[str] = set()
+        self.oldest_at: dict[int, int] = {}
+        # The model does not remove old events. It asks a real registry which ones are left.
+        self._registry = RegistryDriver()
+        self._unapplied: list[bytes] = []
 
     def enter(self, entry: LogEntry) -> None:
         """Applies the next committed entry."""
@@ -172,9 +187,33 @@ class Ledger:
                 self._check_judged(command)
                 if isinstance(command, Change):
                     self._check_meant(command)
-                self._decide(entry.index, command)
+                if isinstance(command, Erase):
+                    self._erase(entry.index, command)
+                else:
+                    self._decide(entry.index, command)
+        self._unapplied.append(entry.command[1:])
         self._note(before)
         self.times.setdefault(model.revision, []).append(model.time_ms)
+
+    def _erase(self, index: int, command: Erase) -> None:
+        """Takes a step of an erasure. The result of the request is that of its last step."""
+        model = self.model
+        for data in self._unapplied:
+            self._registry.apply_log_entry(data)
+        self._unapplied.clear()
+        self.oldest_at[index] = model.oldest_revision = self._registry.meta.oldest_revision
+        known = self.decided.get(command.request_id)
+        if known is not None and known.answers[0].verdict != "ERASED":
+            del self.decided[command.request_id]
+        self._decide(index, command)
+        for revision in model.erased - self.erased_at.keys():
+            self.erased_at[revision] = index
+            self.erased_names.add(model.told[revision - 1].name)
+        for key in command.rows:
+            if key[:1] == b"o":
+                self.erased_answers.setdefault(key[1:].rpartition(b":")[0], index)
+            elif key[:1] in (b"n", b"b"):
+                self.erased_names.add(key[1:].decode())
 
     def _decide(self, index: int, command: Command) -> None:
         answers = tuple(self.model.decide(command))
@@ -199,12 +238,13 @@ class Ledger:
         subject, holding = name, self._last.pop(name, None)
         if event.kind.startswith("POLICY"):
             subject = f"{name}:"
+        elif event.kind == "ERASED":
+            subject, holding = name.partition(":")[0] + ":", None
         elif event.kind not in ENDS:
             holding = self._last[name] = self.model.held[name]
         time_ms = self.model.time_ms
-        self.happened.append(
-            Happened(revision, event.kind, subject, event.other, index, time_ms, holding, event.by)
-        )
+        what = revision, event.kind, subject, event.other, index, time_ms, holding
+        self.happened.append(Happened(*what, event.by, event.override, event.since))
 
     def _note(self, before: int) -> None:
         model = self.model
@@ -218,7 +258,6 @@ class Ledger:
                 model.revision,
                 model.held.get(name),
                 model.left.get(name),
-                len(model.past.get(name, ())),
                 model.since.get(name, 0),
                 model.given_by.get(name, ""),
             )
@@ -228,7 +267,7 @@ class Ledger:
 
     def stood(self, name: str, revision: int) -> Stood:
         """Returns the state of a name at a revision."""
-        found = Stood(name, 0, None, None, 0, 0, "")
+        found = Stood(name, 0, None, None, 0, "")
         for stood in self._names.get(name, ()):
             if stood.revision > revision:
                 break
@@ -496,7 +535,10 @@ def wishes(request: Any) -> dict[bytes, object]:
         case pb.RegisterRequest():
             wish: object = ("register", _wanted(request))
         case pb.ReleaseRequest():
-            wish = ("release", request.name, request.owner, request.create_revision)
+            fence = request.create_revision
+            wish = ("release", request.name, request.owner, fence, request.skip_hold_back)
+        case pb.EraseRequest():
+            wish = ("erase", request.owner, request.namespace)
         case pb.ConfirmRequest():
             wish = ("confirm", request.name, request.owner, request.create_revision)
         case pb.UpdateRequest():
@@ -506,10 +548,12 @@ def wishes(request: Any) -> dict[bytes, object]:
             wish = ("update", request.name, request.owner, payload, new_owner, fence)
         case pb.RenameRequest():
             fence = request.create_revision
-            wish = ("rename", request.from_name, request.to_name, request.owner, fence)
+            flags = request.override, request.skip_hold_back
+            wish = ("rename", request.from_name, request.to_name, request.owner, fence, *flags)
         case ns.PutNamespaceRequest():
             space = request.namespace
-            wish = ("policy", space.name, policy_of(space.policy), request.expected_version)
+            expected, keeps = request.expected_version, request.keep_look_alikes
+            wish = ("policy", space.name, policy_of(space.policy), expected, keeps)
         case _:
             raise TypeError(f"no write: {request!r}")
     return {request.request_id: wish}
@@ -523,7 +567,10 @@ def wished(command: Command) -> object:
         case Register():
             return "register", _as_wanted(next(rows(command)))
         case Release():
-            return "release", written(command), command.owner, command.create_revision
+            fence = command.create_revision
+            return "release", written(command), command.owner, fence, command.skip_hold_back
+        case Erase():
+            return "erase", command.owner, command.namespace
         case Confirm():
             return "confirm", written(command), command.owner, command.create_revision
         case Update():
@@ -532,22 +579,22 @@ def wished(command: Command) -> object:
         case Rename():
             fence = command.create_revision
             names = written(command), command.to_written or command.to_name
-            return "rename", *names, command.owner, fence
+            return "rename", *names, command.owner, fence, command.override, command.skip_hold_back
         case Claim():
             return asked(command)
         case PutNamespace(_, namespace, policy, expected):
-            return "policy", namespace, decode_policy(policy), expected
+            return "policy", namespace, decode_policy(policy), expected, command.keep_look_alikes
         case _:
             return None
 
 
 def _wanted(request: pb.RegisterRequest) -> tuple[object, ...]:
     ttl_ms = milliseconds(request.ttl) if request.HasField("ttl") else PERMANENT
-    return request.name, request.owner, request.payload, ttl_ms
+    return request.name, request.owner, request.payload, ttl_ms, request.override
 
 
 def _as_wanted(wanted: Wanted) -> tuple[object, ...]:
-    return wanted.display_name, wanted.owner, wanted.payload, wanted.ttl_ms
+    return wanted.display_name, wanted.owner, wanted.payload, wanted.ttl_ms, wanted.override
 
 
 def milliseconds(time: Duration | Timestamp) -> int:

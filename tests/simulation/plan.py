@@ -129,6 +129,7 @@ class Lives:
         events: Minimum number of events to keep. 0: not configured.
         watchers: Number of watchers.
         signups: Number of applications that reserve and confirm names, and are killed meanwhile.
+        staff: Share of the calls that make exceptions, list by owner, or erase an owner.
     """
 
     callers: int = 0
@@ -139,6 +140,7 @@ class Lives:
     events: int = 0
     watchers: int = 0
     signups: int = 0
+    staff: float = 0.0
 
     @property
     def any(self) -> bool:

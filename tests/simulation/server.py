@@ -29,7 +29,6 @@ from namestore.server.grpc.servicers import Servicers
 from namestore.server.service.background import Housekeeping
 from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
-from namestore.v1.namespaces_pb2 import PutNamespaceRequest
 from tests.simulation.plan import Plan
 from tests.simulation.watch import Violation
 from tests.simulation.wire import StatedError
@@ -39,7 +38,7 @@ _ROUNDING_S = 0.001
 _DAYS_KEPT = 3650
 _CALLS_MAX = 1_000_000
 # For these calls, only the caller's deadline counts, not the node's limit.
-_PATIENT = frozenset({METHODS[PutNamespaceRequest].path})
+_PATIENT = frozenset(method.path for method in METHODS.values() if method.patient)
 
 
 def cluster_config(file: Mapping[str, str], plan: Plan) -> ClusterConfig:

@@ -42,6 +42,7 @@ WRITES: tuple[tuple[type[Message], dict[str, Any], Callable[[Any], Any]], ...] =
     (pb.ConfirmRequest, _BASE, requests.confirm_command),
     (pb.UpdateRequest, _BASE, requests.update_command),
     (pb.RenameRequest, _RENAME, requests.rename_command),
+    (pb.EraseRequest, {"owner": "ann", "request_id": b"r"}, requests.erase_command),
     (pb.ClaimRequest, _CLAIM, requests.claim_command),
     (pb.SettleRequest, {"database": "eu", "committed": ["c"]}, requests.settle_command),
 )
@@ -134,7 +135,7 @@ def test_every_field_of_a_register_is_stored_on_every_path(
     field: str, ttl_ms: int, count: int, mode: Mode
 ) -> None:
     plain = [Wanted(f"user:{n}", b"r%d" % n, "ann", ttl_ms=ttl_ms) for n in range(count)]
-    value = {str: "other", bytes: b"other"}[type(getattr(plain[-1], field))]
+    value = {str: "other", bytes: b"other", bool: True}[type(getattr(plain[-1], field))]
     wanted = replace(plain[-1], **{field: value})
     registry = RegistryDriver()
     command = register([*plain[:-1], wanted], mode=mode)

@@ -183,6 +183,15 @@ def _database(request: Any) -> Sequence[str]:
     return (f"{request.database}:" if request.database else "",)
 
 
+def _namespace(request: Any) -> Sequence[str]:
+    return (f"{request.namespace}:" if request.namespace else "",)
+
+
+def _overridden_in_batch(request: pb.RegisterManyRequest) -> Sequence[str]:
+    own = request.names if request.override else ()
+    return [*own, *(each.name for each in request.requests if each.override)]
+
+
 def _policy_scope(request: namespaces_pb2.PutNamespaceRequest) -> Sequence[str]:
     """Returns the names that a policy affects. An exclusion group includes other namespaces."""
     space = request.namespace
@@ -212,20 +221,44 @@ class Rule:
     also: tuple[Rule, ...] = ()
 
 
+def _exception(flag: str, field: str) -> Rule:
+    """Returns the rule for a flag that makes an exception for the name in a field."""
+
+    def names(request: Any) -> Sequence[str]:
+        return (getattr(request, field),) if getattr(request, flag) else ()
+
+    return Rule(("override",), names, are_names=True)
+
+
 _REGISTER, _LOOK_UP = ("register",), ("read", "check")
 _CHANGE = Rule(("change",), _name, are_names=True, owners=_owner)
+_OVERRIDE_BATCH = Rule(("override",), _overridden_in_batch, are_names=True)
+_KEEP_LOOK_ALIKES = Rule(
+    ("override",),
+    lambda request: (f"{request.namespace.name}:",) if request.keep_look_alikes else (),
+)
 _CLAIM = Rule(("claim",), _database)
 _GIVE_UP = Rule(("change",), lambda request: [*filter(None, [request.old_name])], are_names=True)
 _OPERATE = Rule(("operate",), is_logged=True)
 
 # By the name of the call in `Node`. The calls of a `Session` have the rules of the unary calls.
 RULES = {
-    "register": Rule(_REGISTER, _name, are_names=True, owners=_owner),
-    "register_many": Rule(_REGISTER, _batch_names, are_names=True, owners=_batch_owners),
+    "register": Rule(
+        _REGISTER, _name, are_names=True, owners=_owner, also=(_exception("override", "name"),)
+    ),
+    "register_many": Rule(
+        _REGISTER, _batch_names, are_names=True, owners=_batch_owners, also=(_OVERRIDE_BATCH,)
+    ),
     "check": Rule(("check", "read", "register"), lambda request: request.names, are_names=True),
     "lookup": Rule(_LOOK_UP, _name, are_names=True),
     "lookup_many": Rule(_LOOK_UP, lambda request: request.names, are_names=True),
-    "release": _CHANGE,
+    "release": Rule(
+        ("change",),
+        _name,
+        are_names=True,
+        owners=_owner,
+        also=(_exception("skip_hold_back", "name"),),
+    ),
     "update": Rule(("change",), _name, are_names=True, owners=_update_owners),
     "confirm": _CHANGE,
     "rename": Rule(
@@ -233,6 +266,7 @@ RULES = {
         lambda request: (request.from_name, request.to_name),
         are_names=True,
         owners=_owner,
+        also=(_exception("override", "to_name"), _exception("skip_hold_back", "from_name")),
     ),
     "claim": Rule(
         _REGISTER,
@@ -243,11 +277,12 @@ RULES = {
     ),
     "settle": _CLAIM,
     "list_claims": _CLAIM,
+    "erase": Rule(("erase",), _namespace, owners=_owner, is_logged=True),
     "list": Rule(("list",), _prefix, is_folded=True),
     "export": Rule(("list",), _prefix),
     "watch": Rule(("watch",), _prefix),
     "history": Rule(("read",), _name, are_names=True),
-    "put_namespace": Rule(("policy",), _policy_scope, is_logged=True),
+    "put_namespace": Rule(("policy",), _policy_scope, is_logged=True, also=(_KEEP_LOOK_ALIKES,)),
     "get_namespace": Rule(("policy", "read"), lambda request: (f"{request.name}:",)),
     "list_namespaces": Rule(("policy", "list")),
     "status": Rule(),
@@ -442,6 +477,8 @@ class GuardedNode:
         target: dict[str, object] = {}
         if call == "put_namespace":
             target = {"namespace": shown(request.namespace.name), "check_only": request.check_only}
+        elif call == "erase":  # the log must not keep the owner
+            target = {"request_id": request.request_id[:REQUEST_ID_BYTES_MAX].hex()}
         elif node_id := getattr(getattr(request, "member", request), "node_id", ""):
             target = {"member": shown(node_id)}
         _log.info(event, caller=self._caller.name, call=call, **target, **more)
@@ -456,7 +493,7 @@ class GuardedNode:
     async def _beyond(self, rule: Rule, names: Sequence[str], timeout: float) -> list[int]:
         """Returns the places of the names that the rule does not allow."""
         rights = self._caller.rights
-        if not rule.verbs or rights.allow(rule.verbs, ""):
+        if not rule.verbs or not names or rights.allow(rule.verbs, ""):
             return []
         # A policy can change the spelling of a label, but not of its namespace. That is expensive,
         # so it is done only for the names whose label decides.

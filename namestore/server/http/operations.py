@@ -161,7 +161,14 @@ OPERATIONS = (
         response_body="record",
     ),
     Operation("GET", "/v1/names/{name}/history", "History", "Returns who held a name and when."),
-    Operation("GET", "/v1/names", "List", "Lists names that start with a prefix, page by page."),
+    Operation("GET", "/v1/names", "List", "Lists names by prefix and by owner, page by page."),
+    Operation(
+        "POST",
+        "/v1/owners:erase",
+        "Erase",
+        "Releases the names of an owner, and removes its data from the history.",
+        body="*",
+    ),
     Operation(
         "PUT",
         "/v1/claims/{claim_id}",

@@ -80,20 +80,21 @@ class Exports:
             Unavailable: The export cannot start or continue. Start another one.
         """
         prefix = requests.checked_prefix(request.prefix)
-        return self._pages(lambda view: export_pages(view, prefix), timeout)
+        return self.pages(lambda view: export_pages(view, prefix), timeout)
 
     def backup(
         self, request: cluster_pb2.BackupRequest, timeout: float
     ) -> AsyncGenerator[cluster_pb2.BackupChunk, None]:
         """Yields the chunks of a backup. Otherwise like `export`."""
         del request
-        return self._pages(
+        return self.pages(
             lambda view: backup_pages(view, self._engine.status().cluster_id), timeout
         )
 
-    async def _pages(
+    async def pages(
         self, pages: Callable[[StateView], Iterator[PageT]], timeout: float
     ) -> AsyncGenerator[PageT, None]:
+        """Yields the pages that a function makes of one view. Otherwise like `export`."""
         view = await self._open_paged(pages, timeout)
         try:
             while (page := await self._next_page(view)) is not None:

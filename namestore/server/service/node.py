@@ -33,6 +33,7 @@ from namestore.server.service import background, read_path
 from namestore.server.service.admission import Admission, shutting_down
 from namestore.server.service.call_metrics import CallMetrics
 from namestore.server.service.callbacks import CallbackQueue
+from namestore.server.service.erasure import Erasures
 from namestore.server.service.export import Exports
 from namestore.server.service.membership import MembershipChanges
 from namestore.server.service.pacing import normalizing
@@ -105,6 +106,7 @@ class Node:
         self._exports = Exports(self, engine)
         self.export = self._exports.export
         self.backup = self._exports.backup
+        self.erase = Erasures(self, self._exports, clock).erase
         self._watches = Watches(self, engine, callbacks, config.limits.watchers_max, clock)
         self.watch = self._watches.watch
         self._members = MembershipChanges(engine, callbacks, self.unmeasured)
@@ -284,7 +286,7 @@ class Node:
             return await self.reads.read(read, requests.freshness(lookups), timeout, names=names)
 
     async def list(self, request: pb.ListRequest, timeout: float) -> pb.ListResponse:
-        """Returns a page of the names that start with a prefix."""
+        """Returns a page of the names that start with a prefix, or of those that an owner has."""
         with self.calls("List"):
             read = partial(read_path.list_page, page=requests.list_page(request))
             return await self.reads.read(read, requests.freshness(request), timeout)

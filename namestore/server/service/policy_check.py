@@ -126,12 +126,14 @@ def _evict_for(policy: bytes) -> None:
 # -- the rules of a namespace -------------------------------------------------------------------
 
 
-def check_label(judge: Judge, label: str, *, exists: bool = False) -> tuple[str, Keys] | Refusal:
+def check_label(
+    judge: Judge, label: str, *, exists: bool = False, override: bool = False
+) -> tuple[str, Keys] | Refusal:
     """Returns the canonical form and the unique keys of a label, or why it is refused.
 
     Unlike `judge.judge`, it also refuses a label whose keys are too long to store.
     """
-    judged = judge.judge(label, exists=exists)
+    judged = judge.judge(label, exists=exists, override=override)
     if isinstance(judged, Refusal):
         return judged
     keys = judged.keys
@@ -174,7 +176,7 @@ class Rules:
             return label
 
     def judge(
-        self, plain: str, original: str, *, exists: bool = False
+        self, plain: str, original: str, *, exists: bool = False, override: bool = False
     ) -> tuple[str, tuple[Judgement, ...]] | Refusal:
         """Returns the canonical label and its judgements, or why the name may not be registered.
 
@@ -182,17 +184,18 @@ class Rules:
             plain: The label in NFC, which is its canonical form if no policy is in force.
             original: The label as the caller wrote it.
             exists: True if the label is another spelling of an existing name.
+            override: True if reserved words do not apply.
         """
         self._check_wanted()
         canonical, judgements = plain, []
         if self.in_force is not None:
-            judged = check_label(self.in_force, original, exists=exists)
+            judged = check_label(self.in_force, original, exists=exists, override=override)
             if isinstance(judged, Refusal):
                 return judged
             canonical, keys = judged
             judgements.append(Judgement(self.version, keys))
         if self.pending is not None:
-            judged = check_label(self.pending, original, exists=exists)
+            judged = check_label(self.pending, original, exists=exists, override=override)
             if isinstance(judged, Refusal):
                 return judged
             spelling, keys = judged
@@ -331,7 +334,9 @@ def check(book: Rulebook, command: Command, revision: int) -> Checked:
     if not isinstance(spelled, Rename):
         return Checked(spelled, {})
     exists = canonical_name(book, spelled.to_name) == name
-    judged = _judge(book, spelled.to_name, spelled.to_written, exists=exists)
+    judged = _judge(
+        book, spelled.to_name, spelled.to_written, exists=exists, override=spelled.override
+    )
     if isinstance(judged, Refusal):
         return Checked(spelled, {0: RefusedByPolicy(judged, revision)})
     to_name, to_written, judgements = judged
@@ -371,8 +376,11 @@ def _check_register(book: Rulebook, command: Register, revision: int) -> Checked
         return Checked(command, {})
     refused: dict[int, Result] = {}
     passed = []
-    for place, (name, written) in enumerate(zip(command.names, cycle(command.written or ("",)))):
-        judged = _judge(book, name, written)
+    asked = zip(
+        command.names, cycle(command.written or ("",)), cycle(command.overrides or (False,))
+    )
+    for place, (name, written, override) in enumerate(asked):
+        judged = _judge(book, name, written, override=override)
         if isinstance(judged, Refusal):
             refused[place] = RefusedByPolicy(judged, revision)
             judged = name, written, ()
@@ -392,7 +400,7 @@ def _check_register(book: Rulebook, command: Register, revision: int) -> Checked
 
 
 def _judge(
-    book: Rulebook, name: str, written: str, *, exists: bool = False
+    book: Rulebook, name: str, written: str, *, exists: bool = False, override: bool = False
 ) -> tuple[str, str, tuple[Judgement, ...]] | Refusal:
     """Returns the `name`, `written` and `judgements` of a `Wanted` under its policies."""
     namespace, _, label = name.partition(":")
@@ -400,7 +408,7 @@ def _judge(
     if rules is None:
         return name, written, ()
     original = written.partition(":")[2] if written else label
-    judged = rules.judge(label, original, exists=exists)
+    judged = rules.judge(label, original, exists=exists, override=override)
     if isinstance(judged, Refusal):
         return judged
     canonical, judgements = judged

@@ -21,9 +21,8 @@ from typing import Protocol, TypeVar
 from namestore.core.commands import AbandonPolicy, IndexNames, PutNamespace, encode_command, sent_by
 from namestore.core.keys import namespace_of
 from namestore.core.policy import KeyKind, Policy, checks_alike
-from namestore.core.policy_rollout import collided
-from namestore.core.queries import decided_before, names_to_index, namespace_state, records
-from namestore.core.register import look_alike
+from namestore.core.policy_rollout import collided, collision_of
+from namestore.core.queries import decided_before, lookup, names_to_index, namespace_state, records
 from namestore.core.transaction import Transaction
 from namestore.core.values import Decision, NamespaceState, Outcome, Record, Verdict, decode_policy
 from namestore.errors import (
@@ -177,6 +176,8 @@ def collision(outcome: Outcome) -> Finding:
     other = "" if outcome.record is None else outcome.record.name.partition(":")[2]
     if outcome.until_ms:
         message = f"{other!a} looks like {in_way!a}, which is held back for its last owner"
+        if not in_way:  # its owner was erased
+            message = f"{other!a} looks like a name that is held back"
         return Finding(Conflict.LOOK_ALIKE, other, in_way, message)
     holder = "" if outcome.record is None else outcome.record.name
     if holder and namespace_of(holder) != namespace_of(outcome.in_way):
@@ -355,9 +356,10 @@ class Namespaces:
             return
         held = _labels(view, command.namespace)
         for finding in check_held(without_reserved_words(policy), held):
-            check.add(finding)
+            if not _is_kept(view, command, finding):
+                check.add(finding)
         if policy.exclusion_group:
-            for finding in _excluded(view, command.namespace, command.policy):
+            for finding in _excluded(view, command):
                 check.add(finding)
 
     async def _read_namespace(self, namespace: str, deadline: float) -> NamespaceState:
@@ -381,15 +383,30 @@ def _labels(view: StateView, namespace: str) -> Iterator[tuple[str, str]]:
         yield record.name.partition(":")[2], record.display_name.partition(":")[2]
 
 
-def _excluded(view: StateView, namespace: str, policy: bytes) -> Iterator[Finding]:
+def _is_kept(view: StateView, command: PutNamespace, finding: Finding) -> bool:
+    """Whether a finding is about look-alikes that this request, or an earlier exception, allows."""
+    if finding.conflict not in (Conflict.LOOK_ALIKE, Conflict.EQUAL):
+        return False
+    if command.keep_look_alikes:
+        return True
+    judge = _compiled_for_held(command.policy)
+
+    def has_its_keys(record: Record | None) -> bool:
+        return record is not None and set(_keys(judge, record)).issubset(record.keys)
+
+    names = [f"{command.namespace}:{label}" for label in (finding.name, finding.other)]
+    return all(map(has_its_keys, lookup(view, names)))
+
+
+def _excluded(view: StateView, command: PutNamespace) -> Iterator[Finding]:
     """Finds the names that names in other namespaces of the exclusion group exclude."""
-    judge = _compiled_for_held(policy)
-    for record in records(view, f"{namespace}:"):
+    judge, keeps = _compiled_for_held(command.policy), command.keep_look_alikes
+    for record in records(view, f"{command.namespace}:"):
         keys = _keys(judge, record)
         if not isinstance(keys, Finding):
             shared = [key for key in keys if key[0] == KeyKind.GROUP and key not in record.keys]
             txn = Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)
-            conflict = look_alike(txn, record.name, None, shared)
+            conflict = collision_of(txn, record.name, shared, keep_look_alikes=keeps)
             if conflict is not None:
                 yield collision(collided(txn, record, conflict))
 

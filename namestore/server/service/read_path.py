@@ -54,6 +54,8 @@ _ASCII_BYTES_ON_LOOP_MAX, _OTHER_BYTES_ON_LOOP_MAX = 4096, 600
 _PAGES_MAX = 64
 # A page ends at about this size, to stay below the 4 MiB that stock gRPC clients accept.
 _PAGE_BYTES_MAX = 2 * 1024 * 1024
+# A page of one owner's names ends after reading this many names, also if none matched.
+_PAGE_READS_MAX = 20_000
 _CHECK_THREADS = 2
 # Threads that wait for a database, for names and for pages each.
 _REMOTE_THREADS = 16
@@ -363,15 +365,25 @@ def _find(
 def list_page(view: StateView, *, page: Page) -> pb.ListResponse:
     """Returns a page of names, in the byte order of their canonical form."""
     response = pb.ListResponse(revision=view.meta.revision)
-    size_bytes = 0
+    size_bytes, last, time_ms = 0, "", view.meta.time_ms
     prefix = canonical_prefix(rulebook(view, (page.prefix,)), page.prefix)
-    for record in queries.records(view, prefix, page.after):
-        if len(response.records) == page.size or size_bytes > _PAGE_BYTES_MAX:
-            response.next_page_token = write_token(response.records[-1].name, page.prefix)
+    rows: Iterable[tuple[str, Record | None]]
+    if page.owner is None:
+        rows = ((record.name, record) for record in queries.records(view, prefix, page.after))
+    else:
+        rows = queries.owned_rows(view, page.owner, prefix, page.after)
+    for count, (name, record) in enumerate(rows):
+        if record is not None and record.has_expired(time_ms):
+            record = None
+        is_full = len(response.records) == page.size or size_bytes > _PAGE_BYTES_MAX
+        if count == _PAGE_READS_MAX or (is_full and record is not None):
+            response.next_page_token = page.token_after(last)
             break
-        message = response.records.add()
-        responses.fill_record(message, record)
-        size_bytes += message.ByteSize()
+        if record is not None:
+            message = response.records.add()
+            responses.fill_record(message, record)
+            size_bytes += message.ByteSize()
+        last = name
     return response
 
 

@@ -22,7 +22,7 @@ from typing import Protocol, TypeVar
 
 from namestore.core import queries
 from namestore.core.queries import latest
-from namestore.core.values import Event, StateMeta
+from namestore.core.values import Event, EventKind, StateMeta
 from namestore.engine import Engine, RemoteState, Role
 from namestore.errors import (
     NamestoreError,
@@ -65,6 +65,7 @@ _STEP_BYTES_MAX = 32 * 1024
 # and the interpreter.
 _READERS = 2
 _READ_S_MAX = 5.0
+_ERASED = EventKind.ERASED.value
 
 
 class Host(Protocol):
@@ -346,7 +347,9 @@ class RecentEvents:
         newer: Iterable[tuple[str, pb.Event]] = ()
         if from_revision < self.next_revision:  # callers may ask for any number
             newer = islice(self._events, max(0, from_revision - self.first_revision), None)
-        messages = [message for subject, message in newer if subject.startswith(prefix)]
+        messages = [
+            message for subject, message in newer if _is_wanted(subject, message.kind, prefix)
+        ]
         next_revision = max(from_revision, self.next_revision)
         return Part(messages, next_revision, caught_up=from_revision <= self.next_revision)
 
@@ -369,6 +372,8 @@ class EventReader:
         self._clock = clock
         self._reads_on_loop = not isinstance(engine, RemoteState)
         self._recent: RecentEvents | None = None
+        # `StateMeta.chunks_erased` when the first of the recent events was read, or earlier.
+        self._chunks_erased = 0
         self._extending = asyncio.Lock()
         self._readers = asyncio.Semaphore(_READERS)
 
@@ -384,9 +389,11 @@ class EventReader:
             RevisionCompacted: The node no longer keeps that revision.
             Overloaded: The disk did not answer in time.
         """
-        recent = self._recent
-        if recent is None:
-            recent = self._recent = RecentEvents(self._engine.meta.revision + 1)
+        recent, meta = self._recent, self._engine.meta
+        if recent is None or meta.chunks_erased != self._chunks_erased:
+            async with self._extending:  # a read in progress may still add erased events
+                recent = self._recent = RecentEvents(meta.revision + 1)
+                self._chunks_erased = meta.chunks_erased
         if squash or from_revision < recent.first_revision:
             return await self._read_older(what, from_revision, squash=squash)
         if self._engine.meta.revision >= recent.next_revision:
@@ -401,7 +408,9 @@ class EventReader:
             if from_revision < found.oldest_revision:
                 raise compacted(from_revision, view.meta)
             events = _limited(found.events)
-            matching = [event for event in events if _subject(event).startswith(what.prefix)]
+            matching = [
+                each for each in events if _is_wanted(_subject(each), each.kind, what.prefix)
+            ]
             messages = map(event_message, latest(view, matching) if squash else matching)
             next_revision = from_revision + len(events)
             # A node that lags may not even have the earlier revisions.
@@ -471,5 +480,10 @@ def _limited(events: Sequence[Event]) -> Sequence[Event]:
 
 
 def _subject(event: Event) -> str:
-    """Returns what a prefix is compared with: a name or, for a policy, the start of its names."""
+    """Returns what a prefix is compared with: a name, or the start of a namespace's names."""
     return event.name if event.record is not None else f"{event.name}:"
+
+
+def _is_wanted(subject: str, kind: int, prefix: str) -> bool:
+    """Whether a feed gets an event. An erased name can have been any name of its namespace."""
+    return subject.startswith(prefix) or (kind == _ERASED and prefix.startswith(subject))

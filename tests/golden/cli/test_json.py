@@ -47,6 +47,7 @@ CASES: dict[str, tuple[tuple[str, ...], bytes, int]] = {
     "slug": (("slug", "post:", "world", "--owner", "o"), b"", 0),
     "slug_taken": (("slug", "post:", "hello"), b"", 1),
     "list": (("list", "user:"), b"", 0),
+    "erase": (("erase", "--owner", "account-17", "--yes"), b"", 0),
     "status": (("status",), b"", 0),
     "cluster_open": (("cluster", "open"), b"", 0),
     "members_list": (("members", "list"), b"", 0),

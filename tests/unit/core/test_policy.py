@@ -156,14 +156,23 @@ def test_a_policy_round_trips_through_values_and_bytes(policy: Policy) -> None:
 @pytest.mark.parametrize(
     ("value", "hold_back"),
     (
-        ("never", HoldBack()),
+        ("none", HoldBack()),
+        ("forever", HoldBack.forever()),
         (0, HoldBack()),
         (3600, HoldBack.fixed(3600)),
         ({"percent": 50, "minimum_s": 1, "maximum_s": 9}, HoldBack(50, 1, 9)),
     ),
 )
-def test_hold_back_is_never_or_seconds_or_a_share(value: Any, hold_back: HoldBack) -> None:
+def test_hold_back_is_a_word_or_seconds_or_a_share(value: Any, hold_back: HoldBack) -> None:
     assert policy_from({"hold_back": value}).hold_back == hold_back
+    assert policy_to(Policy(hold_back=hold_back))["hold_back"] == (value or "none")
+
+
+def test_the_ambiguous_word_never_is_refused() -> None:
+    with pytest.raises(
+        InvalidRequest, match=r'"none" \(released names are free at once\), "forever"'
+    ):
+        policy_from({"hold_back": "never"})
 
 
 def test_words_are_sorted_and_kept_once() -> None:

@@ -89,8 +89,15 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
     "GET /v1/names": (
         ("?prefix=user:&page_size=1", None, 200, {"revision": "2"}),
         ("?prefix=post:", None, 200, {"records": [], "nextPageToken": ""}),
+        ("?owner=cem", None, 200, {"records": []}),
+        ("?owner=", None, 200, {"records": []}),
         ("?page_token=x", None, 400, {"field": "page_token"}),
         ("?page_size=1_0", None, 400, {"field": "page_size"}),  # which Python reads as 10
+    ),
+    "POST /v1/owners:erase": (
+        ("", ANN, 200, {"released": "1"}),
+        ("", {}, 400, {**INVALID, "field": "owner"}),
+        ("", {**ANN, "namespace": "user:"}, 400, {**INVALID, "field": "namespace"}),
     ),
     "POST /v1/names": (
         ("?prefix=user:&slug=hello", ANN, 201, {"name": "user:hello"}),
@@ -400,6 +407,8 @@ def test_events_are_converted_by_the_json_mapping() -> None:
         namespace="user",
         caught_up=True,
         by="ann",
+        override=True,
+        create_revision=3,
     )
     assert len(event.ListFields()) == len(event.DESCRIPTOR.fields) - 1, "all but `more` are set"
     members = events.members_of(event)

@@ -63,6 +63,7 @@ NEEDS = {
     "Claim": "*",  # it needs several; see test_a_claim_needs_the_rights_for_its_database_and_names
     "Settle": "claim",
     "ListClaims": "claim",
+    "Erase": "erase",
     "List": "list",
     "Export": "list",
     "Watch": "watch",
@@ -168,6 +169,8 @@ def requests(method: str, namespace: str) -> Iterator[Message]:
         case "List" | "Export" | "Watch":
             yield make(prefix=f"{namespace}:")
             yield make(prefix=name)
+        case "Erase":
+            yield make(namespace=namespace)
         case "GetNamespace":
             yield make(name=namespace)
         case "PutNamespace":
@@ -205,6 +208,67 @@ async def test_a_claim_needs_the_rights_for_its_database_and_names(missing: str)
         await GuardedNode(node, Caller("app", rights)).claim(request, 5)
     with pytest.raises(PermissionDenied):
         await GuardedNode(node, Caller("app", rights)).list_claims(pb.ListClaimsRequest(), 5)
+
+
+_SPACE = namespaces_pb2.Namespace(name="user")
+_EXCEPTIONS = (
+    ("register", pb.RegisterRequest(name="user:a", override=True)),
+    ("register_many", pb.RegisterManyRequest(names=["user:a"], override=True)),
+    (
+        "register_many",
+        pb.RegisterManyRequest(requests=[{"name": "post:a"}, {"name": "user:a", "override": True}]),
+    ),
+    ("release", pb.ReleaseRequest(name="user:a", skip_hold_back=True)),
+    ("rename", pb.RenameRequest(from_name="post:a", to_name="user:a", override=True)),
+    ("rename", pb.RenameRequest(from_name="user:a", to_name="post:a", skip_hold_back=True)),
+    ("put_namespace", namespaces_pb2.PutNamespaceRequest(namespace=_SPACE, keep_look_alikes=True)),
+)
+
+
+@pytest.mark.parametrize(("call", "request_"), _EXCEPTIONS)
+async def test_an_exception_needs_the_right_override_for_its_name(call: str, request_: Any) -> None:
+    node: Any = Reached()
+    others = [verb for verb in VERBS if verb not in ("override", "*")]
+    for rights in (others, [*others, "override:post:"], ["override"]):
+        with pytest.raises(PermissionDenied):
+            await getattr(guarded(node, *rights), call)(request_, 5)
+    with pytest.raises(NameNotFound):
+        await getattr(guarded(node, *others, "override:user:"), call)(request_, 5)
+
+
+def test_every_flag_of_a_write_has_a_test_of_its_right() -> None:
+    """A new flag that makes an exception must not be open to every caller."""
+    tested = {
+        (message.DESCRIPTOR.name, field.name)
+        for _, request in _EXCEPTIONS
+        for message in (request, *getattr(request, "requests", ()))
+        for field, _ in message.ListFields()
+    }
+    for method in filter(lambda each: each.records_caller, BY_NAME.values()):
+        message: Any = method.request_type.DESCRIPTOR
+        flags = {field.name for field in message.fields if field.type == field.TYPE_BOOL}
+        for flag in flags - {"short_answer", "check_only", "repair"}:
+            assert (message.name, flag) in tested
+
+
+async def test_erasing_needs_the_right_for_its_namespaces_and_owner(
+    node: Node, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Neither the log nor the feed names an owner that erases itself."""
+    caplog.set_level("INFO", "namestore.server.access.rights")
+    await node.register(pb.RegisterRequest(name="user:a", owner="page"), 5)
+    await node.register(pb.RegisterRequest(name="user:b", owner="secret"), 5)
+    for caller in (guarded(node, "erase:user:"), guarded(node, "erase", owner="page")):
+        with pytest.raises(PermissionDenied):
+            await caller.erase(pb.EraseRequest(owner="secret"), 5)
+    await guarded(node, "erase", owner="page").erase(pb.EraseRequest(owner="page"), 5)
+    await guarded(node, "erase").erase(pb.EraseRequest(owner="secret"), 5)
+    assert "caller.operated" in caplog.text
+    assert "secret" not in caplog.text
+    async with aclosing(node.watch(pb.WatchRequest(from_revision=3, events_max=9), 5)) as feed:
+        _, event = [await anext(feed) for _ in range(2)]
+    assert event is not None
+    assert (event.by, event.more[0].by) == ("", "page")
 
 
 async def test_an_application_without_read_sees_that_a_name_is_pending(node: Node) -> None:
@@ -302,6 +366,7 @@ async def test_every_call_over_http_needs_the_right_of_its_rpc(operation: Operat
                 "Rename": {"toName": name},
                 "RegisterMany": several,
                 "Check": several,
+                "Erase": {"namespace": namespace},
             }
             body |= {"Claim": {"database": namespace, **several}, "Settle": {"database": namespace}}
             query = {"database": namespace, "prefix": f"{namespace}:", "name": name}

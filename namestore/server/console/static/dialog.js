@@ -12,7 +12,7 @@ const ADVICE = {
 // Opens a dialog for a change. After the change, the view is refreshed.
 //
 // title: The change, such as "Release user:alice".
-// fields: The values to enter first: [{name, label, value, hint, optional}].
+// fields: The values to enter first: [{name, label, value, hint, optional, isFlag}].
 // consequences: Returns what will happen for these values, as an array of sentences or elements.
 // action: The text of the last button.
 // isLoss: True if somebody loses something.
@@ -28,13 +28,13 @@ export function change({ title, fields = [], consequences, action, isLoss = fals
       h("h2", { id: "dialog-title" }, title), parts));
 
   function askForValues() {
-    const inputs = fields.map((field) => h("input", {
+    const inputs = fields.map((field) => field.isFlag ? h("input", { id: `field-${field.name}`, type: "checkbox" }) : h("input", {
       id: `field-${field.name}`, value: field.value ?? "", required: !field.optional, pattern: field.optional ? null : ".*\\S.*", autocomplete: "off", spellcheck: "false",
       "aria-describedby": field.hint ? `hint-${field.name}` : null,
     }));
     showStep(
-      () => confirm(Object.fromEntries(fields.map((field, place) => [field.name, inputs[place].value.trim()]))),
-      fields.map((field, place) => h("div", { class: "field" },
+      () => confirm(Object.fromEntries(fields.map((field, place) => [field.name, field.isFlag ? inputs[place].checked : inputs[place].value.trim()]))),
+      fields.map((field, place) => field.isFlag ? h("div", { class: "field flag" }, inputs[place], h("label", { for: `field-${field.name}` }, field.label)) : h("div", { class: "field" },
         h("label", { for: `field-${field.name}` }, field.label), inputs[place],
         field.hint && h("p", { class: "hint", id: `hint-${field.name}` }, field.hint))),
       h("div", { class: "buttons" }, cancel(), h("button", { type: "submit", class: "main" }, "Continue")));

@@ -46,7 +46,7 @@ async function show() {
   query.value = page === "name" ? value : page === "names" ? parameters.get("begin") ?? "" : "";
   try {
     if (page === "name" && value) await showName(place, value, signal);
-    else if (page === "names") await showNames(place, parameters.get("begin") ?? "", signal);
+    else if (page === "names") await showNames(place, parameters.get("begin") ?? "", parameters.get("owner") ?? "", signal);
     else if (page === "policies" && value) await showPolicy(place, value, signal);
     else if (page === "policies") await showPolicies(place, signal);
     else if (page === "changes") await showChanges(place, parameters.get("begin") ?? "", signal);

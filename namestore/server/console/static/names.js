@@ -7,17 +7,30 @@ import { drawAlike, drawStrangers, INVISIBLE } from "./lookalike.js";
 
 const PAGE_SIZE = 50;
 const NAMESPACES_MAX = 100;
+const ERASE_SECONDS = 600;
+// The refusals that an exception passes.
+const PASSABLE = ["RESERVED_WORD", "CONFUSABLE", "HELD_BACK", "OWNER_LIMIT", "NAMESPACE_FULL"];
 
 // -- a list ---------------------------------------------------------------------------------------
 
-// Lists the names that start with a prefix, page by page.
-export async function showNames(place, begin, signal) {
+// Lists the names that start with a prefix, page by page. With an owner, only those of that owner.
+export async function showNames(place, begin, owner, signal) {
   const prefix = begin || scope("list")[0];
   document.title = "Names – namestore";
   const list = h("div");
+  // Without an index of owners, the node can return short pages.
+  const read = async (token) => {
+    const records = [];
+    do {
+      const page = await ask("v1/names", { prefix, owner, page_size: PAGE_SIZE - records.length, page_token: token }, signal);
+      records.push(...page.records);
+      token = page.nextPageToken;
+    } while (token && records.length < PAGE_SIZE);
+    return { records, nextPageToken: token };
+  };
   // Shows the page of the last token. The earlier tokens lead back.
   const show = async (tokens) => {
-    const page = await ask("v1/names", { prefix, page_size: PAGE_SIZE, page_token: tokens.at(-1) }, signal);
+    const page = await read(tokens.at(-1));
     const first = (tokens.length - 1) * PAGE_SIZE;
     const problem = h("p", { class: "problem", role: "alert" });
     const turn = (label, target) => h("button", {
@@ -28,19 +41,31 @@ export async function showNames(place, begin, signal) {
     }, label);
     list.replaceChildren(
       page.records.length ? table("Names", [{ label: "Name" }, { label: "Owner" }, { label: "Held since" }], page.records.map((record) => [
-        link(record.name), text(record.owner), [time(record.createTime), record.expireTime && h("small", null, "reserved")],
-      ])) : h("p", null, prefix ? "No names match." : "There are no names yet."),
+        link(record.name), ownerLink(record.owner), [time(record.createTime), record.expireTime && h("small", null, "reserved")],
+      ])) : h("p", null, prefix || owner ? "No names match." : "There are no names yet."),
       tokens.length > 1 || page.nextPageToken ? h("div", { class: "buttons" },
         turn("Previous", tokens.length > 1 && tokens.slice(0, -1)),
         turn("Next", page.nextPageToken && [...tokens, page.nextPageToken]),
         h("span", { class: "hint" }, `${number(first + 1)} to ${number(first + page.records.length)}`)) : "",
       problem);
   };
+  const filter = h("input", { id: "owner", value: owner, autocomplete: "off", spellcheck: "false", placeholder: "all owners" });
+  // An erasure applies to the namespace of the list, or to all if it has none.
+  const namespace = prefix.includes(":") ? prefix.split(":")[0] : "";
   place.replaceChildren(
-    h("h1", null, prefix ? ["Names that begin with ", text(prefix)] : "Names"),
+    h("h1", null, "Names", owner && [" of ", text(owner)], prefix && [" that begin with ", text(prefix)]),
     h("p", { class: "lead" }, "In alphabetical order. To filter by prefix, end your search with a star, such as user:al*."),
+    h("form", { class: "row", onsubmit: (event) => {
+      event.preventDefault();
+      location.hash = `#/names?${new URLSearchParams({ begin, owner: filter.value.trim() })}`;
+    } }, h("label", { for: "owner" }, "Names of the owner"), filter, h("button", { type: "submit" }, "Show"),
+    owner && may("erase", namespace && `${namespace}:`) && h("button", { type: "button", onclick: () => erase(owner, namespace) }, "Erase owner…")),
     list);
   await show([""]);
+}
+
+function ownerLink(owner) {
+  return owner && may("list") ? h("a", { href: `#/names?${new URLSearchParams({ owner })}` }, text(owner)) : text(owner);
 }
 
 // -- one name -------------------------------------------------------------------------------------
@@ -103,7 +128,7 @@ function held(record, holding) {
   }
   const content = decoded(payload), since = holding?.fromTime ?? createTime;
   return [
-    h("p", { class: "verdict" }, pending ? "Pending for " : expireTime ? "Reserved by " : "Held by ", owner ? text(owner) : "an unnamed owner"),
+    h("p", { class: "verdict" }, pending ? "Pending for " : expireTime ? "Reserved by " : "Held by ", owner ? ownerLink(owner) : "an unnamed owner"),
     h("p", { class: "lead" }, "Since ", time(since), `, ${ago(since)}.`,
       expireTime && [" The reservation ends ", time(expireTime), " unless it is confirmed."],
       pending && " An application is taking this name or giving it up. It cannot be changed until that claim is settled."),
@@ -117,7 +142,8 @@ function held(record, holding) {
       expireTime && h("button", { type: "button", onclick: () => confirmName(record) }, "Confirm…"),
       h("button", { type: "button", onclick: () => handOver(record) }, "Change owner…"),
       h("button", { type: "button", onclick: () => rename(record) }, "Rename…"),
-      h("button", { type: "button", onclick: () => release(record) }, "Release…")),
+      h("button", { type: "button", onclick: () => release(record) }, "Release…"),
+      may("override", name) && h("button", { type: "button", onclick: () => release(record, true) }, "Free at once…")),
   ].filter(Boolean);
 }
 
@@ -156,6 +182,9 @@ async function refused(name, answer, characters, redirect, signal) {
     if (inWay && ["CONFUSABLE", "HELD_BACK", "RESERVED_WORD"].includes(refusal)) {
       parts.push(drawAlike(characters, await ask("console/characters", { name: record?.displayName || inWay }, signal)));
     } else if (refusal === "INVALID_BY_POLICY") parts.push(drawStrangers(characters));
+    if (PASSABLE.includes(refusal) && may("register", name) && may("override", name)) {
+      parts.push(h("div", { class: "buttons" }, h("button", { type: "button", onclick: () => register(name, true) }, "Register as an exception…")));
+    }
   }
   if (redirect) parts.push(h("p", null, "Its last holder renamed it to ", link(redirect.name), "."));
   return parts.filter(Boolean);
@@ -186,8 +215,8 @@ function holdings({ holdings: found }) {
     found.length ? table("History", [{ label: "Owner" }, { label: "From" }, { label: "To" }, { label: "Held for", number: true }],
       found.toReversed().map((each) => [
         text(each.owner || "–"),
-        [time(each.fromTime), each.by && h("small", null, "given", by(each.by))],
-        each.toTime ? [time(each.toTime), h("small", null, ENDS[each.endedBy], by(each.endCaller))] : "now",
+        [time(each.fromTime), (each.by || each.override) && h("small", null, "given", each.override && " as an exception", by(each.by))],
+        each.toTime ? [time(each.toTime), h("small", null, ENDS[each.endedBy], each.skippedHoldBack && " without hold-back", by(each.endCaller))] : "now",
         duration((new Date(each.toTime ?? Date.now()) - new Date(each.fromTime)) / 1000),
       ])) : h("p", null, "This name has no history."));
 }
@@ -199,13 +228,17 @@ function asShown({ owner, createRevision }) {
   return { owner, createRevision };
 }
 
-function register(name) {
+function freed(skips) {
+  return skips ? "at once. The history records this exception." : "at once, unless the policy holds it back.";
+}
+
+function register(name, override = false) {
   change({
     title: `Register ${name}`,
     fields: [{ name: "owner", label: "Owner", hint: "Such as the id of an account. Later changes need the same owner." }],
-    consequences: ({ owner }) => [[text(owner), " will hold the name until it is released."]],
+    consequences: ({ owner }) => [[text(owner), " will hold the name until it is released.", override && " The policy refuses it; the history records this exception."]],
     action: "Register",
-    run: ({ owner }, key) => tell("PUT", nameAt(name), { body: { owner }, key }),
+    run: ({ owner }, key) => tell("PUT", nameAt(name), { body: { owner, override }, key }),
   });
 }
 
@@ -232,21 +265,37 @@ function handOver(record) {
 function rename(record) {
   change({
     title: `Rename ${record.name}`,
-    fields: [{ name: "name", label: "New name", value: record.name.slice(0, record.name.indexOf(":") + 1) }],
-    consequences: ({ name }) => [["The name becomes ", text(name), ". Others may register the old one at once, unless the policy holds it back."]],
+    fields: [
+      { name: "name", label: "New name", value: record.name.slice(0, record.name.indexOf(":") + 1) },
+      may("override", record.name) && { name: "skipHoldBack", label: "As an exception, free the old one at once", isFlag: true },
+    ].filter(Boolean),
+    consequences: ({ name, skipHoldBack }) => [["The name becomes ", text(name), `. Others may register the old one ${freed(skipHoldBack)}`]],
     action: "Rename",
     isLoss: true,
-    run: ({ name }, key) => tell("POST", `${nameAt(record.name)}:rename`, { body: { ...asShown(record), toName: name }, key }),
+    run: ({ name, skipHoldBack }, key) => tell("POST", `${nameAt(record.name)}:rename`, { body: { ...asShown(record), toName: name, skipHoldBack }, key }),
     next: ({ name }) => `#/name/${encodeURIComponent(name)}`,
   });
 }
 
-function release(record) {
+function release(record, skips = false) {
   change({
     title: `Release ${record.name}`,
-    consequences: () => [[text(record.owner), " loses the name. Others may register it at once, unless the policy holds it back."]],
+    consequences: () => [[text(record.owner), ` loses the name. Others may register it ${freed(skips)}`]],
     action: "Release",
     isLoss: true,
-    run: (_, key) => tell("DELETE", nameAt(record.name), { query: { owner: record.owner, create_revision: record.createRevision }, key }),
+    run: (_, key) => tell("DELETE", nameAt(record.name), { query: { owner: record.owner, create_revision: record.createRevision, skip_hold_back: skips }, key }),
+  });
+}
+
+function erase(owner, namespace) {
+  change({
+    title: `Erase ${owner}`,
+    consequences: () => [
+      [text(owner), ` loses all names in ${namespace ? `the namespace ${namespace}` : "all namespaces"}, and is removed from their history. This cannot be undone.`],
+      "It can take minutes. Hold-backs, logs and backups can keep names for some time.",
+    ],
+    action: "Erase",
+    isLoss: true,
+    run: (_, key) => tell("POST", "v1/owners:erase", { query: { timeout: ERASE_SECONDS }, body: { owner, namespace }, key }),
   });
 }

@@ -6,6 +6,8 @@ import { count, duration, h, link, number, sentence, table, text } from "./dom.j
 
 const LABELS_MAX = 1000;
 const CONFLICTS_SHOWN_MAX = 10;
+// The longest period, a hundred years, stands for "forever".
+const FOREVER_S = 100 * 366 * 86400;
 
 const PROFILES = {
   EXACT: "Any text, exactly as written",
@@ -27,9 +29,11 @@ const FIELDS = [
   { name: "reserved", label: "Reserved words", kind: "words", hint: "One per line. * stands for any characters, ? for one." },
   { name: "holdBack.percent", label: "Hold released names back for", kind: "number", unit: "% of the time they were held" },
   { name: "holdBack.minimumS", label: "but at least", kind: "seconds" },
-  { name: "holdBack.maximumS", label: "and at most", kind: "seconds", hint: "Such as 90d, 12h or 30m. With a maximum of 0, released names are free at once." },
+  { name: "holdBack.maximumS", label: "and at most", kind: "seconds", hint: "Such as 90d, 12h, 30m or forever. With a maximum of 0, released names are free at once." },
+  { name: "heldBackPerOwnerMax", label: "Held-back names per owner", kind: "number", unit: "at most; 0 means no limit" },
   { name: "redirectAfterRename", label: "Redirect from the old name to the new one after a rename", kind: "flag" },
   { name: "namesPerOwnerMax", label: "Names per owner", kind: "number", unit: "at most; 0 means no limit" },
+  { name: "indexOwners", label: "Find the names of an owner quickly", kind: "flag" },
   { name: "namesMax", label: "Names in the namespace", kind: "number", unit: "at most; 0 means no limit" },
   { name: "reservationDefaultS", label: "Reservations last", kind: "seconds" },
   { name: "reservationLongestS", label: "and at most", kind: "seconds" },
@@ -73,7 +77,7 @@ function summary(policy) {
     policy.scoped && "unique within a scope",
     policy.lookAlikes && "no look-alikes",
     (policy.reserved.length > 0 || policy.reservedShipped) && "reserved words",
-    hold > 0 && `released names are held back for up to ${duration(hold)}`,
+    hold > 0 && `released names are held back ${Number(policy.holdBack.minimumS) === FOREVER_S ? "forever" : `for up to ${duration(hold)}`}`,
     policy.exclusionGroup && `in the exclusion group ${policy.exclusionGroup}`,
   ];
   return `${rules.filter(Boolean).join("; ")}.`;
@@ -129,7 +133,7 @@ function input(field, policy) {
     case "words":
       return h("div", { class: kind }, label, h("textarea", { ...common, rows: Math.min(6, Math.max(2, value?.length ?? 0)), spellcheck: "false" }, (value ?? []).join("\n")), hint);
     case "seconds":
-      return h("div", { class: `${kind} short` }, label, h("input", { ...common, pattern: "\\d+[smhd]?", required: true, value: shortDuration(Number(value ?? 0)) }), hint);
+      return h("div", { class: `${kind} short` }, label, h("input", { ...common, pattern: "\\d+[smhd]?|forever", required: true, value: shortDuration(Number(value ?? 0)) }), hint);
     case "number":
       return h("div", { class: `${kind} short` }, label, h("input", { ...common, inputmode: "numeric", pattern: "\\d+", required: true, value: value ?? 0 }), h("span", null, field.unit));
     default:
@@ -140,6 +144,7 @@ function input(field, policy) {
 const SHORT = [["d", 86400], ["h", 3600], ["m", 60], ["s", 1]];
 
 function shortDuration(seconds) {
+  if (seconds === FOREVER_S) return "forever";
   const [unit, size] = SHORT.find(([, each]) => seconds > 0 && seconds % each === 0) ?? ["", 1];
   return `${seconds / size}${unit}`;
 }
@@ -156,6 +161,7 @@ function written(form, present) {
     if (field.kind === "flag") value = element.checked;
     else if (field.kind === "words") value = value.split("\n").map((word) => word.trim()).filter(Boolean);
     else if (field.kind === "number") value = Number(value);
+    else if (field.kind === "seconds" && value === "forever") value = FOREVER_S;
     else if (field.kind === "seconds") value = parseInt(value, 10) * (SHORT.find(([unit]) => value.endsWith(unit))?.[1] ?? 1);
     if (inner) policy[outer][inner] = value;
     else policy[outer] = value;
@@ -198,8 +204,9 @@ function dryRun(space, form) {
 function applyPolicy(space, form) {
   const { name } = space;
   const result = h("div", { role: "status" });
+  const keep = h("input", { id: "keep-look-alikes", type: "checkbox" });
   const put = (policy, query, key) => tell("PUT", `v1/namespaces/${encodeURIComponent(name)}`, {
-    query: { expected_version: space.policyVersion, ...query }, body: { policy }, key,
+    query: { expected_version: space.policyVersion, keep_look_alikes: keep.checked, ...query }, body: { policy }, key,
   });
   const checked = async () => {
     const policy = written(form, space.policy);
@@ -232,5 +239,7 @@ function applyPolicy(space, form) {
     }
   };
   const button = h("button", { type: "button", onclick: checked }, "Apply policy…");
-  return h("div", null, h("div", { class: "buttons" }, button), result);
+  return h("div", null,
+    may("override", `${name}:`) && h("div", { class: "field flag" }, keep, h("label", { for: "keep-look-alikes" }, "As an exception, keep existing names that are too similar")),
+    h("div", { class: "buttons" }, button), result);
 }

@@ -1,0 +1,32 @@
+"""The steps of an erasure, at moments that a node's own search does not reach."""
+
+from __future__ import annotations
+
+from namestore.core import keys
+from namestore.core.commands import Candidate, Claim, Close, Erase
+from namestore.core.retention import OUTCOME_RETENTION_MS
+from tests.support.registry_driver import RegistryDriver, register, release
+
+
+def test_a_step_changes_neither_a_pending_name_nor_that_of_another_owner() -> None:
+    """Both can have changed since the search."""
+    registry = RegistryDriver()
+    registry.apply(Claim("c", "eu", "ann", (Candidate("user:a"),)), register("1", "user:b", "bob"))
+    registry.apply(Erase(tuple(keys.name_keys(["user:a", "user:b"])), b"e", "ann"))
+    assert registry.names() == {"user:a", "user:b"}
+
+
+def test_an_answer_that_is_erased_when_it_is_due_is_forgotten() -> None:
+    registry = RegistryDriver()
+    registry.apply(register("1", "user:a"), release("2", "user:a"))
+    rows = tuple(keys.OUTCOME_PREFIX + each for each in sorted(registry.remembered()))
+    registry.clock_ms += OUTCOME_RETENTION_MS + 1
+    registry.apply(Erase(rows, b"e", "ann"))
+    assert not registry.remembered()
+
+
+def test_a_closed_registry_can_repeat_an_erasure_that_it_has_lost() -> None:
+    registry = RegistryDriver()
+    registry.apply(register("1", "user:a"), Close())
+    registry.apply(Erase((keys.name_key("user:a"),), b"e", "ann"))
+    assert not registry.names()

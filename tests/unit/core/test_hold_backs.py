@@ -1,0 +1,71 @@
+"""How many names are held back for one owner, and for how long."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import pairwise
+
+from namestore.core import integrity, queries
+from namestore.core.policy import PRESETS, HoldBack, Policy
+from tests.support.lives import Life
+
+TWO = Policy(hold_back=HoldBack.fixed(3600), held_back_per_owner_max=2)
+
+
+def held_back(life: Life, *labels: str) -> list[str]:
+    view = life.registry.view()
+    integrity.check(view, view.meta)
+    return [label for label in labels if queries.held_back(view, f"user:{label}")]
+
+
+def hold(life: Life, label: str, seconds: float, owner: str = "ann") -> None:
+    assert life.take(f"user:{label}", owner) == "GRANTED"
+    life.pass_seconds(seconds)
+    assert life.let_go(f"user:{label}", owner) == "RELEASED"
+
+
+def test_two_hundred_renames_close_five_names() -> None:
+    """The name that the owner really had is among them. A name that is free again redirects."""
+    life = Life(replace(PRESETS["username"], names_per_owner_max=1))
+    labels = [f"name{number}" for number in range(201)]
+    life.take("user:name0")
+    life.pass_seconds(86400)
+    for old, new in pairwise(labels):
+        assert life.rename(f"user:{old}", f"user:{new}") == "RENAMED"
+    assert held_back(life, *labels) == labels[:5]
+    assert queries.redirected(life.registry.view(), "user:name199") is not None
+    assert life.take("user:name199", "bob") == "GRANTED"
+    assert life.take("user:nameo", "cem") == "HELD_BACK"
+
+
+def test_the_names_that_were_held_longest_stay_held_back() -> None:
+    life = Life(TWO)
+    for label, seconds in (("a", 20), ("b", 10), ("c", 30), ("d", 5)):
+        hold(life, label, seconds)
+    hold(life, "e", 1, "bob")
+    assert held_back(life, *"abcde") == ["a", "c", "e"]
+
+
+def test_taking_a_name_back_for_a_moment_does_not_lower_its_rank() -> None:
+    life = Life(TWO)
+    for label, seconds in (("a", 100), ("a", 1), ("b", 10), ("c", 20)):
+        hold(life, label, seconds)
+    assert held_back(life, *"abc") == ["a", "c"]
+
+
+def test_a_hold_back_that_is_over_does_not_count() -> None:
+    """Here it ends in the entry of the release, before it is removed."""
+    life = Life(replace(TWO, held_back_per_owner_max=1))
+    hold(life, "a", 100)
+    life.pass_seconds(3590)
+    life.take("user:b")
+    life.registry.clock_ms += 10_000
+    life.let_go("user:b")
+    assert held_back(life, *"ab") == ["b"]
+
+
+def test_a_name_can_be_held_back_forever() -> None:
+    life = Life(Policy(hold_back=HoldBack.forever()))
+    hold(life, "a", 1)
+    life.pass_seconds(1000 * 366 * 86400)
+    assert (life.take("user:a", "bob"), life.take("user:a")) == ("HELD_BACK", "GRANTED")
