@@ -139,6 +139,8 @@ def latencies(cluster: LocalCluster, regions: Regions) -> None:
     rows = []
     for region in regions.regions:
         with NameStore(regions.endpoints(region), timeout=CALL_SECONDS) as names:
+            for _ in range(3):  # the client connects, and measures the distance to each node
+                names.status()
             wanted = [f"user:{region}{number}" for number in range(CALLS)]
             calls: list[Callable[[str], object]] = [
                 lambda name: names.register(name, owner="demo"),
