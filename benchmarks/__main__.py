@@ -17,7 +17,7 @@ from benchmarks import interruption, machine
 from benchmarks.fleet import Fleet, choose
 from benchmarks.peers.catalogue import PEERS
 from benchmarks.peers.interface import BenchmarkError, failures_of_peers, renew
-from benchmarks.report import comparison, publish
+from benchmarks.report import comparison, engines, publish
 from benchmarks.samples import PeerNote, Results
 from benchmarks.workloads import calls, growth, outage
 from benchmarks.workloads.context import Context, Plan, say
@@ -30,7 +30,7 @@ _DISK = Path("/var/tmp")  # noqa: S108 - on a disk, unlike /tmp on many systems;
 _CALLS = {workload.name: workload for workload in calls.WORKLOADS}
 _KINDS = (*_CALLS, "outage", "growth")
 _DEFAULT_KINDS = (*_CALLS, "outage")
-_DEFAULT_PEERS = ("namestore", "namestore-no-policy", "etcd", "postgres")
+_DEFAULT_PEERS = ("namestore", "namestore-no-policy", "namestore-postgres", "etcd", "postgres")
 _QUICK = Plan(rounds=1, seconds=0.5, warm_seconds=0.2, sizes=(0, 20_000))
 
 
@@ -181,7 +181,7 @@ def main() -> int:
     except KeyboardInterrupt:
         say("interrupted; all servers were stopped")
         interruption.leave()
-    print("\n".join(comparison(results)))
+    print("\n".join([*comparison(results), "", *engines(results)]))
     for path in publish(results, output):
         say(f"wrote {path}")
     if failed := sum(bool(sample.error) for sample in results.samples):

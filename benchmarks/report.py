@@ -26,6 +26,12 @@ from benchmarks.samples import (
 
 OURS, NO_POLICY, ETCD = "namestore", "namestore-no-policy", "etcd"
 NOTHING = ""
+# Each peer on a database, with the peers for plain inserts into it and for the same on Raft.
+_ON_DATABASES = {
+    f"{OURS}-{database}{policy}": (database, f"{OURS}{policy}")
+    for database in ("postgres", "cockroach")
+    for policy in ("", "-no-policy")
+}
 
 _INTRODUCTION = """\
 # Benchmarks
@@ -70,7 +76,7 @@ all callers share, then one that checks the owner and removes the lease |
 
 ## Running the benchmarks
 
-    make bench                       # about eight minutes; writes this page
+    make bench                       # about ten minutes; writes this page
     make bench ARGS=--quick          # checks that everything works
 
 The benchmark skips systems that are not installed. It needs etcd 3.5 or newer. On Debian 12 and 13,
@@ -81,6 +87,7 @@ The benchmark skips systems that are not installed. It needs etcd 3.5 or newer. 
 Stop the services that these packages start. These runs write their reports to `build/benchmarks`:
 
     make bench ARGS="--peers namestore,zookeeper,postgres-sync,redis"    # other replicated systems
+    make bench ARGS="--peers namestore,namestore-cockroach,cockroach"    # needs CockroachDB
     make bench ARGS="--peers namestore,namestore-tls"                    # the cost of TLS
     make bench ARGS="--peers namestore,etcd --workloads growth"          # with a million names
 
@@ -107,6 +114,7 @@ def page(results: Results) -> str:
     sections = [
         _introduction(results),
         comparison(results),
+        engines(results),
         _outage(results),
         _growth(results),
         _figures(results),
@@ -123,10 +131,29 @@ def _introduction(results: Results) -> list[str]:
     return [*lines, "| | |", "|---|---|", *(f"| {topic} | {text} |" for topic, text in rows)]
 
 
+def engines(results: Results) -> list[str]:
+    """The throughput on each database, and its ratio to plain inserts and to Raft."""
+    lines = []
+    for peer, (database, raft) in _ON_DATABASES.items():
+        if peer in results.peers:
+            rows = [
+                [
+                    results.workloads[name],
+                    *_cells(results, name, peer, {RATE: NOTHING}),
+                    *(_marked(ratio_of(results, name, peer, other)) for other in (database, raft)),
+                ]
+                for name in workloads_with(results, RATE)
+            ]
+            columns = ["", "names/s", f"to plain SQL on {database}", "to Raft"]
+            lines += ["", f"{results.peers[peer].title}:", "", *table(columns, rows)]
+    text = "Plain SQL is one statement for each call, without policy, feed or safe retries."
+    return lines and ["## On a database", "", text, *lines]
+
+
 def comparison(results: Results) -> list[str]:
     """The ratios of throughput, and for each other system the workloads in which it is faster."""
     workloads = workloads_with(results, RATE)
-    others = [name for name in results.peers if name not in (OURS, NO_POLICY)]
+    others = [name for name in results.peers if name not in (OURS, NO_POLICY, *_ON_DATABASES)]
     if not workloads or not others or OURS not in results.peers:
         return []
     columns = {f"to {name} {results.peers[name].version}": (OURS, name) for name in others}

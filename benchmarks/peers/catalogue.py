@@ -4,9 +4,16 @@ from __future__ import annotations
 
 import importlib.util
 
+from benchmarks.peers.cockroach import Cockroach
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.interface import AsyncPeer, BlockingPeer, Needs
 from benchmarks.peers.namestore import Namestore, NoPolicyNamestore, TlsNamestore
+from benchmarks.peers.on_database import (
+    NoPolicyOnCockroach,
+    NoPolicyOnPostgres,
+    OnCockroach,
+    OnPostgres,
+)
 from benchmarks.peers.postgres import Postgres, ReplicatedPostgres
 from benchmarks.peers.redis import Redis
 from benchmarks.peers.zookeeper import ZooKeeper
@@ -14,7 +21,8 @@ from benchmarks.processes import find_program
 
 _ALL: tuple[type[AsyncPeer] | type[BlockingPeer], ...] = (
     *(Namestore, NoPolicyNamestore, TlsNamestore, Etcd, ZooKeeper),
-    *(Postgres, ReplicatedPostgres, Redis),
+    *(OnPostgres, NoPolicyOnPostgres, OnCockroach, NoPolicyOnCockroach),
+    *(Postgres, ReplicatedPostgres, Cockroach, Redis),
 )
 PEERS = {peer.name: peer for peer in _ALL}
 

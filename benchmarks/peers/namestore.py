@@ -6,6 +6,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote
 
 import namestore
@@ -117,19 +118,23 @@ class Namestore:
     def set_election_timeout(self, least_ms: int) -> None:
         self._election_ms = least_ms
 
-    def start(self, directory: Path) -> None:
+    def engine(self) -> dict[str, Any]:
+        """Returns the arguments of `LocalCluster.create` that configure the engine."""
         raft = {
             "heartbeat_ms": 100,
             "election_timeout_ms_min": self._election_ms,
             "election_timeout_ms_max": 2 * self._election_ms,
         }
+        return {"settings": {"raft": raft}}
+
+    def start(self, directory: Path) -> None:
         self._cluster = LocalCluster.create(
             directory / "c",
             nodes=3,
             base_port=0,
-            settings={"raft": raft},
             tls=self.has_tls,
             command=[*as_user(None), *SERVER_COMMAND],  # ends when we are killed
+            **self.engine(),
         )
         self._cluster.start()
         self._cluster.wait_until_serving(timeout=60.0)

@@ -19,6 +19,7 @@ from namestore.localcluster.process import HOST, free_ports
 _VERSION = "15"
 _BIN = f"/usr/lib/postgresql/{_VERSION}/bin"
 _CONNECTIONS = 32  # as many as a pool of one application would have
+CREATE_TABLE = "CREATE TABLE names (name text PRIMARY KEY, owner text NOT NULL)"
 _ONE = "INSERT INTO names VALUES (%s, %s) ON CONFLICT DO NOTHING RETURNING 1"
 _EACH = "INSERT INTO names SELECT unnest(%s::text[]), %s ON CONFLICT DO NOTHING RETURNING 1"
 _ALL = "INSERT INTO names SELECT unnest(%s::text[]), %s"
@@ -114,7 +115,7 @@ class Postgres:
         self._ports = dict(zip(names, free_ports(len(names)), strict=True))
         self._initialise()
         self._spawn("primary")
-        self._execute("CREATE TABLE names (name text PRIMARY KEY, owner text NOT NULL)")
+        self._execute(CREATE_TABLE)
         for name in names[1:]:
             self._add_standby(name)
         if self.standbys:
@@ -126,6 +127,9 @@ class Postgres:
     def stop(self) -> None:
         if self._servers is not None:
             self._servers.end_all(signal.SIGINT)  # "fast": it does not wait for sessions
+
+    def url(self) -> str:
+        return f"postgresql://postgres@{HOST}:{self._ports['primary']}/postgres"
 
     def address(self) -> Address:
         return {"dsn": [self._dsn("primary")]}
