@@ -262,7 +262,7 @@ class RemoteState(Protocol):
     """The reads of an engine whose state is on another machine.
 
     Opening and closing a view of such an engine does not block, but every use of the view does, and
-    may raise `NoDatabase`. So the server never reads one on the event loop.
+    may raise `Unavailable`. So the server never reads one on the event loop.
     """
 
     def read(self, read: Callable[[StateView], T]) -> T:
@@ -272,7 +272,7 @@ class RemoteState(Protocol):
         also on guessed values, so it must be deterministic and have no side effects.
 
         Raises:
-            NoDatabase: The state cannot be read now.
+            Unavailable: The state cannot be read now.
         """
         ...
 

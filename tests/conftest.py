@@ -101,7 +101,7 @@ def _pgbouncer_url(postgres: Postgres) -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def _cockroach_url() -> Iterator[str]:
-    with Cockroach() as cluster:
+    with Cockroach(in_memory=True) as cluster:
         yield cluster.url()
 
 

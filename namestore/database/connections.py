@@ -21,7 +21,7 @@ from typing import Any
 import psycopg
 from psycopg.errors import Diagnostic
 
-from namestore.errors import ConfigError
+from namestore.errors import ConfigError, Overloaded, ShuttingDown
 
 # A silent database is given up after this long. Callers get their answer earlier, by their
 # deadline. It is longer than CockroachDB needs to replace a machine.
@@ -180,14 +180,17 @@ class Pool:
         """Returns a connection for the caller alone. It may not be open.
 
         Raises:
-            Failed: All connections stayed in use, or the pool is closed.
+            Overloaded: All connections stayed in use.
+            ShuttingDown: The pool is closed.
         """
         if self._closed.is_set():
-            raise Failed("the node is stopping")
+            raise ShuttingDown("the node is stopping; retry at another one")
         try:
             return self._idle.get(timeout=_WAIT_S_MAX)
         except Empty:
-            raise Failed("all connections are in use; raise connections_max") from None
+            raise Overloaded(
+                "all connections of this node to its database are in use; retry"
+            ) from None
 
     def give_back(self, connection: Connection) -> None:
         """Takes back a connection that is not in a transaction."""

@@ -99,7 +99,8 @@ class Writer:
         self._renew_at = time.monotonic() + _RENEW_EVERY_S
         self._connection.open()
         self._lease(WRITER, _LEASE_S)
-        self.problem = ""
+        if not self._proposals.waiting():  # otherwise their commit shows whether it is over
+            self.problem = ""
 
     def _write(self) -> None:
         """Makes one attempt to commit a batch."""

@@ -18,7 +18,7 @@ from namestore.core.commands import KeepEvents
 from namestore.core.values import Verdict
 from namestore.database.engine import DatabaseEngine
 from namestore.database.tables import Tables
-from namestore.errors import NoDatabase, OutcomeUnknown
+from namestore.errors import NoDatabase, OutcomeUnknown, Overloaded
 from namestore.policy import PRESETS, Policy
 from tests.support.databases import DatabaseProxy, execute
 from tests.support.engines import ask, propose, running_engine, wanting
@@ -219,7 +219,7 @@ def test_a_node_keeps_to_its_number_of_connections(url: str) -> None:
     with running_engine(url, connections_max=4) as engine, ExitStack() as views:
         for _ in range(2):
             assert views.enter_context(engine.view()).meta.revision == 0
-        with pytest.raises(NoDatabase):
+        with pytest.raises(Overloaded):
             engine.read(lambda view: view.meta)
         assert ask(engine, "user:ann") is Verdict.GRANTED
         assert execute(url, sessions) == [(4,)]

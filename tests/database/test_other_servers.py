@@ -1,4 +1,4 @@
-"""The contract tests and the races on CockroachDB and through PgBouncer.
+"""The contract tests on CockroachDB and through PgBouncer, and the races on PostgreSQL.
 
 Each runs in a process of its own, so that one server is started for all of its tests.
 """
@@ -31,12 +31,13 @@ def run(needed: str, *arguments: object) -> str:
 
 @pytest.mark.parametrize(
     ("server", "files"),
-    (("cockroach", "*.py"), ("pgbouncer", "test_claims.py test_export.py test_http.py")),
+    (("cockroach", "claims export http one_name_for_each watch"), ("pgbouncer", "claims export")),
 )
 def test_the_contract_holds(server: str, files: str, tmp_path: Path) -> None:
-    paths = [path for each in files.split() for path in (ROOT / "tests/contract").glob(each)]
+    """These files use every statement. The others would take minutes, and test the server."""
+    paths = [f"tests/contract/test_{each}.py" for each in files.split()]
     options = "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/run", f"--engine={server}"
-    assert " passed" in run(server, "pytest", *options, *sorted(paths))
+    assert " passed" in run(server, "pytest", *options, *paths)
 
 
 def test_races_under_every_fault_find_nothing(postgres: object, tmp_path: Path) -> None:

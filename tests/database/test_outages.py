@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 import httpx
+import psycopg
 import pytest
 
 from namestore import NameStore, errors
@@ -116,6 +117,16 @@ def test_a_commit_counts_only_once_the_synchronous_standby_has_it(server: Postgr
             server.execute(CANCEL_WAITS)
         assert (waiting.result(), engine.meta.revision) == (errors.OutcomeUnknown, 1)
         server.set("synchronous_standby_names", "")
+
+
+def test_a_commit_does_not_wait_for_a_lock_without_end(url: str) -> None:
+    """Otherwise each attempt that a node gives up would leave a session behind."""
+    with running_engine(url) as engine:
+        with psycopg.connect(url) as other:
+            other.execute("SELECT FROM namestore.head FOR UPDATE")
+            waiting = propose(engine, wanting("user:ann"))
+            eventually(lambda: "lock timeout" in str(engine.status().warnings), "the warning")
+        assert (waiting.result(), engine.status().warnings) == (Verdict.GRANTED, ())
 
 
 def test_the_promotion_of_an_asynchronous_standby_closes_the_registry(

@@ -43,9 +43,15 @@ def _installed(program: str, advice: str) -> str:
 
 
 class Cockroach:
-    """A running cluster of CockroachDB. Skips the test if the program is not installed."""
+    """A running cluster of CockroachDB. Skips the test if the program is not installed.
 
-    def __init__(self, machines: int = 3) -> None:
+    Args:
+        machines: The number of machines, at least 3.
+        in_memory: Faster, but a machine cannot be restarted.
+    """
+
+    def __init__(self, machines: int = 3, *, in_memory: bool = False) -> None:
+        self._store = "type=mem,size=2GiB" if in_memory else ""
         self._program = _installed("cockroach", "go-cockroach from conda-forge")
         self.directory = Path(tempfile.mkdtemp(prefix="namestore-test-"))
         ports = free_ports(2 * machines)
@@ -62,6 +68,8 @@ class Cockroach:
                 0.5,
             )
             eventually(self._is_replicated, "three replicas of each range", 180, 0.5)
+            for setting in ("timeseries.storage", "sql.stats.automatic_collection"):  # costly
+                execute(self.url(), f"SET CLUSTER SETTING {setting}.enabled = false")
         except BaseException:
             self.__exit__()
             raise
@@ -82,7 +90,7 @@ class Cockroach:
     def start(self, machine: int) -> None:
         """Starts a machine. Does not wait for it."""
         options = [
-            f"--store={machine}",
+            f"--store={self._store or machine}",
             f"--listen-addr={HOST}:{self.ports[machine]}",
             f"--http-addr={HOST}:{self._http_ports[machine]}",
             "--join=" + ",".join(f"{HOST}:{port}" for port in self.ports[:3]),
