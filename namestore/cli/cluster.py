@@ -125,7 +125,8 @@ def _databases(answers: Sequence[EndpointStatus]) -> str:
     return "\n".join(sorted(lines))
 
 
-def _require_raft(answers: Sequence[EndpointStatus]) -> None:
+def require_raft(answers: Sequence[EndpointStatus]) -> None:
+    """Raises `InvalidRequest` if the nodes run on a database."""
     if _databases(answers):
         raise InvalidRequest(
             "this registry does not run on Raft, so it has no members; on a database, just start "
@@ -277,7 +278,7 @@ def list_members(session: Session) -> int:
     """List the members, with their addresses and how far behind they are."""
     with session.store(timeout=STATUS_SECONDS) as store:
         answers = store.status()
-    _require_raft(answers)
+    require_raft(answers)
     node = leader_view(answers) or max(_nodes(answers), key=_how_far, default=None)
     if node is None:
         raise Unreachable("no node returned the list of members")
@@ -484,7 +485,7 @@ def _ready(
     deadline, progress = monotonic() + wait_seconds, Progress()
     while True:
         answers = store.status()
-        _require_raft(answers)
+        require_raft(answers)
         problem, leader = why_not_ready(answers), leader_view(answers)
         for node in _nodes(answers):
             stopped = restarted.get(node.node_id)

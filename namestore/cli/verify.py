@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from namestore.cli.cluster import STATUS_SECONDS, leader_view
+from namestore.cli.cluster import STATUS_SECONDS, leader_view, require_raft
 from namestore.cli.options import DEFAULT_TIMEOUT, Session, command, open_store
 from namestore.cli.output import DONE, REFUSED, UNAVAILABLE, fields_of, shown
 from namestore.client.values import EndpointStatus, NameRecord, record_from
@@ -43,6 +43,7 @@ def verify_command(session: Session, directory: Path | None) -> int:
     """
     with session.store(timeout=STATUS_SECONDS) as store:
         answers = store.status()
+    require_raft(answers)
     status = leader_view(answers)
     if status is None:
         raise NoLeader("no leader answers, so there is nothing to compare with")

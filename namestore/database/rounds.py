@@ -146,9 +146,8 @@ class Rounds:
 
     def _fetch(self, wanted: _Wanted, fetch: Fetch) -> Fetched:
         special = [key for key in wanted.keys if key.startswith((_REMEMBERED, _READ_AHEAD))]
-        for key in special:
-            if key.startswith(_READ_AHEAD):
-                wanted.spans.setdefault(Span(key, _READ_AHEAD), _READ_AHEAD_ROWS)
+        if last := max((key for key in special if key.startswith(_READ_AHEAD)), default=None):
+            wanted.spans.setdefault(Span(last, _READ_AHEAD), _READ_AHEAD_ROWS)
         fetched = fetch(wanted.keys, wanted.spans)
         read = {key: fetched.values.get(key) for key in special if key.startswith(_REMEMBERED)}
         if not read.items() <= self._remembered.items():

@@ -220,6 +220,7 @@ def test_status_shows_the_database_and_raft_commands_say_that_they_do_not_apply(
         "members remove n2",
         "members transfer",
         "cluster rolling-restart",
+        "cluster verify",
     ):
         result = run(*command.split())
         assert (result.exit_code, "does not run on Raft" in result.output) == (2, True), command
