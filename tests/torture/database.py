@@ -133,13 +133,26 @@ def _episode(
         }
         for load in loads.values():
             stack.enter_context(load)
-        for load in loads.values():
-            load.wait_for_answers(_ANSWERS)
+        for node_id, load in loads.items():
+            _wait_for_answers(cluster, node_id, load)
         fault()
         for node_id, load in loads.items():
             if node_id != victim:
-                load.wait_for_answers(_ANSWERS)
+                _wait_for_answers(cluster, node_id, load)
         repair(cluster)
+
+
+def _wait_for_answers(cluster: LocalCluster, node_id: str, load: Load) -> None:
+    goal = load.answered + _ANSWERS
+    with cluster.connect(node_id) as store:
+
+        def has_answered() -> bool:
+            status = store.status()[0].node
+            if status is not None and status.closure is not None:
+                raise Violation(f"{node_id} has found that commits were lost")
+            return load.answered >= goal
+
+        eventually(has_answered, f"answers of {node_id}", 60, 0.2)
 
 
 def _check_feed(cluster: LocalCluster) -> int:
