@@ -133,8 +133,8 @@ def latencies(cluster: LocalCluster, regions: Regions) -> None:
     title(
         "What each call costs",
         f"A client in each region knows all nodes. Medians of {CALLS} calls, in milliseconds. A "
-        "registration needs the leader and a second voter. A look-up needs one round trip. A "
-        "stale look-up stays in the region.",
+        "registration needs the leader and a second voter. A look-up needs one round trip, "
+        "or two at a replica. A stale look-up stays in the region.",
     )
     rows = []
     for region in regions.regions:
