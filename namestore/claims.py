@@ -8,15 +8,18 @@ the layers for Django and SQLAlchemy. A layer provides a `Connection`, and follo
 3. It calls `change` for every change of the column.
 4. It calls `finish` and `sweep` only outside transactions that have claims.
 
-Invariant: an id leaves the table only after the registry has settled its claim as committed.
+Invariants: an id leaves the table only after the registry has settled its claim as committed. Only
+the database that made a claim rolls it back, even if another one has the same name.
 """
 
 from __future__ import annotations
 
+import hashlib
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from enum import Enum, auto
+from pathlib import Path
 from typing import Any, NamedTuple, Protocol, overload
 from uuid import uuid4
 
@@ -35,6 +38,7 @@ __all__ = [
     "Swept",
     "check_database",
     "check_vendor",
+    "lock_sqlite",
 ]
 
 # Its only column is `id varchar(64) PRIMARY KEY`.
@@ -94,6 +98,7 @@ class _Transaction(Enum):
     OPEN = auto()
     COMMITTED = auto()  # or it is the transaction that asks
     ROLLED_BACK = auto()
+    ELSEWHERE = auto()  # in another database with the same name
 
 
 def check_database(name: object) -> None:
@@ -116,7 +121,7 @@ class Claims:
     Args:
         names: The client.
         database: A name for the database, such as "eu". No other database of the registry may use
-            it, not even a copy for tests: it would settle this one's claims wrongly.
+            it, not even a copy for tests.
         wait: For an asyncio client: returns the result of a coroutine, as
             `sqlalchemy.util.await_only` does.
 
@@ -219,17 +224,25 @@ class Claims:
         Any number of sweeps can run at any time, beside the application.
 
         Raises:
-            ConfigError: The database is not one of `VENDORS`.
+            ConfigError: The database is not one of `VENDORS`. Or another database has claims under
+                the same name; all of this one's were swept.
             NamestoreError: The registry did not answer. Trying again is safe.
         """
         check_vendor(connection.vendor)
         listed = [claim.claim_id for claim in self._list()]
         with connection.atomic():
             committed = dict.fromkeys(connection.execute(f"SELECT id FROM {TABLE}", {}))
+            identity = _identity(connection)
         found = [Swept(0, 0, 0)]
         for part in _parts(list(committed | dict.fromkeys(listed))):
             known = [claim_id for claim_id in part if claim_id in committed]
             found.append(self._resolve(connection, part, known))
+        if others := [each for each in listed if not (each in committed or _is_of(identity, each))]:
+            raise ConfigError(
+                f"another database has claims under the name {self.database!r}, such as "
+                f"{others[0]}; give each database its own name. If this database has replaced that "
+                f"one, run: namestore-cli claims settle {self.database} {others[0]} --rolled-back"
+            )
         return Swept(*map(sum, zip(*found, strict=True)))
 
     def _claim(
@@ -240,7 +253,8 @@ class Claims:
         new: Sequence[str],
         follows: Sequence[str],
     ) -> Change:
-        claim_id = uuid4().hex
+        lock_sqlite(connection)
+        claim_id = f"{_identity(connection)}.{uuid4().hex}"
         _insert(connection, claim_id)  # first, so that a sweeper finds the transaction open
         try:
             record = self._wait(
@@ -299,6 +313,38 @@ class Claims:
 # -- the table ----------------------------------------------------------------------------------
 
 
+def lock_sqlite(connection: Connection) -> None:
+    """Locks an SQLite database until the transaction ends. Does nothing on PostgreSQL.
+
+    Call it before reading: SQLite has no row locks, and does not wait for its lock after a read.
+    """
+    if connection.vendor == "sqlite":
+        connection.execute(f"DELETE FROM {TABLE} WHERE 0", {})
+
+
+def _identity(connection: Connection) -> str:
+    """Returns a text that differs between databases, also between a dump's original and its copy.
+
+    It is not stored, because copies would have it too. A physical standby shares it.
+    """
+    if connection.vendor == "postgresql":
+        (found,) = connection.execute(
+            "SELECT concat(system_identifier, '/', oid) FROM pg_control_system(), pg_database "
+            "WHERE datname = current_database()",
+            {},
+        )
+    else:  # not the path or the device, which differ between containers with one volume
+        (path,) = connection.execute("SELECT file FROM pragma_database_list WHERE seq = 0", {})
+        found = path and str(Path(path).stat().st_ino)
+    return hashlib.sha256(found.encode()).hexdigest()[:12]
+
+
+def _is_of(identity: str, claim_id: str) -> bool:
+    """Returns False if an id begins with another identity. Other programs may use none."""
+    prefix, has_prefix, _ = claim_id.partition(".")
+    return not has_prefix or prefix == identity
+
+
 class _Undo(Exception):  # not an error
     """Rolls a probe back."""
 
@@ -314,9 +360,10 @@ def _probe(connection: Connection, claim_id: str) -> _Transaction:
             if connection.vendor == "postgresql":
                 connection.execute(f"SET LOCAL lock_timeout = {_LOCK_TIMEOUT_MS}", {})
             _insert(connection, claim_id)
+            is_own = _is_of(_identity(connection), claim_id)
             raise _Undo
     except _Undo:
-        return _Transaction.ROLLED_BACK
+        return _Transaction.ROLLED_BACK if is_own else _Transaction.ELSEWHERE
     except Exception as error:
         found = _MEANINGS.get(_code_of(error))
         if found is None:

@@ -100,7 +100,7 @@ class NotOwner(Refused):
 
 
 class StaleFence(Refused):
-    """The name was registered again since the caller's `create_revision`.
+    """The name was registered again since `create_revision`, or changed since `mod_revision`.
 
     For a namespace: the policy in force is not the expected version.
     """

@@ -9,7 +9,7 @@ an open cluster, or changed after the rows were read.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
@@ -24,6 +24,7 @@ from namestore.errors import InvalidName, InvalidRequest, Refused, RevisionCompa
 __all__ = ["Difference", "Kind", "Report", "reconcile"]
 
 T = TypeVar("T")
+_Rows = Iterable[tuple[str, str | None]]
 
 # Lost machines may never answer.
 _STATUS_SECONDS = 5.0
@@ -109,7 +110,7 @@ class Report:
 def reconcile(
     names: NameStore,
     namespace: str,
-    rows: Iterable[tuple[str, str | None]],
+    rows: _Rows | Callable[[], _Rows],
     *,
     as_of: datetime | None = None,
     fix: bool = False,
@@ -127,10 +128,10 @@ def reconcile(
         names: The client.
         namespace: Such as "user".
         rows: The label and the owner of each row, such as ("alice", "account-17"). If the owner is
-            None, any owner matches, and `fix` registers the name for the empty owner.
+            None, any owner matches, and `fix` registers the name for the empty owner. Without
+            `as_of`, pass a function that queries the primary database; it may be called twice.
         as_of: A time, with its zone, before the rows were read. Names that changed since are
-            skipped. None: `rows` is a lazy query of the primary database, which starts only when it
-            is iterated. Never pass a list without `as_of`: newer names would seem to have no row.
+            skipped.
         fix: Register the missing names.
         release: Release the names without a row, and hand names with a wrong owner over to the
             owner of the row. Without `databases`, use this only if `rows` has the rows of *all*
@@ -141,16 +142,31 @@ def reconcile(
         shared: With `databases`: imported names, which no database claimed, need no row either.
 
     Raises:
-        InvalidRequest: `release` was set, but no row matches the registry. Nothing was changed.
+        InvalidRequest: `as_of` is missing, or `release` was set and no row matches the registry.
+            Nothing was changed.
         NamestoreError: As for other calls. Some differences may be fixed; it is safe to repeat.
     """
+    if as_of is None and not callable(rows):
+        raise InvalidRequest(
+            "as_of is missing; give a time before the rows were read, or pass a function that "
+            "queries them",
+            field="as_of",
+        )
     prefix = f"{namespace}:"
+
+    def read() -> Iterator[_Row]:
+        for label, owner in rows() if callable(rows) else rows:
+            yield _Row(prefix + label, owner)
+
     with names.export(prefix) as export:  # before the rows, so that each name is older than them
         records = {record.name: record for record in export}
     comparison = _Comparison(names, records, as_of, _closure(names))
-    report = comparison.run(_Row(prefix + label, owner) for label, owner in rows)
+    report = comparison.run(read())
     if databases is not None:
         _leave_to_others(report, databases, shared=shared)
+    _skip_changed_names(names, report)
+    if callable(rows):
+        _skip_changed_rows(read(), report)
     if release and records and not report.matching:
         raise InvalidRequest(
             f"no row matches a name in {prefix} and its owner, so all names would be released or "
@@ -158,13 +174,12 @@ def reconcile(
             field="rows",
         )
     missing = [each for each in report.differences if each.kind is Kind.MISSING]
-    if fix:  # before a reservation is handed over to another owner
-        for difference in missing:
-            _confirm(names, difference)
-    if release:  # before registering, because these names can prevent missing ones
+    if release:  # first, because these names can prevent missing ones
         for difference in report.differences:
             _take_away(names, difference)
     if fix:
+        for difference in missing:
+            _confirm(names, difference)
         _register(names, [each for each in missing if each.record is None])
     return report
 
@@ -292,6 +307,33 @@ class _Comparison:
         return any(each.to_time is None or each.to_time >= self._as_of for each in holdings[-1:])
 
 
+def _skip_changed_names(names: NameStore, report: Report) -> None:
+    """Drops the names that seem to lack their row, if they have changed since the export."""
+    doubted = (Kind.WITHOUT_ROW, Kind.WRONG_OWNER)
+    exported = [each.record for each in report.differences if each.record and each.kind in doubted]
+    changed = {
+        before
+        for part in _parts(exported)
+        for before, now in zip(part, names.lookup_many(each.name for each in part), strict=True)
+        if now is None or now.mod_revision != before.mod_revision
+    }
+    _skip(report, lambda each: each.kind in doubted and each.record in changed)
+
+
+def _skip_changed_rows(rows: Iterable[_Row], report: Report) -> None:
+    """Drops the missing names whose rows were renamed or deleted during the comparison."""
+    gone = {(each.name, each.row_owner) for each in report.differences if each.kind is Kind.MISSING}
+    if gone:
+        gone.difference_update(rows)
+        _skip(report, lambda each: (each.name, each.row_owner) in gone)
+
+
+def _skip(report: Report, is_outdated: Callable[[Difference], bool]) -> None:
+    kept = [each for each in report.differences if not is_outdated(each)]
+    report.skipped += len(report.differences) - len(kept)
+    report.differences = kept
+
+
 def _leave_to_others(report: Report, databases: Collection[str], *, shared: bool) -> None:
     """Drops or protects the differences whose names may have a row in another database."""
     kept = []
@@ -310,18 +352,21 @@ def _leave_to_others(report: Report, databases: Collection[str], *, shared: bool
 
 
 def _take_away(names: NameStore, difference: Difference) -> None:
-    """Releases or hands over a name, unless it was registered again since the export."""
+    """Releases or hands over a name, unless it has changed since the export.
+
+    A row can give a name up and take it again without changing its `create_revision`.
+    """
     record = difference.record
     if record is None or difference.problem or difference.kind is Kind.MISSING:
         return
-    fence = record.create_revision
+    fence = record.mod_revision
     try:
         if difference.kind is Kind.WITHOUT_ROW:
-            names.release(record.name, record.owner, create_revision=fence, repair=True)
+            names.release(record.name, record.owner, mod_revision=fence, repair=True)
         else:
             owner = difference.row_owner
             names.update(
-                record.name, record.owner, new_owner=owner, create_revision=fence, repair=True
+                record.name, record.owner, new_owner=owner, mod_revision=fence, repair=True
             )
         difference.fixed = True
     except Refused as error:
@@ -333,8 +378,8 @@ def _confirm(names: NameStore, difference: Difference) -> None:
     if (record := difference.record) is None:
         return
     try:
-        fence = record.create_revision
-        names.confirm(record.name, record.owner, create_revision=fence, repair=True)
+        now = names.lookup(record.name) or record  # it may have been handed over
+        names.confirm(record.name, now.owner, create_revision=record.create_revision, repair=True)
         difference.fixed = True
     except Refused as error:
         difference.problem = error.message

@@ -330,29 +330,20 @@ class NameStore:
             raise InvalidRequest(
                 f"title is {type(title).__name__}; it must be a str", field="title"
             )
-        identity, loop = _checked_request_id(request_id), self._channel().loop
-        deadline = loop.time() + self._seconds(timeout)
+        identity = _checked_request_id(request_id)
         slugs = slug_candidates(slug, title=title, seed=identity, short=short, attempts=attempts)
-        names = [prefix + each for each in slugs]
-        # A random SHA is nearly always free, and a single name shares its round trip with other
-        # calls. A title is often taken, so all its slugs go in one request.
-        if slug or not title:
-            result = await self.register(
-                names.pop(0), owner, payload, request_id=identity, timeout=timeout
-            )
-            if result:
-                return result.record
-            if is_chosen(slug):
-                raise refused(result)
-        if names:
-            left = max(deadline - loop.time(), 0.001)
-            result = await self.register_first(
-                names, owner, payload, request_id=identity, timeout=left
-            )
+        # One request for all slugs. With two, a retry under a new policy could be granted both.
+        result = await self.register_first(
+            [prefix + each for each in slugs], owner, payload, request_id=identity, timeout=timeout
+        )
         if result:
             return result.record
         refusal = result.refusal or Refusal.OTHER
-        if refusal is Refusal.INVALID_BY_POLICY or not refusal.another_name_helps:
+        if (
+            is_chosen(slug)
+            or refusal is Refusal.INVALID_BY_POLICY
+            or not refusal.another_name_helps
+        ):
             raise refused(result)
         tried = str(len(slugs))
         raise SlugsExhausted(f"all {tried} slugs that were tried are taken", attempts=tried)
@@ -491,6 +482,7 @@ class NameStore:
         *,
         create_revision: int = 0,
         skip_hold_back: bool = False,
+        mod_revision: int = 0,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
@@ -501,6 +493,7 @@ class NameStore:
             owner=_checked_text(owner),
             request_id=_checked_request_id(request_id),
             create_revision=_checked_revision(create_revision),
+            mod_revision=_checked_revision(mod_revision, "mod_revision"),
             repair=bool(repair),
             skip_hold_back=bool(skip_hold_back),
         )
@@ -515,6 +508,7 @@ class NameStore:
         payload: bytes | None = None,
         new_owner: str | None = None,
         create_revision: int = 0,
+        mod_revision: int = 0,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
@@ -527,6 +521,7 @@ class NameStore:
             payload=None if payload is None else _checked_payload(payload),
             new_owner=None if new_owner is None else _checked_text(new_owner, "new_owner"),
             create_revision=_checked_revision(create_revision),
+            mod_revision=_checked_revision(mod_revision, "mod_revision"),
             repair=bool(repair),
         )
         response = await self._call(request, self._seconds(timeout))

@@ -257,7 +257,7 @@ class NameStore:
             short: Generate a SHA of 7 digits, or more if they are taken, instead of 40.
             attempts: Maximum number of slugs to try, from 1 to 1000.
             request_id: See the class.
-            timeout: Seconds for all attempts together.
+            timeout: Seconds for the call, which tries all slugs in one step.
 
         Raises:
             InvalidName: The slug is invalid; the message says why.
@@ -467,6 +467,7 @@ class NameStore:
         *,
         create_revision: int = 0,
         skip_hold_back: bool = False,
+        mod_revision: int = 0,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
@@ -474,7 +475,8 @@ class NameStore:
         """Releases a name, so that others can register it. Returns the revision of the change.
 
         With `create_revision`, it fails if the name was registered again after that revision. With
-        `skip_hold_back`, any owner can register it at once.
+        `skip_hold_back`, any owner can register it at once. With `mod_revision`, it fails if the
+        record has changed in any way since.
 
         Raises:
             NameNotFound, NotOwner, StaleFence: The name was not released.
@@ -487,6 +489,7 @@ class NameStore:
             owner,
             create_revision=create_revision,
             skip_hold_back=skip_hold_back,
+            mod_revision=mod_revision,
             repair=repair,
             request_id=request_id,
             timeout=timeout,
@@ -500,6 +503,7 @@ class NameStore:
         payload: bytes | None = None,
         new_owner: str | None = None,
         create_revision: int = 0,
+        mod_revision: int = 0,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
@@ -507,7 +511,8 @@ class NameStore:
         """Changes the payload or the owner of a name, or both. Returns the new record.
 
         With `create_revision`, it fails if the name was registered again after that revision. A new
-        owner does not change the `create_revision`.
+        owner does not change the `create_revision`. With `mod_revision`, it fails if the record has
+        changed in any way since.
 
         Raises:
             NameNotFound, NotOwner, StaleFence: The name was not changed.
@@ -522,6 +527,7 @@ class NameStore:
             payload=payload,
             new_owner=new_owner,
             create_revision=create_revision,
+            mod_revision=mod_revision,
             repair=repair,
             request_id=request_id,
             timeout=timeout,

@@ -18,6 +18,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, overload
+from uuid import UUID
 
 import sqlalchemy as sa
 from sqlalchemy import event, orm
@@ -25,7 +26,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine
 from sqlalchemy.util import await_only
 
 from namestore import aio
-from namestore.claims import TABLE, Claims, Swept, check_vendor
+from namestore.claims import TABLE, Claims, Swept, check_vendor, lock_sqlite
 from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, slug_candidates
 from namestore.client.sync_client import NameStore
 from namestore.core.names import NAMESPACE
@@ -145,6 +146,11 @@ class _Field:
                 f"{self.title}: ON DELETE CASCADE would delete rows without releasing their names; "
                 "use relationship(cascade='all, delete-orphan') instead"
             )
+        for key in (key for each in self.columns for key in each.foreign_keys):
+            if (key.ondelete or "").upper().startswith("SET"):
+                raise ConfigError(
+                    f"{self.title}: remove ON DELETE {key.ondelete}; it would change names"
+                )
 
     def _column_of(self, key: str) -> Any:
         if key not in self.mapper.columns:
@@ -182,9 +188,26 @@ class _Field:
             value, title=title, seed=os.urandom(16), short=length < 40, length_max=length
         )
 
+    def as_stored(self, values: Sequence[Any]) -> list[Any]:
+        """Returns values for `columns` as a query will return them. PostgreSQL converts texts."""
+        return [
+            _as_stored(column.type, value)
+            for column, value in zip(self.columns, values, strict=True)
+        ]
+
+    def assigned(self, target: Any) -> list[list[Any]]:
+        """Returns what a flush will write to each of `columns`: one value or none."""
+        return [list(sa.inspect(target).attrs[key].history.added) for key in self.keys]
+
     def select(self) -> Any:
         """Returns the query for `columns`."""
         return sa.select(*self.columns).select_from(self.mapper.persist_selectable)
+
+
+def _as_stored(kind: Any, value: Any) -> Any:
+    if isinstance(value, str) and isinstance(kind, sa.Uuid):
+        return UUID(value)
+    return int(value) if isinstance(value, str) and isinstance(kind, sa.Integer) else value
 
 
 @event.listens_for(orm.Mapper, "after_mapper_constructed")
@@ -201,6 +224,8 @@ def _prepare(mapper: Any, _class: type) -> None:
             sa.Table(TABLE, column.table.metadata, key, schema=sa.BLANK_SCHEMA)
         event.listen(mapper, "before_insert", partial(_before_insert, own))
         event.listen(mapper, "before_update", partial(_before_update, own))
+        event.listen(mapper, "after_insert", partial(_after_write, own))
+        event.listen(mapper, "after_update", partial(_after_write, own))
         event.listen(mapper, "before_delete", partial(_before_delete, own))
 
 
@@ -219,27 +244,38 @@ def _before_insert(own: _Field, mapper: Any, connection: sa.Connection, target: 
     for key, column in zip(own.keys, own.columns, strict=True):
         # SQLAlchemy would apply these defaults only after the claim.
         default: Any = column.default
-        if getattr(target, key) is None and default is not None:
-            setattr(target, key, default.arg(None) if default.is_callable else default.arg)
+        if getattr(target, key) is None:  # also assign None, for the UPDATE described below
+            value = default and (default.arg(None) if default.is_callable else default.arg)
+            setattr(target, key, value)
     session = sa.inspect(target).session
     # Deleting a row and adding one with its primary key becomes an UPDATE, without before_delete.
     replaced = session.identity_map.get(mapper.identity_key_from_instance(target))
     is_replacing = replaced is not None and replaced in session.deleted
     stored = _begin(own, connection, target, replaced if is_replacing else None)
     _change(own, connection, target, stored, [getattr(target, key) for key in own.keys])
+    sa.inspect(target).info[own] = own.assigned(target)
 
 
 def _before_update(own: _Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
     histories = [sa.inspect(target).attrs[key].history for key in own.keys]
-    if not any(history.has_changes() for history in histories):
-        return
-    stored = _begin(own, connection, target, target)
-    if stored is not None:  # otherwise, the UPDATE raises StaleDataError
+    is_changed = any(history.has_changes() for history in histories)
+    # If the row is gone, the UPDATE raises StaleDataError.
+    if is_changed and (stored := _begin(own, connection, target, target)) is not None:
         values = [
             next(iter(history.added), None) if history.has_changes() else value
             for history, value in zip(histories, stored, strict=True)
         ]
         _change(own, connection, target, stored, values)
+    sa.inspect(target).info[own] = own.assigned(target)
+
+
+def _after_write(own: _Field, _mapper: Any, _connection: sa.Connection, target: Any) -> None:
+    """Fails the flush if the row differs from its claim. The application's listeners run later."""
+    if sa.inspect(target).info.pop(own) != own.assigned(target):
+        raise sa.exc.InvalidRequestError(
+            f"a listener changed {' or '.join(own.keys)} after {own.title} was claimed; change it "
+            "in @validates or in the session's event before_flush"
+        )
 
 
 def _before_delete(own: _Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
@@ -256,8 +292,7 @@ def _begin(own: _Field, connection: sa.Connection, target: Any, row: Any) -> Seq
         )
     raw: Any = connection.connection
     if connection.dialect.name == "sqlite":
-        # SQLite has no locks on rows. Any write begins the transaction and locks the database.
-        connection.exec_driver_sql(f"DELETE FROM {TABLE} WHERE 0")  # noqa: S608
+        lock_sqlite(_Connection(connection))  # which also begins the transaction
         is_autocommit = not raw.driver_connection.in_transaction
     else:
         is_autocommit = connection.dialect.detect_autocommit_setting(raw.dbapi_connection)
@@ -281,7 +316,7 @@ def _change(
     values: Sequence[Any],
 ) -> None:
     """Claims the change of a row from `stored` to `values`, and sets the granted name."""
-    value, owner, *scope = values
+    value, owner, *scope = own.as_stored(values)
     if owner is None or any(isinstance(each, sa.ClauseElement) for each in values):
         raise ValueError(
             f"{own.title}: {', '.join(own.keys)} must be Python values before the flush, and "
@@ -338,13 +373,15 @@ def _refuse_bulk(
 ) -> None:
     """Refuses a statement that would change a unique column outside a flush."""
     statement = getattr(context.compiled, "statement", None)
+    statement = getattr(statement, "element", statement)  # of `select().from_statement()`
     if not isinstance(statement, sa.UpdateBase):
         return
     work: _Work | None = connection.info.get(_KEY)
     if work is not None and work.is_flushing:
         return
     quote = connection.dialect.identifier_preparer.quote
-    for own in getattr(statement.table, "info", {}).get(_KEY, {}).values():
+    table = getattr(statement.table, "element", statement.table)  # of an alias
+    for own in getattr(table, "info", {}).get(_KEY, {}).values():
         assigned = "|".join(re.escape(quote(column.name)) for column in own.columns)
         if not statement.is_update or re.search(rf"(SET|,) ({assigned})=", sql):
             raise sa.exc.InvalidRequestError(
@@ -382,6 +419,7 @@ class Database:
         """Settles the claims that crashes left behind. Run it about once a minute, anywhere.
 
         Raises:
+            ConfigError: Another database has claims under the same name. This one's were swept.
             NamestoreError: The registry did not answer. Trying again is safe.
         """
         with self._engine.connect() as connection:
@@ -411,7 +449,7 @@ class Database:
         own = [self._claims.database]
         compare = partial(reconcile, fix=fix, release=release, databases=own, shared=shared)
         return {
-            namespace: compare(self._names, namespace, rows(fields))
+            namespace: compare(self._names, namespace, partial(rows, fields))
             for namespace, fields in _by_namespace(metadata).items()
         }
 
@@ -448,7 +486,7 @@ class AsyncDatabase:
         own = [self._claims.database]
         compare = partial(reconcile, fix=fix, release=release, databases=own, shared=shared)
         return {
-            namespace: await asyncio.to_thread(compare, names, namespace, rows(fields))
+            namespace: await asyncio.to_thread(compare, names, namespace, partial(rows, fields))
             for namespace, fields in _by_namespace(metadata).items()
         }
 

@@ -1,8 +1,8 @@
 """Claims: names that change together with a row in an application's database.
 
 A claim marks the name that a row takes and the name that it gives up. A name is pending while it
-has an unsettled mark. When the last one is settled, the committed marks are added up, and the name
-stays if a row has it. A sum has no order, so claims can be settled in any order.
+has an unsettled mark. When the last one is settled, the committed marks are replayed in the order
+of their claims, and the name stays if a row has it. So claims can be settled in any order.
 
 Invariants:
 
@@ -126,12 +126,12 @@ def _is_vacated(txn: Transaction, record: Record, command: Claim) -> bool:
     if not record.pending or _has_no_room(txn, record):
         return False
     pending = _pending(txn, record.name)
-    rows_max = pending.was_held + sum(
-        mark.rows
+    may_commit = [
+        mark
         for mark in pending.marks
         if mark.rows > 0 or mark.committed or mark.claim_id in command.follows
-    )
-    if rows_max > 0:
+    ]
+    if _has_row(record, pending, may_commit):
         return False
     # The holding continues, so another owner would inherit its redirects and skip its hold-back.
     policy = txn.namespace_of(record.name).in_force
@@ -140,6 +140,21 @@ def _is_vacated(txn: Transaction, record: Record, command: Claim) -> bool:
         or policy.hold_back.period_ms(txn.time_ms - record.create_time_ms)
         or record.held_back_until_ms > txn.time_ms
     )
+
+
+def _has_row(record: Record, pending: Pending, marks: Sequence[Mark]) -> bool:
+    """Whether a row has a pending name after these marks.
+
+    A row can give a name up twice: Django deletes some rows twice, and a row can have copies in
+    several databases. That must not count against the next row with the name.
+    """
+    owners = {record.owner} if pending.was_held else set()
+    for mark in marks:
+        if mark.rows > 0:
+            owners.add(mark.owner)
+        elif mark.rows < 0:
+            owners.discard(mark.owner)
+    return bool(owners)
 
 
 def _grant(txn: Transaction, command: Claim, new: Candidate | None, old: Record | None) -> Outcome:
@@ -277,7 +292,7 @@ def _finish(txn: Transaction, record: Record, pending: Pending, by: str) -> None
         end(txn, record, EventKind.RELEASED, by=by)  # no hold-back, because it is still pending
         _restore_redirect(txn, record.name, pending.left)
         return
-    if pending.was_held + sum(mark.rows for mark in pending.marks) <= 0:
+    if not _has_row(record, pending, pending.marks):
         last = pending.marks[-1]
         kind = EventKind.RENAMED_AWAY if last.to_name else EventKind.RELEASED
         end(txn, settled, kind, last.to_name, last.to_revision, last.by)

@@ -215,6 +215,8 @@ class Change(Command, frozen=True):
         policy_version: The version of the policy that mapped `written` to `name`; 0 if there was
             no policy.
         by: The caller that sent the request; empty if unknown.
+        mod_revision: Restricts the command to a record whose last change has this revision; 0 means
+            any.
     """
 
     request_id: RequestId
@@ -224,6 +226,7 @@ class Change(Command, frozen=True):
     written: str = ""
     policy_version: RevisionOrNone = 0
     by: str = ""
+    mod_revision: RevisionOrNone = 0
 
 
 class Release(Change, frozen=True, tag=2):

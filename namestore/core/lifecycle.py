@@ -118,6 +118,8 @@ def held(txn: Transaction, command: Change) -> Record | Outcome:
         return Outcome(Verdict.NOT_OWNER, txn.revision, record)
     if command.create_revision not in (0, record.create_revision):
         return Outcome(Verdict.STALE_FENCE, txn.revision, record)
+    if command.mod_revision not in (0, record.mod_revision):
+        return Outcome(Verdict.STALE_FENCE, txn.revision, record)
     if record.pending:
         return Outcome(Verdict.PENDING, txn.revision)
     return record

@@ -259,7 +259,11 @@ def _written(names: Sequence[str], written: Sequence[str]) -> tuple[str, ...]:
 
 def release_command(request: pb.ReleaseRequest) -> Release:
     """Converts a Release request to a command. Raises the errors of `register_command`."""
-    return Release(**_holding(request, "name"), skip_hold_back=request.skip_hold_back)
+    return Release(
+        **_holding(request, "name"),
+        skip_hold_back=request.skip_hold_back,
+        mod_revision=checked_revision(request.mod_revision, "mod_revision"),
+    )
 
 
 def confirm_command(request: pb.ConfirmRequest) -> Confirm:
@@ -276,6 +280,7 @@ def update_command(request: pb.UpdateRequest) -> Update:
     new_owner = request.new_owner if request.HasField("new_owner") else None
     return Update(
         **_holding(request, "name"),
+        mod_revision=checked_revision(request.mod_revision, "mod_revision"),
         payload=None if payload is None else checked_payload(payload, "payload"),
         new_owner=None if new_owner is None else checked_owner(new_owner, "new_owner"),
     )
@@ -803,10 +808,10 @@ def _request_id_of(request: Any, bytes_max: int = REQUEST_ID_BYTES_MAX) -> bytes
     return checked_request_id(request.request_id, "request_id", bytes_max) or draw_request_id()
 
 
-def checked_revision(revision: int) -> int:
-    """Returns a valid create_revision, or 0. Raises `InvalidRequest`."""
+def checked_revision(revision: int, field: str = "create_revision") -> int:
+    """Returns a valid revision, or 0. Raises `InvalidRequest`."""
     if revision >= 2**63:
-        raise InvalidRequest("create_revision must be less than 2^63", field="create_revision")
+        raise InvalidRequest(f"{field} must be less than 2^63", field=field)
     return revision
 
 

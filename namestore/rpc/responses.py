@@ -428,7 +428,9 @@ def _refused(outcome: Outcome) -> NamestoreError:
         case Verdict.NOT_OWNER:
             return NotOwner("another owner holds the name", **fence)
         case Verdict.STALE_FENCE:
-            return StaleFence("the name was registered again after that create_revision", **fence)
+            return StaleFence(
+                "the name was registered again or changed after that revision", **fence
+            )
         case Verdict.PENDING:
             return ChangeUnderWay(
                 "the name is pending; retry after its claims are settled (see namestore-cli "

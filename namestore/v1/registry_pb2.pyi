@@ -55,7 +55,7 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_NOT_OWNER: _ErrorReason.ValueType  # 4
     """FAILED_PRECONDITION. Another owner holds the name."""
     ERROR_REASON_STALE_FENCE: _ErrorReason.ValueType  # 5
-    """FAILED_PRECONDITION. The name was registered again since `create_revision`. For PutNamespace:
+    """FAILED_PRECONDITION. The record no longer has the revision of a fence. For PutNamespace:
     the policy in force is not `expected_version`.
     """
     ERROR_REASON_NO_QUORUM: _ErrorReason.ValueType  # 6
@@ -112,7 +112,7 @@ ERROR_REASON_NAME_NOT_FOUND: ErrorReason.ValueType  # 3
 ERROR_REASON_NOT_OWNER: ErrorReason.ValueType  # 4
 """FAILED_PRECONDITION. Another owner holds the name."""
 ERROR_REASON_STALE_FENCE: ErrorReason.ValueType  # 5
-"""FAILED_PRECONDITION. The name was registered again since `create_revision`. For PutNamespace:
+"""FAILED_PRECONDITION. The record no longer has the revision of a fence. For PutNamespace:
 the policy in force is not `expected_version`.
 """
 ERROR_REASON_NO_QUORUM: ErrorReason.ValueType  # 6
@@ -828,6 +828,7 @@ class ReleaseRequest(_message.Message):
     CREATE_REVISION_FIELD_NUMBER: _builtins.int
     REPAIR_FIELD_NUMBER: _builtins.int
     SKIP_HOLD_BACK_FIELD_NUMBER: _builtins.int
+    MOD_REVISION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     owner: _builtins.str
     """The current owner."""
@@ -840,6 +841,8 @@ class ReleaseRequest(_message.Message):
     """For staff: any owner can register the name at once. Needs the right `override`. The history
     records it.
     """
+    mod_revision: _builtins.int
+    """Optional fence: release only if the record still has this `mod_revision`. 0: any."""
     def __init__(
         self,
         *,
@@ -849,10 +852,11 @@ class ReleaseRequest(_message.Message):
         create_revision: _builtins.int = ...,
         repair: _builtins.bool = ...,
         skip_hold_back: _builtins.bool = ...,
+        mod_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "name", b"name", "owner", b"owner", "repair", b"repair", "request_id", b"request_id", "skip_hold_back", b"skip_hold_back"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "mod_revision", b"mod_revision", "name", b"name", "owner", b"owner", "repair", b"repair", "request_id", b"request_id", "skip_hold_back", b"skip_hold_back"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -892,6 +896,7 @@ class UpdateRequest(_message.Message):
     NEW_OWNER_FIELD_NUMBER: _builtins.int
     CREATE_REVISION_FIELD_NUMBER: _builtins.int
     REPAIR_FIELD_NUMBER: _builtins.int
+    MOD_REVISION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     owner: _builtins.str
     request_id: _builtins.bytes
@@ -903,6 +908,8 @@ class UpdateRequest(_message.Message):
     """Optional fence, as in ReleaseRequest."""
     repair: _builtins.bool
     """As in RegisterManyRequest."""
+    mod_revision: _builtins.int
+    """Optional fence, as in ReleaseRequest."""
     def __init__(
         self,
         *,
@@ -913,10 +920,11 @@ class UpdateRequest(_message.Message):
         new_owner: _builtins.str | None = ...,
         create_revision: _builtins.int = ...,
         repair: _builtins.bool = ...,
+        mod_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner", "_payload", b"_payload", "new_owner", b"new_owner", "payload", b"payload"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "name", b"name", "new_owner", b"new_owner", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "mod_revision", b"mod_revision", "name", b"name", "new_owner", b"new_owner", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__new_owner: _TypeAlias = _typing.Literal["new_owner"]  # noqa: Y015
     _WhichOneofArgType__new_owner: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner"]  # noqa: Y015

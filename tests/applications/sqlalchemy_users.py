@@ -74,8 +74,8 @@ def commit_the_id_without_the_row(settings: Settings) -> None:
 
         def execute(self, sql: str, parameters: Any) -> Sequence[str]:
             with engine.begin() as connection:
-                connection.execute(text(sql), parameters)
-            return ()
+                result = connection.execute(text(sql), parameters)
+                return result.scalars().all() if result.returns_rows else ()
 
     if settings.url.startswith("postgresql"):
         claims.Claims.change = lambda self, _, *args, **options: original(
@@ -101,6 +101,7 @@ def follow_open_claims(_: Settings) -> None:
 def settle_the_claims_of_other_databases(settings: Settings) -> None:
     original, shared = claims.Claims.__init__, settings.database.partition("-")[0]
     claims.Claims.__init__ = lambda self, names, _: original(self, names, shared)
+    claims._is_of = lambda *_: True
 
 
 def delete_the_id_before_settling(_: Settings) -> None:

@@ -23,6 +23,7 @@ from django.db.models import Value
 from django.db.models.functions import Lower
 from django.db.transaction import atomic
 from django.forms import modelform_factory
+from django.test import override_settings
 
 from namestore.contrib.django import bypass
 from namestore.contrib.django.errors import NameRefused
@@ -219,6 +220,46 @@ def test_cascades_proxies_and_inherited_tables_release_names(
     assert held(names) == []
 
 
+def test_a_row_that_django_deletes_twice_gives_up_its_name_once(names: MemoryStore) -> None:
+    """Django collects the row as the proxy, and as the parent of its child."""
+    uid = Member.objects.create(username="alice").uid
+    with atomic():
+        Guest.objects.get().delete()
+        User.objects.create(username="alice", uid=uid)
+    with pytest.raises(NameRefused):
+        sign_up("alice", using="other")
+
+
+def test_a_copied_row_owns_its_name(names: MemoryStore) -> None:
+    """Django chooses the primary key of a copy only while it saves."""
+    post = sign_up("alice").post_set.create(title="Hello")
+    post.pk, post.slug = None, ""
+    post.save()
+    Post.objects.all().delete()
+    assert held(names) == ["user:alice"]
+
+
+def test_a_row_without_a_name_keeps_its_owner_because_it_can_be_a_scope() -> None:
+    author = sign_up("")
+    author.note_set.create(title="Hello")
+    author.uid = uuid4()
+    with pytest.raises(NotSupportedError):
+        author.save()
+
+
+def test_partly_loaded_and_partly_saved_rows_keep_the_registry_right(names: MemoryStore) -> None:
+    alice, bobby = sign_up("alice"), sign_up("bobby")
+    note = alice.note_set.create(title="Hello")
+    Note.objects.only("title").get().save()
+    moved = Note.objects.only("title").get()
+    moved.author = bobby
+    moved.save()
+    rename(Guest.objects.only("bio").get(pk=alice.pk), "carol")
+    note.slug = "new"  # its author is out of date
+    note.save(update_fields=["slug"])
+    assert held(names) == [f"note:{bobby.uid}/new", "user:bobby", "user:carol"]
+
+
 def test_a_name_can_be_optional(names: MemoryStore) -> None:
     member = Member.objects.create(username="alice")
     for handle, expected in (("a", ["handle:a"]), (None, []), ("b", ["handle:b"]), ("", [])):
@@ -401,6 +442,18 @@ def test_reconciling_refuses_one_owner_for_all_rows(names: MemoryStore) -> None:
         User.objects.bulk_create([User(username=each, uid=uid) for each in ("alice", "bobby")])
     assert "exit 2: several rows have the same" in command("namestore_reconcile", "--fix")
     assert held(names) == []
+
+
+def test_a_database_with_the_same_name_leaves_the_other_one_s_claims_alone(
+    names: MemoryStore,
+) -> None:
+    with atomic():
+        sign_up("alice")
+        with override_settings(NAMESTORE={"ENDPOINTS": "unused:1", "DATABASE": {"other": "eu"}}):
+            assert "exit 2: other: another database" in command("namestore_sweep")
+            with pytest.raises(NameRefused):
+                sign_up("alice", using="other")
+    assert held(names) == ["user:alice"]
 
 
 def test_commands_report_an_unavailable_registry(names: MemoryStore) -> None:

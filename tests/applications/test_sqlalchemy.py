@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 from uuid import UUID, uuid4
 
@@ -151,10 +153,45 @@ def test_several_changes_in_savepoints_leave_the_last_one(
 
 def test_a_row_can_replace_one_with_its_primary_key(session: Session, names: MemoryStore) -> None:
     user = saved(session, User(username="ann"))
+    identity = user.id
     session.delete(user)
     with session.no_autoflush:
-        saved(session, User(id=user.id, username="bob"))
+        saved(session, User(id=identity, username="bob"))
     assert settled(session, names) == ["bob"]
+    session.delete(replaced := session.get_one(User, identity))
+    with session.no_autoflush:
+        saved(session, User(id=replaced.id))
+    assert settled(session, names) == []
+
+
+@pytest.mark.parametrize("moment", ("before_insert", "before_update"))
+def test_a_listener_cannot_change_a_name_after_its_claim(
+    session: Session, names: MemoryStore, moment: str
+) -> None:
+    def derive(_mapper: Any, _connection: Any, user: User) -> None:
+        user.username = "derived"
+
+    user = saved(session, User(username="ann")) if moment == "before_update" else User()
+    user.username = "anna"
+    sa.event.listen(User, moment, derive)
+    try:
+        with pytest.raises(InvalidRequestError, match="before_flush"):
+            saved(session, user)
+    finally:
+        sa.event.remove(User, moment, derive)
+    session.rollback()
+    assert "derived" not in settled(session, names)
+
+
+def test_an_id_from_a_url_is_the_same_owner_and_scope_in_any_spelling(
+    session: Session, names: MemoryStore
+) -> None:
+    ann = saved(session, User(username="ann", posts=[Post(title="Hello")]))
+    post = Post(title="Hello", author_id=ann.id.hex.upper(), uid=uuid4().hex)
+    with suppress(sa.exc.StatementError):  # only PostgreSQL accepts a text
+        assert saved(session, post).slug == "hello-2"
+    session.rollback()
+    assert settled(session, names) == ["ann"]
 
 
 def test_a_change_starts_from_the_row_and_not_from_a_stale_object(
@@ -238,6 +275,32 @@ def test_a_commit_succeeds_if_settling_fails_and_a_sweep_completes_it(
     assert settled(session, names) == ["ann"]
 
 
+def test_a_copy_with_the_same_name_cannot_roll_a_claim_back(
+    request: pytest.FixtureRequest, sql_engine: sa.Engine, session: Session, names: MemoryStore
+) -> None:
+    url, copy = sql_engine.url, f"{sql_engine.url.database}_copy"
+    sql_engine.dispose()
+    if url.get_backend_name() == "sqlite":
+        shutil.copy(str(url.database), copy)
+    else:  # an ordinary role can identify the database, too
+        server = request.getfixturevalue("postgres")
+        server.execute(f"CREATE DATABASE {copy} TEMPLATE {url.database}")
+        server.execute(
+            f"CREATE USER {copy} PASSWORD 'p' IN ROLE pg_read_all_data, pg_write_all_data"
+        )
+        url = url.set(username=copy, password="p")
+    staging = sa.create_engine(url.set(database=copy), poolclass=sa.NullPool)
+    database = attach(staging, names, database="eu")
+    session.add(User(username="ann"))
+    session.flush()
+    with pytest.raises(ConfigError, match="give each database its own name"):
+        database.sweep()
+    with Session(staging) as other, pytest.raises(NameRefused):
+        saved(other, User(username="ann"))
+    session.commit()
+    assert settled(session, names) == ["ann"]
+
+
 def test_claims_of_an_outer_transaction_wait_for_a_sweep(
     sql_engine: sa.Engine, session: Session, names: MemoryStore, database: Database
 ) -> None:
@@ -262,6 +325,8 @@ def test_bulk_statements_are_refused_unless_they_leave_names_alone(
         lambda: session.execute(sa.update(User).values(email="", username=User.username + "x")),
         lambda: session.execute(sa.update(Base.metadata.tables["posts"]).values(uid=uuid4())),
         lambda: session.execute(sa.delete(User)),
+        lambda: session.execute(sa.select(User).from_statement(sa.delete(User).returning(User))),
+        lambda: session.execute(sa.delete(Base.metadata.tables["users"].alias())),
         lambda: session.query(User).delete(),
         lambda: session.bulk_save_objects([User(username="cem")]),
     ):
@@ -343,6 +408,13 @@ def test_a_sweep_in_autocommit_never_keeps_the_id_of_a_probe(
                 "parent": lambda: mapped_column(sa.ForeignKey("wrong.id", ondelete="cascade")),
             },
             "ON DELETE CASCADE",
+        ),
+        (
+            {
+                "name": lambda: unique_name("user", sa.String, owner="uid", scope="parent"),
+                "parent": lambda: mapped_column(sa.ForeignKey("wrong.id", ondelete="set null")),
+            },
+            "would change names",
         ),
     ),
 )

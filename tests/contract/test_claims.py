@@ -119,6 +119,17 @@ def test_changes_of_one_row_can_be_settled_in_any_order(names: NameStore, order:
     assert held(names) == {"user:Ann": "ann"}
 
 
+def test_giving_up_a_name_twice_does_not_take_it_from_its_next_row(names: NameStore) -> None:
+    names.register("post:a", "ann")
+    names.claim("1", "eu", "ann", old_name="post:a")
+    names.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
+    names.claim("3", "eu", "ann", old_name="post:a")
+    with pytest.raises(NameTaken):
+        names.claim("4", "eu", "cem", names=["post:a"], follows=["1", "2", "3"])
+    names.settle("eu", committed=["1", "2", "3"])
+    assert held(names)["post:a"] == "bob"
+
+
 def test_another_owner_follows_a_deletion_unless_the_name_is_held_back(names: NameStore) -> None:
     names.register("post:a", "ann", b"data")
     names.claim("1", "eu", "ann", old_name="post:a")

@@ -156,3 +156,10 @@ def test_a_retry_gets_the_same_name(
         call(names)
     assert len({call(names, request_id=caught.value.request_id) for _ in range(2)}) == 1
     assert len(store.records) == 2
+
+
+def test_a_retry_after_a_change_of_the_policy_gets_the_same_slug(names: MemoryStore) -> None:
+    set_policy(names, length_min=8)
+    first = slug(names, short=True, request_id=b"id")
+    set_policy(names)
+    assert slug(names, short=True, request_id=b"id") == first

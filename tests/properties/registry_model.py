@@ -560,8 +560,10 @@ class RegistryModel:
         marks = self._marks(there.name)
         if not marks:
             return False
-        taken = self.pending[there.name].was_held + sum(mark.rows > 0 for mark in marks)
-        sure = [m for m in marks if m.committed or m.claim.claim_id in command.follows]
+        worst = [
+            m for m in marks if m.rows > 0 or m.committed or m.claim.claim_id in command.follows
+        ]
+        has_row = _has_row(there, self.pending[there.name].was_held, worst)
         period_ms = self.space(there.name).in_force.hold_back.period_ms(
             self.time_ms - there.time_ms
         )
@@ -569,7 +571,7 @@ class RegistryModel:
         before = self.interrupted[there.name]
         waits = redirects or period_ms > 0 or bool(before and before.until_ms > self.time_ms)
         is_kept_for_another = waits and marks[-1].claim.owner != command.owner
-        return taken <= sum(mark.rows < 0 for mark in sure) and not is_kept_for_another
+        return not has_row and not is_kept_for_another
 
     def _grant_claim(self, command: Claim, new: Candidate | None, old: Holding | None) -> Answer:
         name, old_name = new.name if new else "", old.name if old else ""
@@ -644,7 +646,7 @@ class RegistryModel:
         if name not in self.held:
             return
         taken = [mark for mark in marks if mark.rows >= 0]
-        if was_held + sum(mark.rows for mark in marks) <= 0:
+        if not _has_row(holding, was_held, marks):
             last, self.by = marks[-1], marks[-1].claim.by
             kind = "RENAMED_AWAY" if last.to_name else "RELEASED"
             self._end(holding, kind, last.to_name, last.to_revision)
@@ -867,7 +869,7 @@ class RegistryModel:
             return self._say("REQUEST_ID_REUSED")
         if holding.owner != command.owner:
             return self._say("NOT_OWNER", holding)
-        if fence and fence != holding.revision:
+        if fence not in (0, holding.revision) or command.mod_revision not in (0, holding.changed):
             return self._say("STALE_FENCE", holding)
         if name in self.pending:
             return self._say("PENDING")
@@ -976,6 +978,12 @@ class RegistryModel:
 
     def _say(self, verdict: str, holding: Holding | None = None) -> Answer:
         return Answer(verdict, self.revision, holding)
+
+
+def _has_row(holding: Holding, was_held: bool, marks: list[Mark]) -> bool:
+    """Whether the last move of some owner was to take the name."""
+    last = {holding.owner: int(was_held)} | {m.claim.owner: m.rows for m in marks if m.rows}
+    return 1 in last.values()
 
 
 def _taken_by(holding: Holding, mark: Mark) -> Holding:

@@ -166,7 +166,8 @@ class Target(NamedTuple):
             "request_id": request_id,
             "name": name,
             "owner": owner,
-            "create_revision": fence,
+            # As a mod_revision, the right fence is stale once the record has changed.
+            "mod_revision" if self.title else "create_revision": fence,
             "written": name.title() if self.title and version else "",
             "policy_version": version,
             "by": _caller(model),

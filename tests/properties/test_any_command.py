@@ -76,7 +76,7 @@ def draw(info: Any, field: str, registry: RegistryDriver, rng: Random) -> Any:
         case inspect.IntType() if fits and field.endswith("version"):
             active, pending = versions(registry)
             return pending if field == "version" else active
-        case inspect.IntType(ge=0) if fits and field == "create_revision":
+        case inspect.IntType(ge=0) if fits and field in ("create_revision", "mod_revision"):
             return 0
         case inspect.IntType(ge=least, le=most):
             recent = max(0, registry.meta.revision - rng.randrange(3))

@@ -9,7 +9,7 @@ The protocol keeps its promises in all states, and breaks one as soon as any rul
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
@@ -126,12 +126,8 @@ class Model:
         row, new = self.change(claim)
         if new:
             name: Name = getattr(s, new)
-            rows_max = bool(name.owner) + sum(
-                mark.rows
-                for mark in name.marks
-                if mark.rows > 0 or mark.committed or mark.claim in follows
-            )
-            if rows_max > 0:
+            may_commit = [m for m in name.marks if m.rows > 0 or m.committed or m.claim in follows]
+            if owners_after(name, may_commit):
                 return None
             s = put(s, new, name._replace(marks=(*name.marks, Mark(claim, row, 1))))
         if old:
@@ -162,11 +158,8 @@ class Model:
                 marks = tuple(mark for mark in marks if mark.committed)
             if not all(mark.committed for mark in marks):
                 s = put(s, label, name._replace(marks=marks))
-            elif bool(name.owner) + sum(mark.rows for mark in marks) > 0:
-                owners = [name.owner, *(mark.owner for mark in marks if mark.rows > 0)]
-                s = put(s, label, Name(owners[-1]))
             else:
-                s = put(s, label, Name())
+                s = put(s, label, Name("".join(owners_after(name, marks))))
         return s
 
     # -- a transaction: each step yields the states after it, and the transaction -----------------
@@ -279,6 +272,11 @@ class Model:
 
 def put(s: State, label: str, name: Any) -> State:
     return s._replace(**{label: name})
+
+
+def owners_after(name: Name, marks: Iterable[Mark]) -> list[str]:
+    last = {name.owner: 1} | {mark.owner: mark.rows for mark in marks}
+    return [owner for owner, rows in last.items() if owner and rows > 0]
 
 
 def next_change(t: Transaction) -> Transaction:

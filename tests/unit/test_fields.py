@@ -269,7 +269,7 @@ def test_every_argument_of_the_client_is_stored_in_the_record(
         plain = call(names, name)
     for argument in signature(arguments).parameters:
         field = _ARGUMENTS.get(argument, argument)
-        if field in ("name", "create_revision") or not hasattr(plain, field):
+        if field in ("name", "create_revision", "mod_revision") or not hasattr(plain, field):
             continue  # it says which name is meant, or is about the call
         value = {str: "other", bytes: b"other"}.get(type(getattr(plain, field)), 60)
         with testing.registry() as names:

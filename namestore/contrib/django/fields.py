@@ -174,7 +174,7 @@ class UniqueNameField(models.CharField):
     ) -> None:
         """Claims the instance's name, if it differs from that of its locked row `old`."""
         new = self._wanted(instance, old, update_fields)
-        if old is not None and old.label and old.owner != new.owner:
+        if old is not None and old.owner != new.owner:  # also without a name: it can be a scope
             raise NotSupportedError(
                 f"{self.columns[1]} is the owner of the name in {self}, so it cannot change."
             )

@@ -11,12 +11,12 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
-from django.db import NotSupportedError, connections
+from django.db import NotSupportedError
 from django.db.models import Field, Model
 from django.db.models.signals import pre_delete
 from django.db.models.sql import UpdateQuery
 
-from namestore.claims import TABLE
+from namestore.claims import lock_sqlite
 from namestore.contrib.django.connections import Database
 
 if TYPE_CHECKING:
@@ -90,6 +90,9 @@ def _wrap_save(model: type[Model], fields: Sequence[UniqueNameField]) -> None:
             return write(raw, cls, force_insert, force_update, using, update_fields)
         for field in changing:
             field.require_valid_columns()
+        key: Any = model._meta.pk
+        if key.concrete and getattr(self, key.attname) is None:  # Django does this after the claim
+            setattr(self, key.attname, key.get_pk_value_on_save(self))
         database = Database(using)
         before = {field: field.value_from_object(self) for field in changing}
         try:
@@ -119,10 +122,7 @@ def _locked_rows(
     instance: Model, fields: Sequence[UniqueNameField], using: str
 ) -> Sequence[Row | None]:
     """Locks the instance's row until the transaction ends. Returns its values for each field."""
-    if connections[using].vendor == "sqlite":
-        # SQLite locks only for writing, and does not wait for that lock after a read.
-        with connections[using].cursor() as cursor:
-            cursor.execute(f"DELETE FROM {TABLE} WHERE 0")  # noqa: S608  # a constant
+    lock_sqlite(Database(using))
     return [field.stored(instance, using, lock=True) for field in fields]
 
 

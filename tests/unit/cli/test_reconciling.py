@@ -7,10 +7,13 @@ import os
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from namestore import reconcile as reconciling
 from namestore import testing
+from namestore.errors import InvalidRequest
 from namestore.policy import policy_from
 from namestore.reconcile import reconcile
 from tests.support.observed_store import ObservedStore
@@ -89,14 +92,45 @@ def test_names_that_changed_after_the_export_are_left_alone(
     assert "fixed 2; pending or recent 6" in result.stdout
 
 
-def test_a_name_registered_again_during_the_run_is_not_released(store: ObservedStore) -> None:
-    def rows() -> Iterator[tuple[str, str]]:
-        store.names.release("user:orphan", "9")
-        store.names.register_many(["user:orphan", "user:young"], "9")
-        yield "ann", "1"
+def test_changes_during_the_run_are_not_differences(store: ObservedStore) -> None:
+    names, table = store.names, {"ann": "1", "bob": "2", "cy": "other"}
 
-    reconcile(store.names, "user", rows(), fix=True, release=True)
-    assert list(store.owners) == ["post:hello", "user:ann", "user:orphan", "user:young"]
+    def rows() -> Iterator[tuple[str, str]]:
+        if "cy" not in table:
+            yield from table.items()
+            return
+        names.release("user:orphan", "9")
+        names.register_many(["user:orphan", "user:young", "user:brief"], "9")
+        names.release("user:cy", table.pop("cy"))
+        yield from (*table.items(), ("brief", "9"))
+        names.release("user:brief", "9")
+
+    report = reconcile(names, "user", rows, fix=True, release=True)
+    assert report.differences == []
+    assert list(store.owners) == ["post:hello", "user:ann", "user:bob", "user:orphan", "user:young"]
+
+
+@pytest.mark.parametrize("rows", ([], [("bob", "wrong")]))
+def test_a_name_that_a_row_takes_after_the_comparison_stays(
+    store: ObservedStore, monkeypatch: pytest.MonkeyPatch, rows: list[tuple[str, str]]
+) -> None:
+    """A rename and its reversal do not change the `create_revision`."""
+    names, take_away = store.names, reconciling._take_away
+
+    def late(*arguments: Any) -> None:
+        names.claim("1", "eu", "2", names=["user:bobby"], old_name="user:bob")
+        names.claim("2", "eu", "2", names=["user:bob"], old_name="user:bobby", follows=["1"])
+        names.settle("eu", committed=["1", "2"])
+        take_away(*arguments)
+
+    monkeypatch.setattr(reconciling, "_take_away", late)
+    reconcile(names, "user", lambda: [("ann", "1"), *rows], fix=True, release=True)
+    assert store.owners["user:bob"] == "2"
+
+
+def test_rows_that_were_read_already_need_their_time(store: ObservedStore) -> None:
+    with pytest.raises(InvalidRequest, match="as_of"):
+        reconcile(store.names, "user", [("ann", "1")], release=True)
 
 
 @pytest.mark.parametrize(

@@ -66,7 +66,7 @@ class Command(BaseCommand):
             report = reconcile(
                 client(),
                 namespace,
-                rows(),
+                rows,
                 fix=options["fix"],
                 release=options["release"],
                 databases=set(database_names().values()),

@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management import BaseCommand, CommandError, CommandParser
 
 from namestore.contrib.django.connections import Database, database_names
-from namestore.errors import NamestoreError
+from namestore.errors import ConfigError, NamestoreError
 
 
 class Command(BaseCommand):
@@ -27,13 +27,17 @@ class Command(BaseCommand):
         )
 
     def handle(self, *_: str, **options: Any) -> None:
-        """Sweeps. Exits with 3 if the registry does not answer."""
+        """Sweeps. Exits with 2 for a mistake, and with 3 if the registry does not answer."""
         aliases = database_names()
         if (only := options["database"]) and only not in aliases:
             raise CommandError(f"--database must be one of: {', '.join(aliases)}", returncode=2)
+        mistakes = []
         for alias in [only] if only else aliases:
             try:
                 swept = Database(alias).sweep()
+            except ConfigError as error:
+                mistakes.append(f"{alias}: {error}")
+                continue
             except NamestoreError as error:
                 raise CommandError(f"{alias} was not swept: {error}", returncode=3) from error
             if options["verbosity"]:
@@ -41,3 +45,5 @@ class Command(BaseCommand):
                     f"{alias}: committed {swept.committed}, rolled back {swept.rolled_back}, "
                     f"still open {swept.open}"
                 )
+        if mistakes:
+            raise CommandError("\n".join(mistakes), returncode=2)
