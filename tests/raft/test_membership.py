@@ -6,6 +6,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from msgspec import structs
 
 from namestore.engine import Role
 from namestore.errors import ChangeUnderWay, NoLeader, NoQuorum, OutcomeUnknown
@@ -99,6 +100,19 @@ def test_acknowledgements_of_a_learners_earlier_disk_do_not_count() -> None:
     cluster.settle(seconds=5)
     assert cluster.owner("b", "n:99") == "u"
     assert "b" in cluster.engines["a"].raft.membership.voters
+
+
+def test_a_learner_is_not_promoted_while_its_connections_show_two_disks() -> None:
+    """One connection belongs to an earlier process. The leader could record the wrong disk."""
+    cluster = led_by_a("ab", members="a")
+    present = cluster.hello("b")
+    earlier = structs.replace(present, incarnation="an-earlier-disk")
+    cluster.order("a", add("b"))
+    with patch.object(cluster.wires["a"], "hellos_of", return_value=[earlier, present]):
+        cluster.settle()
+    assert cluster.raft("a").membership.voters == {"a"}
+    cluster.settle()
+    assert cluster.raft("a").membership.is_voter("b", present.incarnation)
 
 
 def test_a_node_answers_a_leader_that_its_membership_lacks() -> None:

@@ -380,7 +380,8 @@ async def test_a_lost_piece_is_uploaded_again(registry: Registry, tmp_path: Path
         shutil.rmtree(tmp_path / "damaged")
 
     await lose_piece()
-    await archive.write_base(registry.chunks(), {})
+    known = dict((await archive.read_base((await archive.bases())[-1])).pieces)
+    await archive.write_base(registry.chunks(), known)
     (await load(archive, (await archive.bases())[-1], tmp_path / "repaired")).close()
     await lose_piece()
     await registry.use()

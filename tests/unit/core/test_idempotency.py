@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from namestore.core.commands import Command, Mode, Update, Wanted
+from namestore.core.commands import Command, Mode, Rename, Update, Wanted
 from namestore.core.idempotency import SCAN_MIN, asked_by, asked_by_command
 from tests.support.registry_driver import RegistryDriver, register, register_each, release
 
@@ -28,6 +28,23 @@ def test_a_duplicate_request_after_a_release_changes_nothing(
 
     assert registry.decide(register("r1", "user:a", "ann", b"pay")) == first
     assert registry.names() == set()
+
+
+def test_a_duplicate_of_a_release_that_found_nothing_changes_nothing(
+    registry: RegistryDriver,
+) -> None:
+    """Otherwise a late duplicate would release the name that its owner has registered since."""
+    first = registry.decide(release("r1", "user:a", "ann"))
+    registry.decide(register("r2", "user:a", "ann"))
+    assert registry.decide(release("r1", "user:a", "ann")) == first
+    assert registry.names() == {"user:a"}
+
+
+def test_a_rename_with_the_request_id_of_its_target_is_refused(registry: RegistryDriver) -> None:
+    registry.decide(register("r1", "user:a", "ann"))
+    registry.decide(register("r2", "user:b", "ann"))
+    rename = Rename(request_id=b"r2", name="user:a", owner="ann", to_name="user:b")
+    assert registry.decide(rename)[0].verdict.name == "REQUEST_ID_REUSED"
 
 
 @pytest.mark.parametrize("count", (1, SCAN_MIN))

@@ -57,16 +57,31 @@ def test_a_lagging_follower_does_not_delay_heartbeats() -> None:
     cluster.restart("c")
     engine, turns = cluster.engines["a"], []
     _slow_down(cluster, engine.raft.log, "entries", [0.03])
-    cluster._connect_all()
-    while cluster.engines["c"].raft.log.last_index < engine.raft.log.last_index:
+    tick = engine.doTick
+
+    def timed(wait_s: float) -> None:
         before = cluster.now
-        cluster.turn("a")
+        tick(wait_s)
         turns.append(cluster.now - before)
-        cluster.deliver("a", "c")
-        cluster.turn("c")
-        cluster.deliver("c", "a")
-        assert len(turns) < 100
+
+    engine.doTick = timed
+    cluster.until(lambda: cluster.raft("c").log.last_index == engine.raft.log.last_index)
     assert max(turns) < 0.1
+
+
+def test_a_leader_flushes_the_state_for_a_snapshot_in_the_background() -> None:
+    """A checkpoint would otherwise flush it on the Raft thread."""
+    cluster = led_by_a()
+    cluster.isolate("c")
+    cluster.fill("a", 3, "ab")
+    cluster.compact("a")
+    cluster.hanging.add("a")
+    cluster.rejoin("c")
+    cluster.settle()
+    assert not cluster.disks["a"].state.checkpoints_held
+    cluster.hanging.clear()
+    cluster.turn("a")
+    assert cluster.disks["a"].state.checkpoints_held
 
 
 def _asked(cluster: Cluster, count: int, timeout: float) -> list[Answer]:
