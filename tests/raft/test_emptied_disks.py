@@ -31,7 +31,7 @@ def test_an_old_greeting_does_not_start_a_second_cluster() -> None:
     cluster.pass_time(1.5)
     cluster.turn("c", campaign=True)
     cluster.talk("c", "a", rounds=5)
-    assert not cluster.leads("c")
+    assert (cluster.leads("c"), cluster.raft("a").voted_for) == (False, None)
 
 
 def test_an_emptied_node_is_dropped_before_it_is_asked_for_its_vote() -> None:
