@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from namestore.errors import OutcomeUnknown, Unavailable
 from namestore.localcluster import LocalCluster
 from namestore.server import EXIT_STORAGE
 from tests.support.callers import Load
-from tests.support.cluster import SERVE_SECONDS, finish, role_ids
+from tests.support.cluster import SERVE_SECONDS, environment_of, finish, logs_of_failures, role_ids
 from tests.support.history import History
 
 pytestmark = pytest.mark.cluster
@@ -85,3 +87,23 @@ def test_a_node_that_cannot_start_refills_itself_but_not_twice_in_a_day(
     assert cluster.process("n3").exit_code == EXIT_STORAGE
     assert "less than a day ago" in cluster.process("n3").log_tail(1)
     _flip(path / "state" / "CURRENT", 2)
+
+
+def test_a_node_that_a_damaged_block_stops_refills_itself_with_tls_and_tokens(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with LocalCluster.create(tmp_path, base_port=0, tls=True) as cluster, logs_of_failures(cluster):
+        for name, value in environment_of(cluster).items():
+            monkeypatch.setenv(name, value)
+        cluster.bring_up(SERVE_SECONDS)
+        path = _stop_with_names(cluster, "n2")
+        table = max(path.glob("state/*/*.sst"), key=lambda each: each.stat().st_size)
+        _flip(table, table.stat().st_size * 7 // 10)  # among the records of the names
+        (table.parent / "CHECKSUMS").unlink()  # so that a read finds the damage
+        cluster.start("n2")
+        cluster.wait_until_serving(timeout=SERVE_SECONDS)
+        with cluster.connect("n2", timeout=2) as store, suppress(Unavailable, OutcomeUnknown):
+            store.lookup_many(_NAMES)
+        _wait_for(cluster, "n2", "repair.complete")
+        assert "server.fatal" in cluster.process("n2").log_path.read_text()
+        cluster.wait_until_equal(timeout=SERVE_SECONDS)

@@ -41,7 +41,7 @@ async def test_a_blocked_health_watcher_delays_no_other(tmp_path: Path) -> None:
             "grpc.health.v1.Health/Watch", health_pb2.HealthCheckRequest(service=REGISTRY)
         )
         await asyncio.sleep(0.2)
-        it.replica.switches.quorum = False
+        it.fake.switches.quorum = False
         await until(it.not_serving)
         it.node.stop()
         assert await asyncio.wait_for(it.task, 30) == EXIT_DONE
@@ -109,21 +109,21 @@ async def test_calls_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     """Calls above the limit are refused at once, until others finish."""
     monkeypatch.setattr(grpc_server, "_calls_max", lambda _: 20)
     it = await start(tmp_path)
-    it.replica.switches.hold = True
+    it.fake.switches.hold = True
     names = [pb.RegisterRequest(name=f"user:{number}") for number in range(21)]
     waiting = [asyncio.ensure_future(it.registry.Register(name)) for name in names[:20]]
     await until(lambda: all_proposed(it, 20))
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await it.registry.Register(names[20])
     assert isinstance(error_from_rpc(refused.value), errors.Overloaded)
-    it.replica.let_go()
+    it.fake.let_go()
     assert all(answer.registered for answer in await asyncio.gather(*waiting))
     assert (await it.registry.Register(names[20])).registered
     await it.ended()
 
 
 async def all_proposed(it: RunningNode, count: int) -> bool:
-    proposals = it.replica.calls.proposals
+    proposals = it.fake.calls.proposals
     return sum(names_asked(data) for proposal in proposals for data in proposal) >= count
 
 

@@ -1,4 +1,4 @@
-"""A node's services as callers meet them: a real gRPC server over a replica in memory."""
+"""A node's services as callers meet them: a real gRPC server over an engine in memory."""
 
 from __future__ import annotations
 
@@ -106,11 +106,11 @@ async def test_an_undecodable_message_after_valid_items_gets_an_error(running: R
     assert type(error_from_rpc(caught.value)) is errors.InvalidRequest
 
 
-async def test_a_node_answers_within_the_deadline_if_its_replica_is_silent(
+async def test_a_node_answers_within_the_deadline_if_its_engine_is_silent(
     running: RunningNode,
 ) -> None:
     """The node's own answer, with details, arrives before the caller's clock runs out."""
-    running.replica.switches.drop_answers = True
+    running.fake.switches.drop_answers = True
     request = pb.RegisterRequest(name="user:a")
     error = await failure(running.registry.Register(request, timeout=1.0))
     assert type(error) is errors.OutcomeUnknown
@@ -131,9 +131,9 @@ async def test_an_unexpected_error_in_a_write_is_an_unknown_outcome(
 ) -> None:
     """The write may already have been proposed. The log has the traceback."""
     explode = Mock(side_effect=ZeroDivisionError("surprise"))
-    monkeypatch.setattr(running.replica, "propose", explode)
-    monkeypatch.setattr(running.replica, "read_barrier", lambda *_: None)
-    monkeypatch.setattr(running.replica, "view", explode)
+    monkeypatch.setattr(running.fake, "propose", explode)
+    monkeypatch.setattr(running.fake, "read_barrier", lambda *_: None)
+    monkeypatch.setattr(running.fake, "view", explode)
     call = running.registry.Register(pb.RegisterRequest(name="user:a"))
     assert type(await failure(call)) is errors.OutcomeUnknown
     assert await call.code() is grpc.StatusCode.ABORTED
@@ -148,7 +148,7 @@ async def test_health_follows_the_quorum(running: RunningNode) -> None:
     """The process is alive in any case; the registry serves while a majority is reached."""
     assert await running.health("") == SERVING
     assert await running.health(REGISTRY) == SERVING
-    running.replica.switches.quorum = False
+    running.fake.switches.quorum = False
     await until(running.not_serving)
     assert await running.health("") == SERVING
 
@@ -184,8 +184,8 @@ async def test_reflection_lists_every_service(running: RunningNode) -> None:
 async def test_a_drain_finishes_calls_transfers_leadership_and_stops(tmp_path: Path) -> None:
     """New calls are refused as not applied, those under way are answered, the exit code is 0."""
     it = await start(tmp_path)
-    it.replica.peers = (PeerInfo("n2", connected=True, match_index=1, lag_entries=0),)
-    it.replica.switches.hold = True
+    it.fake.peers = (PeerInfo("n2", connected=True, match_index=1, lag_entries=0),)
+    it.fake.switches.hold = True
     under_way = it.registry.Register(pb.RegisterRequest(name="user:a"))
     await until(it.asked)
     it.node.stop()
@@ -193,32 +193,32 @@ async def test_a_drain_finishes_calls_transfers_leadership_and_stops(tmp_path: P
     error = await failure(it.registry.Register(pb.RegisterRequest(name="user:b")))
     assert type(error) is errors.ShuttingDown
     assert not it.task.done()
-    it.replica.let_go()
+    it.fake.let_go()
     assert (await under_way).registered
     assert await asyncio.wait_for(it.task, 30) == EXIT_DONE
-    assert it.replica.calls.transfers == [None]
-    assert it.replica.calls.stopped
+    assert it.fake.calls.transfers == [None]
+    assert it.fake.calls.stopped
     await it.channel.close()
 
 
 async def test_a_drain_ends_in_bounded_time(tmp_path: Path) -> None:
     it = await start(tmp_path, drain_timeout_ms=1_000)
-    it.replica.peers = (PeerInfo("n2", connected=True, match_index=1, lag_entries=0),)
-    it.replica.switches.drop_answers = True
+    it.fake.peers = (PeerInfo("n2", connected=True, match_index=1, lag_entries=0),)
+    it.fake.switches.drop_answers = True
     watching = health_pb2_grpc.HealthStub(it.channel).Watch(health_pb2.HealthCheckRequest())
     assert (await watching.read()).status == SERVING
     left = it.registry.Register(pb.RegisterRequest(name="user:a"))
     await until(it.asked)
     it.node.stop()
     assert await asyncio.wait_for(it.task, 30) == EXIT_DONE
-    assert it.replica.calls.stopped
+    assert it.fake.calls.stopped
     assert type(await failure(left)) is errors.OutcomeUnknown
     await it.channel.close()
 
 
 async def test_a_second_signal_ends_the_process_at_once(running: RunningNode) -> None:
     """The first signal starts the drain."""
-    running.replica.switches.hold = True
+    running.fake.switches.hold = True
     under_way = running.registry.Register(pb.RegisterRequest(name="user:a"))
     await until(running.asked)
     os.kill(os.getpid(), signal.SIGTERM)
@@ -230,12 +230,12 @@ async def test_a_second_signal_ends_the_process_at_once(running: RunningNode) ->
         return running.exits == [128 + signal.SIGINT]
 
     await until(ended)
-    running.replica.let_go()
+    running.fake.let_go()
     assert (await under_way).registered
 
 
-async def test_a_fatal_error_of_the_replica_ends_the_process(running: RunningNode) -> None:
-    on_fatal = running.replica.on_fatal
+async def test_a_fatal_error_of_the_engine_ends_the_process(running: RunningNode) -> None:
+    on_fatal = running.fake.on_fatal
     assert on_fatal is not None
     on_fatal(errors.DiskFailed("sync failed"))
     on_fatal(errors.MemberRemoved("n1 was removed"))
@@ -250,7 +250,7 @@ async def test_a_cluster_change_uses_the_callers_deadline(
     """A node may need minutes to catch up, so request_timeout_ms does not limit these calls."""
     call = getattr(cluster_pb2_grpc.ClusterStub(running.channel), rpc)
     await call(BY_NAME[rpc].request_type(node_id="n4"), timeout=deadline)
-    (given,) = running.replica.calls.timeouts
+    (given,) = running.fake.calls.timeouts
     assert 0.8 * allowed < given < allowed
 
 

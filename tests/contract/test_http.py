@@ -25,7 +25,7 @@ from namestore.config import (
 from namestore.server.process import ServerProcess
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 from tests.support.running_node import RunningNode, until
 from tests.support.served_node import ServedNode, served_node
 
@@ -59,14 +59,14 @@ async def test_a_node_says_why_it_is_not_ready(running: RunningNode) -> None:
     async with httpx.AsyncClient(base_url=running.http) as client:
         ready = await client.get("/readyz")
         assert (ready.status_code, ready.text) == (200, "ready\n")
-        running.replica.switches.quorum = False
+        running.fake.switches.quorum = False
         for path, lines in (("/readyz", 1), ("/readyz?verbose", 7)):
             unready = await client.get(path)
             assert unready.status_code == 503
             assert unready.text.startswith("not ready: the node is not connected to a majority")
             assert len(unready.text.splitlines()) == lines
-        running.replica.switches.quorum = True
-        running.replica.switches.behind = True
+        running.fake.switches.quorum = True
+        running.fake.switches.behind = True
         assert "catching up" in (await client.get("/readyz")).text
         assert (await client.get("/livez")).status_code == 200
 
@@ -76,13 +76,13 @@ async def test_probes_are_answered_while_a_node_starts(tmp_path: Path) -> None:
     meanwhile."""
     may_start, opened = threading.Event(), asyncio.get_running_loop().create_future()
 
-    class SlowReplica(FakeReplica):
+    class SlowEngine(FakeEngine):
         def start(self) -> None:
             may_start.wait(30)
 
-    def open_engine(config: ClusterConfig, node_id: str, **_: Any) -> FakeReplica:
+    def open_engine(config: ClusterConfig, node_id: str, **_: Any) -> FakeEngine:
         opened.set_result(config.node(node_id).http)
-        return SlowReplica(node_id, threaded=True)
+        return SlowEngine(node_id, threaded=True)
 
     config = dev_config(tmp_path, "127.0.0.1:0", http="127.0.0.1:0")
     process = ServerProcess(config, "dev", open_engine, lambda code: None)

@@ -61,7 +61,7 @@ async def test_a_late_confirm_raises_reservation_expired(running: RunningNode) -
     async with aio.NameStore(running.address, timeout=30) as names:
         with pytest.raises(errors.ReservationExpired):
             async with names.reserve("user:alice", "me", ttl=60):
-                running.replica.registry.clock_ms += 61_000
+                running.fake.registry.clock_ms += 61_000
         assert await names.register("user:alice", "you")
         with pytest.raises(errors.NotOwner):
             await names.confirm("user:alice", "me")

@@ -1,4 +1,4 @@
-"""A node in the test's event loop: a real gRPC server with an in-memory replica."""
+"""A node in the test's event loop: a real gRPC server with an in-memory engine."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from namestore.config import ClusterConfig, LimitsConfig, NodeConfig, dev_config
 from namestore.server.process import ServerProcess
 from namestore.v1 import registry_pb2_grpc
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 
 REGISTRY = "namestore.v1.NameRegistry"
 
@@ -23,7 +23,7 @@ class RunningNode:
     """A node under test, with a channel to it. `exits` collects the codes of immediate exits."""
 
     node: ServerProcess
-    replica: FakeReplica
+    fake: FakeEngine
     channel: grpc.aio.Channel
     task: asyncio.Task[int]
     exits: list[int]
@@ -38,7 +38,7 @@ class RunningNode:
         return await self.health(REGISTRY) == health_pb2.HealthCheckResponse.NOT_SERVING
 
     async def asked(self) -> bool:
-        return bool(self.replica.calls.proposals)
+        return bool(self.fake.calls.proposals)
 
     async def health(self, service: str) -> int:
         stub = health_pb2_grpc.HealthStub(self.channel)
@@ -47,7 +47,7 @@ class RunningNode:
 
     async def ended(self) -> int:
         """Drains the node, and returns its exit code."""
-        self.replica.let_go()
+        self.fake.let_go()
         self.node.stop()
         code = await asyncio.wait_for(self.task, 30)
         await self.channel.close()
@@ -60,25 +60,25 @@ async def start(directory: Path, **limits: int) -> RunningNode:
 
 
 async def start_as(config: ClusterConfig) -> RunningNode:
-    opened: asyncio.Future[tuple[NodeConfig, FakeReplica]]
+    opened: asyncio.Future[tuple[NodeConfig, FakeEngine]]
     opened = asyncio.get_running_loop().create_future()
 
     def open_engine(
         config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]
-    ) -> FakeReplica:
-        replica = FakeReplica(node_id, threaded=True)
-        replica.on_fatal = on_fatal
-        opened.set_result((config.node(node_id), replica))
-        return replica
+    ) -> FakeEngine:
+        fake = FakeEngine(node_id, threaded=True)
+        fake.on_fatal = on_fatal
+        opened.set_result((config.node(node_id), fake))
+        return fake
 
     exits: list[int] = []
     node = ServerProcess(config, "dev", open_engine, exits.append)
     task = asyncio.create_task(node.run())
-    addresses, replica = await opened
+    addresses, fake = await opened
     channel = grpc.aio.insecure_channel(addresses.grpc)
     await channel.channel_ready()
     at, http = addresses.grpc, f"http://{addresses.http}"
-    return RunningNode(node, replica, channel, task, exits, at, http)
+    return RunningNode(node, fake, channel, task, exits, at, http)
 
 
 async def until(probe: Callable[[], Awaitable[bool]]) -> None:

@@ -1,4 +1,4 @@
-"""A node over a replica in memory, a clock, and calls without gRPC."""
+"""A node over an engine in memory, a clock, and calls without gRPC."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from namestore.config import LimitsConfig, dev_config
 from namestore.server.service.node import Node
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 
 
 class Clock:
@@ -54,10 +54,10 @@ class Call:
         return self.incoming.pop(0) if self.incoming else grpc.aio.EOF
 
 
-def node_with(replica: FakeReplica, clock: Clock | None = None, **limits: int) -> Node:
+def node_with(fake: FakeEngine, clock: Clock | None = None, **limits: int) -> Node:
     """Returns a node with these limits. Its clock stands still unless the test moves it."""
     config = replace(dev_config("unused"), limits=LimitsConfig(**limits))
-    return Node(replica, config, "dev", clock=clock or Clock())
+    return Node(fake, config, "dev", clock=clock or Clock())
 
 
 @pytest.fixture
@@ -66,10 +66,10 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def replica() -> FakeReplica:
-    return FakeReplica()
+def fake() -> FakeEngine:
+    return FakeEngine()
 
 
 @pytest.fixture
-def node(replica: FakeReplica) -> Node:
-    return Node(replica, dev_config("unused"), "dev")
+def node(fake: FakeEngine) -> Node:
+    return Node(fake, dev_config("unused"), "dev")

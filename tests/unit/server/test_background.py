@@ -25,8 +25,8 @@ from namestore.server.service.background import EXPIRED_AT_ONCE, PAUSE_S, Housek
 from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb
+from tests.support.fake_engine import FakeEngine
 from tests.support.registry_driver import DictView, register
-from tests.support.replica import FakeReplica
 
 USERNAME = Policy(profile=Profile.USERNAME, look_alikes=True)
 
@@ -35,13 +35,13 @@ class House:
     """A node's housekeeping on a clock that the test moves: the log's and the wall's are one."""
 
     def __init__(self) -> None:
-        self.replica = FakeReplica()
+        self.fake = FakeEngine()
         self.now = 0.0
         config = dev_config("unused")
-        self.node = Node(self.replica, config, "dev", clock=lambda: self.now)
+        self.node = Node(self.fake, config, "dev", clock=lambda: self.now)
         self.slept: list[float] = []
         self.keeping = Housekeeping(
-            self.replica,
+            self.fake,
             self.node,
             clock=lambda: self.now,
             sleep=self.sleep,
@@ -54,32 +54,32 @@ class House:
 
     def pass_seconds(self, seconds: float) -> None:
         self.now += seconds
-        self.replica.registry.clock_ms += round(seconds * 1000)
+        self.fake.registry.clock_ms += round(seconds * 1000)
 
     def reserve(self, *labels: str, seconds: float = 60.0) -> None:
         ttl_ms = round(seconds * 1000)
         for label in labels:
             command = register(f"r-{label}", f"user:{label}", ttl_ms=ttl_ms)
-            self.replica.registry.decide(command)
+            self.fake.registry.decide(command)
 
     def put(self, policy: Policy = USERNAME) -> int:
         put = PutNamespace(b"p", "user", encode_policy(policy), 0)
-        outcome = self.replica.registry.decide(put)[0]
+        outcome = self.fake.registry.decide(put)[0]
         assert outcome.verdict.name == "POLICY_PENDING"
         return outcome.revision
 
     def proposed(self) -> list[Any]:
-        return [decoded(data) for proposal in self.replica.calls.proposals for data in proposal]
+        return [decoded(data) for proposal in self.fake.calls.proposals for data in proposal]
 
     def space(self) -> NamespaceState:
-        return namespace_state(self.replica.registry.view(), "user")
+        return namespace_state(self.fake.registry.view(), "user")
 
     @contextmanager
     def reporting(self, **changes: Any) -> Iterator[None]:
-        """Meanwhile, the replica reports its present status with these changes."""
-        status = replace(self.replica.status(), **changes)
+        """Meanwhile, the engine reports its present status with these changes."""
+        status = replace(self.fake.status(), **changes)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(self.replica, "status", lambda: status)
+            patch.setattr(self.fake, "status", lambda: status)
             yield
 
 
@@ -98,8 +98,8 @@ async def test_an_idle_registry_frees_expired_reservations(house: House) -> None
     await house.keeping.round()
     (expire,) = house.proposed()
     assert [item.name for item in expire.items] == ["user:a", "user:b"]
-    assert house.replica.registry.names() == {"user:later"}
-    told = [event.kind.name for event in events(house.replica.registry.view(), 4, 9).events]
+    assert house.fake.registry.names() == {"user:later"}
+    told = [event.kind.name for event in events(house.fake.registry.view(), 4, 9).events]
     assert told == ["EXPIRED", "EXPIRED"]
     await house.keeping.round()
     assert len(house.proposed()) == 1
@@ -110,9 +110,9 @@ async def test_an_expiry_round_is_bounded(house: House) -> None:
     house.reserve(*(f"{n:04}" for n in range(EXPIRED_AT_ONCE + 5)))
     house.pass_seconds(60)
     assert await house.keeping.round() < 0.1
-    assert len(house.replica.registry.names()) == 5
+    assert len(house.fake.registry.names()) == 5
     await house.keeping.round()
-    assert house.replica.registry.names() == set()
+    assert house.fake.registry.names() == set()
     assert [len(expire.items) for expire in house.proposed()] == [EXPIRED_AT_ONCE, 5]
 
 
@@ -131,12 +131,12 @@ async def test_freed_reservations_are_not_scanned_again(
     monkeypatch.setattr(DictView, "scan", watched)
     house.reserve(*(f"{n:04}" for n in range(2 * EXPIRED_AT_ONCE)))
     house.pass_seconds(60)
-    ends_ms = house.replica.registry.clock_ms
+    ends_ms = house.fake.registry.clock_ms
     await house.keeping.round()
     await house.keeping.round()
     starts.clear()
     await house.keeping.round()
-    assert house.replica.registry.names() == set()
+    assert house.fake.registry.names() == set()
     assert min(starts) >= expiry_key(ends_ms, "")
 
 
@@ -153,10 +153,10 @@ async def test_expiry_sleeps_until_a_reservation_is_due(house: House) -> None:
 async def test_a_reservation_that_only_seems_expired_stays(house: House) -> None:
     """The command is conditional, and the leader pauses before it proposes it again."""
     house.reserve("a")
-    with house.reporting(log_time_ms=house.replica.registry.clock_ms + 3_600_000):
+    with house.reporting(log_time_ms=house.fake.registry.clock_ms + 3_600_000):
         assert await house.keeping.round() >= 0.2
     assert len(house.proposed()) == 1
-    assert house.replica.registry.names() == {"user:a"}
+    assert house.fake.registry.names() == {"user:a"}
 
 
 @pytest.mark.parametrize(
@@ -175,12 +175,12 @@ async def test_only_a_leader_that_knows_the_time_frees_reservations(
     assert house.proposed() == []
     await house.keeping.round()
     assert len(house.proposed()) == 1
-    assert house.replica.registry.names() == set()
+    assert house.fake.registry.names() == set()
 
 
 async def test_an_orphaned_policy_rollout_is_resumed(house: House) -> None:
     count = 2 * policy_rollout.STEP_NAMES_MAX
-    house.replica.registry.apply(*(register(f"r{n}", f"user:n{n:04}") for n in range(count)))
+    house.fake.registry.apply(*(register(f"r{n}", f"user:n{n:04}") for n in range(count)))
     version = house.put()
     await house.keeping.round()
     assert house.proposed() == []
@@ -194,13 +194,13 @@ async def test_an_orphaned_policy_rollout_is_resumed(house: House) -> None:
 
 
 async def test_an_active_policy_rollout_is_left_alone(house: House) -> None:
-    house.replica.registry.apply(*(register(f"r{n}", f"user:n{n:04}") for n in range(9)))
+    house.fake.registry.apply(*(register(f"r{n}", f"user:n{n:04}") for n in range(9)))
     version = house.put()
     for n in range(4):
         await house.keeping.round()
         house.pass_seconds(PAUSE_S)
         names = ((f"user:n{n:04}", ((1, f"n{n}"),)),)
-        house.replica.registry.decide(IndexNames(names, "user", version))
+        house.fake.registry.decide(IndexNames(names, "user", version))
     assert house.proposed() == []
     await house.keeping.round()
     house.pass_seconds(PAUSE_S)
@@ -209,13 +209,13 @@ async def test_an_active_policy_rollout_is_left_alone(house: House) -> None:
 
 
 async def test_a_pending_policy_is_dropped_if_a_name_conflicts(house: House) -> None:
-    house.replica.registry.apply(register("r", "user:Big"))
+    house.fake.registry.apply(register("r", "user:Big"))
     house.put()
     for _ in range(3):
         await house.keeping.round()
         house.pass_seconds(PAUSE_S)
     assert house.space() == NamespaceState()
-    assert house.replica.registry.names() == {"user:Big"}
+    assert house.fake.registry.names() == {"user:Big"}
 
 
 async def test_failed_background_work_is_retried(
@@ -223,29 +223,29 @@ async def test_failed_background_work_is_retried(
 ) -> None:
     house.reserve("a")
     house.pass_seconds(60)
-    house.replica.switches.quorum = False
-    leads = replace(house.replica.status(), does_housekeeping=True, log_time_ms=9_000_000)
-    monkeypatch.setattr(house.replica, "status", lambda: leads)
+    house.fake.switches.quorum = False
+    leads = replace(house.fake.status(), does_housekeeping=True, log_time_ms=9_000_000)
+    monkeypatch.setattr(house.fake, "status", lambda: leads)
     assert await house.keeping.round() >= 0.5
     with monkeypatch.context() as patch:
-        patch.setattr(house.replica, "view", lambda: 1 / 0)
+        patch.setattr(house.fake, "view", lambda: 1 / 0)
         assert await house.keeping.round() >= 0.5
-    assert house.replica.registry.names() == {"user:a"}
-    house.replica.switches.quorum = True
+    assert house.fake.registry.names() == {"user:a"}
+    house.fake.switches.quorum = True
     await house.keeping.round()
-    assert house.replica.registry.names() == set()
+    assert house.fake.registry.names() == set()
 
 
 async def test_a_leader_sets_the_history_retention(house: House) -> None:
     await house.keeping.round()
     assert house.proposed() == []
     history = HistoryConfig(events_max=5000, days_max=7, hours_min=2)
-    keeping = Housekeeping(house.replica, house.node, history, clock=lambda: house.now)
+    keeping = Housekeeping(house.fake, house.node, history, clock=lambda: house.now)
     await keeping.round()
     await keeping.round()
     (keep,) = house.proposed()
     assert (keep.count_max, keep.age_ms_max) == (5000, 7 * 24 * 3600 * 1000)
-    meta = house.replica.meta
+    meta = house.fake.meta
     assert (meta.events_kept_max, meta.events_kept_ms) == (5000, 7 * 24 * 3600 * 1000)
     assert meta.events_kept_ms_min == 2 * 3600 * 1000
 
@@ -317,7 +317,7 @@ async def test_the_disk_check_continues_after_an_error(
 
 @pytest.mark.parametrize("trouble", ("room", "slow"))
 async def test_a_node_with_a_bad_disk_transfers_leadership(
-    trouble: str, node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    trouble: str, node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It waits longer each time that leadership returns, because there may be no better node."""
     pauses: list[float] = []
@@ -329,20 +329,20 @@ async def test_a_node_with_a_bad_disk_transfers_leadership(
         await real(0.001)
 
     monkeypatch.setattr(background.asyncio, "sleep", sleep)
-    replica.peers = (PeerInfo("n2", True, None, None),)
-    replica.switches.leads = False
+    fake.peers = (PeerInfo("n2", True, None, None),)
+    fake.switches.leads = False
     if trouble == "room":
         node.disk.update(100, 1)
-    replica.switches.slow_disk = trouble == "slow"
+    fake.switches.slow_disk = trouble == "slow"
     assert node.health()[1]
-    leaving = asyncio.create_task(background.leave_leadership(replica, node.disk, node.hand_over))
+    leaving = asyncio.create_task(background.leave_leadership(fake, node.disk, node.hand_over))
     await real(0.05)
     assert not pauses
-    replica.switches.leads = True
+    fake.switches.leads = True
     async with asyncio.timeout(20):
         while len(pauses) < 12:  # nothing tells of it
             await real(0.001)
     assert pauses[:4] == [0.5, 1.0, 2.0, 4.0]
     assert pauses[-1] == 600.0
-    assert len(replica.calls.transfers) >= len(pauses)
+    assert len(fake.calls.transfers) >= len(pauses)
     leaving.cancel()

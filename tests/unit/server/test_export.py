@@ -18,14 +18,14 @@ from namestore.server.service.node import Node
 from namestore.storage.interfaces import StateView
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import turns, until
+from tests.support.fake_engine import FakeEngine
 from tests.support.registry_driver import register
-from tests.support.replica import FakeReplica
 
 WAIT = 30.0
 Pages = AsyncGenerator[pb.ExportResponse, None]
 
 
-class Watched(FakeReplica):
+class Watched(FakeEngine):
     """Counts the views that are open; a read of one may be held up."""
 
     def __init__(self) -> None:
@@ -56,7 +56,7 @@ class Watched(FakeReplica):
 
 
 @pytest.fixture
-def replica(monkeypatch: pytest.MonkeyPatch) -> Watched:
+def fake(monkeypatch: pytest.MonkeyPatch) -> Watched:
     """Holds user:0 to user:4, and pages have two names."""
     monkeypatch.setattr(exports, "_PAGE_NAMES_MAX", 2)
     made = Watched()
@@ -76,50 +76,50 @@ async def test_only_the_last_page_has_the_name_count(node: Node) -> None:
 
 
 async def test_pages_are_bounded_in_bytes(
-    node: Node, replica: Watched, monkeypatch: pytest.MonkeyPatch
+    node: Node, fake: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(exports, "_PAGE_NAMES_MAX", 1000)
     monkeypatch.setattr(exports, "_PAGE_BYTES_MAX", 50)
     assert [len(page.records) async for page in export(node)] == [2, 2, 1]
 
 
-async def test_the_prefix_is_canonical(node: Node, replica: Watched) -> None:
-    replica.registry.decide(register("user:\u00e9a", "user:\u00e9a"))
+async def test_the_prefix_is_canonical(node: Node, fake: Watched) -> None:
+    fake.registry.decide(register("user:\u00e9a", "user:\u00e9a"))
     (page,) = [page async for page in export(node, "user:e\u0301")]
     assert [record.name for record in page.records] == ["user:\u00e9a"]
     with pytest.raises(errors.InvalidRequest, match="prefix"):
         await anext(export(node, "x" * 600))
 
 
-async def test_an_export_starts_after_a_read_barrier(node: Node, replica: Watched) -> None:
+async def test_an_export_starts_after_a_read_barrier(node: Node, fake: Watched) -> None:
     """It is linearizable: without a majority nothing is exported."""
     await anext(export(node))
-    assert replica.calls.barriers == 1
-    replica.switches.quorum = False
+    assert fake.calls.barriers == 1
+    fake.switches.quorum = False
     with pytest.raises(errors.NoQuorum):
         await anext(export(node))
 
 
-async def test_exports_that_begin_together_are_limited_too(node: Node, replica: Watched) -> None:
+async def test_exports_that_begin_together_are_limited_too(node: Node, fake: Watched) -> None:
     """They wait for the same read barrier, and those above the limit are refused."""
-    replica.switches.hold = True
+    fake.switches.hold = True
     begun = [asyncio.ensure_future(anext(export(node))) for _ in range(exports.EXPORTS_MAX + 2)]
-    await until(lambda: replica.calls.barriers > 0)
-    replica.let_go()
+    await until(lambda: fake.calls.barriers > 0)
+    fake.let_go()
     ended = await asyncio.gather(*begun, return_exceptions=True)
     assert [type(result) for result in ended].count(errors.Overloaded) == 2
 
 
-async def test_a_cancelled_export_closes_its_view(node: Node, replica: Watched) -> None:
-    replica.may_read.clear()
+async def test_a_cancelled_export_closes_its_view(node: Node, fake: Watched) -> None:
+    fake.may_read.clear()
     first = asyncio.ensure_future(anext(export(node)))
-    await asyncio.to_thread(replica.is_read.wait, WAIT)
+    await asyncio.to_thread(fake.is_read.wait, WAIT)
     first.cancel()
     with pytest.raises(asyncio.CancelledError):
         await first
-    assert replica.open_views == 1
-    replica.may_read.set()
-    await until(lambda: replica.open_views == 0)
+    assert fake.open_views == 1
+    fake.may_read.set()
+    await until(lambda: fake.open_views == 0)
 
 
 async def test_exports_leave_half_of_the_time_to_others(

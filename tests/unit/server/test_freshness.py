@@ -14,7 +14,7 @@ from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import turns, until
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 from tests.unit.server.conftest import Clock, node_with
 
 WAIT = 30.0
@@ -30,8 +30,8 @@ READS = {
 
 
 @pytest.fixture
-def node(replica: FakeReplica, clock: Clock) -> Node:
-    return node_with(replica, clock)
+def node(fake: FakeEngine, clock: Clock) -> Node:
+    return node_with(fake, clock)
 
 
 async def read(node: Node, call: str = "lookup", **bounds: Any) -> Any:
@@ -47,12 +47,12 @@ async def status(node: Node) -> cluster_pb2.StatusResponse:
 
 @pytest.mark.parametrize("call", READS)
 async def test_a_node_that_is_cut_off_answers_only_within_max_staleness(
-    node: Node, replica: FakeReplica, clock: Clock, call: str
+    node: Node, fake: FakeEngine, clock: Clock, call: str
 ) -> None:
     """A node that has just started does not know its age, and asks."""
     await read(node, call, max_staleness=TWO_SECONDS)
-    assert replica.calls.barriers == 1
-    replica.switches.quorum = False
+    assert fake.calls.barriers == 1
+    fake.switches.quorum = False
     clock.now += 1.9
     await read(node, call, max_staleness=TWO_SECONDS)
     clock.now += 0.2
@@ -63,37 +63,37 @@ async def test_a_node_that_is_cut_off_answers_only_within_max_staleness(
 
 
 async def test_staleness_counts_from_the_issue_of_a_barrier(
-    node: Node, replica: FakeReplica, clock: Clock
+    node: Node, fake: FakeEngine, clock: Clock
 ) -> None:
     """Writes may have completed while its answer was on its way."""
-    replica.switches.hold = True
+    fake.switches.hold = True
     slow = asyncio.ensure_future(node.catch_up(WAIT))
     await turns()
     clock.now += 3
-    replica.let_go()
+    fake.let_go()
     await slow
     await read(node, max_staleness=TWO_SECONDS)
-    assert replica.calls.barriers == 2
+    assert fake.calls.barriers == 2
 
 
 async def test_a_read_waits_for_its_revision_without_asking_the_leader(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
     waiting = asyncio.ensure_future(read(node, min_revision=1))
     await turns()
     assert not waiting.done()
     await node.register(pb.RegisterRequest(name="user:a"), WAIT)
     assert (await waiting).found
-    assert replica.calls.barriers == 0
+    assert fake.calls.barriers == 0
 
 
 @pytest.mark.parametrize("call", READS)
-async def test_a_missing_revision_is_an_error(replica: FakeReplica, call: str) -> None:
+async def test_a_missing_revision_is_an_error(fake: FakeEngine, call: str) -> None:
     """Only the leader can tell whether the revision exists."""
-    node = node_with(replica, asyncio.get_running_loop().time)  # type: ignore[arg-type]
+    node = node_with(fake, asyncio.get_running_loop().time)  # type: ignore[arg-type]
     with pytest.raises(errors.InvalidRequest, match="newest revision of this cluster is 0"):
         await read(node, call, min_revision=1)
-    replica.switches.quorum = False
+    fake.switches.quorum = False
     with pytest.raises(errors.NoQuorum):
         await read(node, call, min_revision=1)
 
@@ -113,12 +113,12 @@ async def test_invalid_bounds_are_refused(node: Node, bounds: dict[str, Any], fi
 
 
 async def test_the_delay_grows_until_a_barrier_passes(
-    node: Node, replica: FakeReplica, clock: Clock
+    node: Node, fake: FakeEngine, clock: Clock
 ) -> None:
     """The node issues barriers without any caller, and warns above 2 s."""
     await node.register(pb.RegisterRequest(name="user:a"), WAIT)
     issued: list[BarrierDone] = []
-    replica.read_barrier = lambda timeout, done: issued.append(done)  # type: ignore[method-assign]
+    fake.read_barrier = lambda timeout, done: issued.append(done)  # type: ignore[method-assign]
     measuring = asyncio.ensure_future(node.reads.barriers.measure())
 
     async def answer(number: int, after_s: float, error: errors.NoLeader | None = None) -> float:

@@ -27,7 +27,7 @@ from namestore.server.http.openapi import document
 from namestore.server.http.operations import OPERATIONS, WATCH
 from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 
 # A request (method, path, body), its status, and a part of the answer.
 Example = tuple[str, dict[str, Any] | None, int, dict[str, Any]]
@@ -171,7 +171,7 @@ async def client(node: Node) -> AsyncIterator[httpx.AsyncClient]:
 
 @pytest.mark.parametrize("operation", EXAMPLES)
 async def test_every_operation_answers(
-    operation: str, client: httpx.AsyncClient, replica: FakeReplica
+    operation: str, client: httpx.AsyncClient, fake: FakeEngine
 ) -> None:
     verb, path = operation.partition("{")[0].split(" ")
     for rest, body, status, expected in reversed(EXAMPLES[operation]):  # a yes changes something
@@ -182,7 +182,7 @@ async def test_every_operation_answers(
         is_problem = answer.headers["Content-Type"] == "application/problem+json"
         assert is_problem is (status >= 400)
     if operation != "GET /v1/status":
-        replica.switches.quorum = False
+        fake.switches.quorum = False
         rest, body, *_ = EXAMPLES[operation][0]
         answer = await client.request(verb, path + rest, json=body)
         assert (answer.status_code, answer.headers["Retry-After"]) == (503, "1")
@@ -218,13 +218,13 @@ def test_callers_pause_before_they_repeat_a_request() -> None:
 
 
 async def test_a_lost_answer_is_recovered_with_its_idempotency_key(
-    client: httpx.AsyncClient, replica: FakeReplica
+    client: httpx.AsyncClient, fake: FakeEngine
 ) -> None:
     """The problem names the key, also if the node made it."""
-    replica.switches.drop_answers = True
+    fake.switches.drop_answers = True
     lost = await client.put("/v1/names/user:new?timeout=0.05", json=ANN)
     assert (lost.status_code, lost.json()["retry"]) == (504, "same-id")
-    replica.switches.drop_answers = False
+    fake.switches.drop_answers = False
     key = {"Idempotency-Key": lost.json()["idempotencyKey"]}
     assert (await client.put("/v1/names/user:new", json=ANN)).status_code == 409
     for headers in (key, {"Idempotency-Key": f'"{key["Idempotency-Key"]}"'}):

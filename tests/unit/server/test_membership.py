@@ -1,4 +1,4 @@
-"""What operators order, over a replica in memory."""
+"""What operators order, over an engine in memory."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from namestore import errors
 from namestore.engine import MemberInfo, PeerInfo
 from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2 as pb
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 
 WAIT = 30.0
 
@@ -19,10 +19,10 @@ def adding(**fields: str) -> pb.AddMemberRequest:
     return pb.AddMemberRequest(member=pb.Member(**member))  # type: ignore[arg-type]
 
 
-async def test_a_member_is_added_and_removed(node: Node, replica: FakeReplica) -> None:
+async def test_a_member_is_added_and_removed(node: Node, fake: FakeEngine) -> None:
     added = await node.add_member(adding(), WAIT)
     assert [member.node_id for member in added.members] == ["dev", "n4"]
-    assert replica.calls.added == [MemberInfo("n4", "h:7204", "h:7104", voter=True)]
+    assert fake.calls.added == [MemberInfo("n4", "h:7204", "h:7104", voter=True)]
     left = await node.remove_member(pb.RemoveMemberRequest(node_id="n4"), WAIT)
     assert [member.node_id for member in left.members] == ["dev"]
 
@@ -39,13 +39,13 @@ async def test_a_member_is_added_and_removed(node: Node, replica: FakeReplica) -
         ({"grpc_address": "127.0.0.1:7101"}, "member.grpc_address"),
     ),
 )
-async def test_an_invalid_member_never_reaches_the_replica(
-    node: Node, replica: FakeReplica, fields: dict[str, str], field: str
+async def test_an_invalid_member_never_reaches_the_engine(
+    node: Node, fake: FakeEngine, fields: dict[str, str], field: str
 ) -> None:
     with pytest.raises(errors.InvalidRequest) as caught:
         await node.add_member(adding(**fields), WAIT)
     assert caught.value.metadata == {"field": field}
-    assert replica.calls.added == []
+    assert fake.calls.added == []
 
 
 @pytest.mark.parametrize(
@@ -64,17 +64,17 @@ async def test_a_field_of_a_later_version_is_refused(
         await getattr(node, call)(newer, WAIT)
 
 
-async def test_errors_of_the_replica_reach_the_caller(node: Node, replica: FakeReplica) -> None:
-    replica.order_error = errors.ChangeUnderWay("n5 is being added")
+async def test_errors_of_the_engine_reach_the_caller(node: Node, fake: FakeEngine) -> None:
+    fake.order_error = errors.ChangeUnderWay("n5 is being added")
     with pytest.raises(errors.ChangeUnderWay):
         await node.add_member(adding(), WAIT)
-    replica.switches.drop_answers = True
+    fake.switches.drop_answers = True
     with pytest.raises(errors.OutcomeUnknown, match="a retry is safe"):
         await node.remove_member(pb.RemoveMemberRequest(node_id="n4"), 0.01)
 
 
 async def test_a_draining_node_accepts_only_leadership_transfers(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
     node.begin_drain()
     for order in (
@@ -84,7 +84,7 @@ async def test_a_draining_node_accepts_only_leadership_transfers(
     ):
         with pytest.raises(errors.ShuttingDown):
             await order
-    replica.peers = (PeerInfo("n2", True, None, None),)
+    fake.peers = (PeerInfo("n2", True, None, None),)
     await node.hand_over(WAIT)
-    assert replica.calls.transfers == [None]
-    assert replica.calls.added == []
+    assert fake.calls.transfers == [None]
+    assert fake.calls.added == []

@@ -1,4 +1,4 @@
-"""What a node does for a caller, over a replica in memory."""
+"""What a node does for a caller, over an engine in memory."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import turns
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 from tests.unit.server.conftest import node_with
 
 WAIT = 30.0
@@ -49,24 +49,24 @@ async def test_register_refuses_a_reused_request_id(node: Node) -> None:
     assert "the other requests of this independent batch were decided" in caught.value.message
 
 
-async def test_an_invalid_request_reaches_no_replica(node: Node, replica: FakeReplica) -> None:
+async def test_an_invalid_request_reaches_no_engine(node: Node, fake: FakeEngine) -> None:
     batch = pb.RegisterManyRequest(requests=[wish("user:a"), wish("bad")])
     with pytest.raises(errors.InvalidName):
         await node.register_many(batch, WAIT)
-    assert replica.calls.proposals == []
+    assert fake.calls.proposals == []
 
 
-async def test_lookups_return_the_holder(node: Node, replica: FakeReplica) -> None:
+async def test_lookups_return_the_holder(node: Node, fake: FakeEngine) -> None:
     """Linearizable ones wait for a barrier, stale ones do not."""
     await node.register(wish("user:a", owner="o"), WAIT)
     found = await node.lookup(pb.LookupRequest(name="user:a"), WAIT)
     assert (found.found, found.record.owner, found.revision) == (True, "o", 1)
-    assert replica.calls.barriers == 1
-    replica.switches.quorum = False
+    assert fake.calls.barriers == 1
+    fake.switches.quorum = False
     stale = pb.LookupManyRequest(names=["user:b", "user:a"], consistency=pb.STALE)
     results = (await node.lookup_many(stale, WAIT)).results
     assert [result.found for result in results] == [False, True]
-    assert replica.calls.barriers == 1
+    assert fake.calls.barriers == 1
     with pytest.raises(errors.NoQuorum):
         await node.lookup(pb.LookupRequest(name="user:a"), WAIT)
 
@@ -123,9 +123,9 @@ READS: tuple[Ask, ...] = (
 
 @pytest.mark.parametrize("ask", WRITES + READS)
 async def test_an_unanswered_write_is_unknown_and_an_unanswered_read_is_unavailable(
-    node: Node, replica: FakeReplica, ask: Ask
+    node: Node, fake: FakeEngine, ask: Ask
 ) -> None:
-    replica.switches.drop_answers = True
+    fake.switches.drop_answers = True
     with pytest.raises(errors.OutcomeUnknown if ask in WRITES else errors.NoLeader):
         await ask(node, 0.01)
 
@@ -135,31 +135,31 @@ async def test_an_unanswered_write_is_unknown_and_an_unanswered_read_is_unavaila
     ("switch", "kind"),
     (("quorum", errors.NoQuorum), ("leader", errors.NoLeader), ("overloaded", errors.Overloaded)),
 )
-async def test_errors_of_the_replica_reach_the_caller(
-    node: Node, replica: FakeReplica, ask: Ask, switch: str, kind: type[Exception]
+async def test_errors_of_the_engine_reach_the_caller(
+    node: Node, fake: FakeEngine, ask: Ask, switch: str, kind: type[Exception]
 ) -> None:
-    setattr(replica.switches, switch, not getattr(replica.switches, switch))
+    setattr(fake.switches, switch, not getattr(fake.switches, switch))
     with pytest.raises(kind):
         await ask(node, WAIT)
     assert (await node.status(cluster_pb2.StatusRequest(), WAIT)).error_rate == 1.0
 
 
-async def test_the_replica_gets_a_shorter_deadline_than_the_call(
-    node: Node, replica: FakeReplica
+async def test_the_engine_gets_a_shorter_deadline_than_the_call(
+    node: Node, fake: FakeEngine
 ) -> None:
     await node.register(wish("user:a"), 10.0)
-    assert replica.calls.timeouts == [pytest.approx(9.0, abs=0.5)]
+    assert fake.calls.timeouts == [pytest.approx(9.0, abs=0.5)]
 
 
-async def test_a_call_without_time_left_is_not_proposed(node: Node, replica: FakeReplica) -> None:
+async def test_a_call_without_time_left_is_not_proposed(node: Node, fake: FakeEngine) -> None:
     with pytest.raises(errors.Overloaded, match="deadline"):
         await node.register(wish("user:a"), 0.0)
-    assert replica.calls.proposals == []
+    assert fake.calls.proposals == []
 
 
-async def test_admission_limits_waiting_names(replica: FakeReplica) -> None:
-    node = node_with(replica, pending_commands_max=3)
-    replica.switches.hold = True
+async def test_admission_limits_waiting_names(fake: FakeEngine) -> None:
+    node = node_with(fake, pending_commands_max=3)
+    fake.switches.hold = True
     gone = asyncio.create_task(node.register(wish("user:a"), WAIT))
     two = pb.RegisterManyRequest(requests=[wish("user:b"), wish("user:c")])
     stays = asyncio.create_task(node.register_many(two, WAIT))
@@ -168,22 +168,22 @@ async def test_admission_limits_waiting_names(replica: FakeReplica) -> None:
     await turns()
     with pytest.raises(errors.Overloaded, match="3 names are waiting"):
         await node.register(wish("user:d"), WAIT)
-    assert len(replica.calls.proposals) == 2
-    replica.let_go()
+    assert len(fake.calls.proposals) == 2
+    fake.let_go()
     await stays
     assert (await node.register(wish("user:d"), WAIT)).registered
 
 
-async def test_a_full_node_does_not_read_batches(replica: FakeReplica) -> None:
+async def test_a_full_node_does_not_read_batches(fake: FakeEngine) -> None:
     """It refuses them by their size, and reports an invalid name only when it has room."""
-    node = node_with(replica, pending_commands_max=2)
-    replica.switches.hold = True
+    node = node_with(fake, pending_commands_max=2)
+    fake.switches.hold = True
     stays = asyncio.create_task(node.register(wish("user:a"), WAIT))
     await turns()
     bad = pb.RegisterManyRequest(names=["user:b", "no name"], owner="me")
     with pytest.raises(errors.Overloaded, match="1 names are waiting"):
         await node.register_many(bad, WAIT)
-    replica.let_go()
+    fake.let_go()
     await stays
     with pytest.raises(errors.InvalidName):
         await node.register_many(bad, WAIT)
@@ -196,21 +196,21 @@ async def test_an_oversized_batch_is_not_reported_as_overload(node: Node) -> Non
         await node.register_many(pb.RegisterManyRequest(names=too_many, owner="me"), WAIT)
 
 
-async def test_admission_counts_bytes(replica: FakeReplica) -> None:
+async def test_admission_counts_bytes(fake: FakeEngine) -> None:
     """A few large requests can fill the queue, too."""
-    node = node_with(replica, pending_bytes_max=1500)
-    replica.switches.hold = True
+    node = node_with(fake, pending_bytes_max=1500)
+    fake.switches.hold = True
     first = asyncio.create_task(node.register(wish("user:a", payload=b"p" * 1000), WAIT))
     await turns()
     with pytest.raises(errors.Overloaded, match="bytes"):
         await node.register(wish("user:b", payload=b"p" * 1000), WAIT)
-    replica.let_go()
+    fake.let_go()
     await first
 
 
-async def test_draining_finishes_calls_in_progress(node: Node, replica: FakeReplica) -> None:
+async def test_draining_finishes_calls_in_progress(node: Node, fake: FakeEngine) -> None:
     """New calls are refused as not applied; status still answers."""
-    replica.switches.hold = True
+    fake.switches.hold = True
     under_way = asyncio.create_task(node.register(wish("user:a"), WAIT))
     await turns()
     assert node.health()[0]
@@ -222,7 +222,7 @@ async def test_draining_finishes_calls_in_progress(node: Node, replica: FakeRepl
             await ask(node, WAIT)
     assert (await node.status(cluster_pb2.StatusRequest(), WAIT)).node_id == "dev"
     assert not drained.done()
-    replica.let_go()
+    fake.let_go()
     assert (await under_way).registered
     await drained
 
@@ -238,11 +238,9 @@ async def test_refusals_do_not_count_as_server_errors(node: Node) -> None:
     assert status.response_time_ms_mean > 0.0
 
 
-async def test_status_reports_the_view_of_this_node(replica: FakeReplica) -> None:
+async def test_status_reports_the_view_of_this_node(fake: FakeEngine) -> None:
     now = [100.0]
-    node = Node(
-        replica, dev_config("unused"), "dev", clock=lambda: now[0], wall_clock=lambda: 5000.0
-    )
+    node = Node(fake, dev_config("unused"), "dev", clock=lambda: now[0], wall_clock=lambda: 5000.0)
     await node.register(wish("user:a"), WAIT)
     now[0] += 2.5
     status = await node.status(cluster_pb2.StatusRequest(), WAIT)
@@ -250,30 +248,30 @@ async def test_status_reports_the_view_of_this_node(replica: FakeReplica) -> Non
     assert status.leader_grpc_address == "127.0.0.1:7101"
     assert (status.cluster_name, status.revision, status.name_count) == ("dev", 1, 1)
     assert (status.uptime.ToMilliseconds(), status.last_heartbeat.seconds) == (2500, 5000)
-    replica.switches.leader = False
+    fake.switches.leader = False
     status = await node.status(cluster_pb2.StatusRequest(), WAIT)
     assert (status.leader_id, status.leader_grpc_address) == ("", "")
     assert not status.HasField("last_heartbeat")
 
 
-async def test_transfer_leadership_names_the_new_leader(node: Node, replica: FakeReplica) -> None:
+async def test_transfer_leadership_names_the_new_leader(node: Node, fake: FakeEngine) -> None:
     request = cluster_pb2.TransferLeadershipRequest()
     assert (await node.transfer_leadership(request, WAIT)).leader_id == "n2"
     request.node_id = "n3"
     assert (await node.transfer_leadership(request, WAIT)).leader_id == "n3"
-    assert replica.calls.transfers == [None, "n3"]
-    replica.switches.drop_answers = True
+    assert fake.calls.transfers == [None, "n3"]
+    fake.switches.drop_answers = True
     with pytest.raises(errors.OutcomeUnknown):
         await node.transfer_leadership(request, 0.01)
 
 
 async def test_a_node_that_does_not_know_of_the_closure_yet_grants_nothing(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A new member can forward a write before it has applied the restore."""
-    before = replica.meta
-    replica.registry.decide(Close())
-    monkeypatch.setattr(FakeReplica, "meta", before)
+    before = fake.meta
+    fake.registry.decide(Close())
+    monkeypatch.setattr(FakeEngine, "meta", before)
     with pytest.raises(errors.OutcomeUnknown, match="closed"):
         await node.register(pb.RegisterRequest(name="user:a"), WAIT)
-    assert replica.registry.names() == set()
+    assert fake.registry.names() == set()

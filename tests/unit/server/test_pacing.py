@@ -19,15 +19,15 @@ from namestore.server.service.node import Node
 from namestore.server.service.pacing import Pacer
 from namestore.server.service.session import Session
 from namestore.v1 import registry_pb2 as pb
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 
 WAIT = 30.0
 
 
 @pytest.fixture
-async def governed(node: Node, replica: FakeReplica) -> Node:
+async def governed(node: Node, fake: FakeEngine) -> Node:
     """A node with a compiled policy for `user`."""
-    replica.registry.decide(PutNamespace(b"p", "user", encode_policy(Policy(Profile.USERNAME)), 0))
+    fake.registry.decide(PutNamespace(b"p", "user", encode_policy(Policy(Profile.USERNAME)), 0))
     await node.lookup(pb.LookupRequest(name="user:a"), WAIT)
     return node
 

@@ -15,8 +15,8 @@ from namestore.core.values import encode_policy
 from namestore.server.service import policy_check
 from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
+from tests.support.fake_engine import FakeEngine
 from tests.support.programs import run_python
-from tests.support.replica import FakeReplica
 
 WAIT = 30.0
 FRESH = """
@@ -61,9 +61,9 @@ def made_in(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 @pytest.fixture
 def node() -> Node:
     """Of a node that learned of a policy, and was asked nothing since."""
-    replica = FakeReplica()
-    replica.registry.decide(PutNamespace(b"p", "user", USERNAME, 0))
-    return Node(replica, dev_config("unused"), "dev")
+    fake = FakeEngine()
+    fake.registry.decide(PutNamespace(b"p", "user", USERNAME, 0))
+    return Node(fake, dev_config("unused"), "dev")
 
 
 @pytest.mark.parametrize("call", ("register", "lookup", "lookup_many", "history"))

@@ -18,8 +18,8 @@ from namestore.server.service.node import Node
 from namestore.server.service.policy_rollout import CONFLICTS_LISTED_MAX
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
+from tests.support.fake_engine import FakeEngine
 from tests.support.registry_driver import register
-from tests.support.replica import FakeReplica
 from tests.unit.server.conftest import Clock, node_with
 
 WAIT = 30.0
@@ -31,10 +31,10 @@ def put(policy: ns.Policy = USERNAME, **fields: Any) -> ns.PutNamespaceRequest:
     return ns.PutNamespaceRequest(namespace=ns.Namespace(name="user", policy=policy), **fields)
 
 
-def fill(replica: FakeReplica, labels: Sequence[str]) -> None:
+def fill(fake: FakeEngine, labels: Sequence[str]) -> None:
     commands = [register(f"fill-{label}"[:20], f"user:{label}") for label in labels]
     for start in range(0, len(commands), 500):
-        replica.registry.apply(*commands[start : start + 500])
+        fake.registry.apply(*commands[start : start + 500])
 
 
 async def stands(node: Node) -> ns.Namespace:
@@ -55,23 +55,23 @@ async def test_an_empty_namespace_has_its_policy_at_once(node: Node) -> None:
 
 
 async def test_an_accepted_policy_is_never_reported_as_not_applied(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
 
     def lose_quorum() -> None:
-        replica.switches.quorum = False
+        fake.switches.quorum = False
 
-    replica.changed = lose_quorum
+    fake.changed = lose_quorum
     with pytest.raises(errors.OutcomeUnknown):
         await node.put_namespace(put(request_id=b"p"), WAIT)
-    assert namespace_state(replica.registry.view(), "user").version == 1
-    replica.switches.quorum = True
-    replica.changed = None
+    assert namespace_state(fake.registry.view(), "user").version == 1
+    fake.switches.quorum = True
+    fake.changed = None
     assert (await node.put_namespace(put(request_id=b"p"), WAIT)).accepted
 
 
-async def test_conflicting_names_refuse_the_policy(node: Node, replica: FakeReplica) -> None:
-    fill(replica, ["paypal", "paypa1", "Big", "two words"])
+async def test_conflicting_names_refuse_the_policy(node: Node, fake: FakeEngine) -> None:
+    fill(fake, ["paypal", "paypa1", "Big", "two words"])
     answer = await node.put_namespace(put(), WAIT)
     assert not answer.accepted
     assert {(item.name, item.other, item.kind) for item in answer.conflicts} == {
@@ -80,19 +80,19 @@ async def test_conflicting_names_refuse_the_policy(node: Node, replica: FakeRepl
         ("user:two words", "", ns.PolicyConflict.INVALID),
     }
     assert answer.conflict_count == 3
-    assert replica.calls.proposals == []
+    assert fake.calls.proposals == []
     assert await stands(node) == ns.Namespace(name="user")
 
 
-async def test_the_list_of_conflicts_is_bounded(node: Node, replica: FakeReplica) -> None:
-    fill(replica, [f"Big{n}" for n in range(CONFLICTS_LISTED_MAX + 20)])
+async def test_the_list_of_conflicts_is_bounded(node: Node, fake: FakeEngine) -> None:
+    fill(fake, [f"Big{n}" for n in range(CONFLICTS_LISTED_MAX + 20)])
     answer = await node.put_namespace(put(), WAIT)
     assert len(answer.conflicts) == CONFLICTS_LISTED_MAX
     assert answer.conflict_count == CONFLICTS_LISTED_MAX + 20
 
 
-async def test_words_reserved_later_take_no_name_away(node: Node, replica: FakeReplica) -> None:
-    fill(replica, ["admin", "ann"])
+async def test_words_reserved_later_take_no_name_away(node: Node, fake: FakeEngine) -> None:
+    fill(fake, ["admin", "ann"])
     policy = ns.Policy(profile=ns.Policy.USERNAME, look_alikes=True, reserved=["admin"])
     answer = await node.put_namespace(put(policy), WAIT)
     assert (answer.accepted, answer.namespace.pending_version) == (True, 0)
@@ -101,15 +101,15 @@ async def test_words_reserved_later_take_no_name_away(node: Node, replica: FakeR
     assert alike.refusal == pb.RESERVED_WORD
 
 
-async def test_a_policy_is_applied_to_every_name(node: Node, replica: FakeReplica) -> None:
+async def test_a_policy_is_applied_to_every_name(node: Node, fake: FakeEngine) -> None:
     count = 2 * policy_rollout.STEP_NAMES_MAX + 7
-    fill(replica, [f"n{number:04}l" for number in range(count)])
+    fill(fake, [f"n{number:04}l" for number in range(count)])
     answer = await node.put_namespace(put(), WAIT)
     assert (answer.accepted, answer.namespace.pending_version) == (True, 0)
     assert answer.namespace.policy_version == count + 1
     sizes = [
         len(command.names)
-        for proposal in replica.calls.proposals
+        for proposal in fake.calls.proposals
         for command in map(decode_command, proposal)
         if hasattr(command, "names")
     ]
@@ -121,25 +121,25 @@ async def test_a_policy_is_applied_to_every_name(node: Node, replica: FakeReplic
 
 
 async def test_a_policy_that_only_changes_durations_reads_no_name(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
-    fill(replica, ["Big", "two words"])
+    fill(fake, ["Big", "two words"])
     life = ns.Policy(hold_back=ns.HoldBack(maximum_s=60, minimum_s=60))
     answer = await node.put_namespace(put(life), WAIT)
     assert (answer.accepted, answer.namespace.policy_version) == (True, 3)
-    assert len(replica.calls.proposals) == 1
+    assert len(fake.calls.proposals) == 1
 
 
-async def test_a_pending_policy_is_reported_as_pending(node: Node, replica: FakeReplica) -> None:
+async def test_a_pending_policy_is_reported_as_pending(node: Node, fake: FakeEngine) -> None:
     """Repeating the request resumes it. Another policy must wait."""
-    fill(replica, ["ann", "bea"])
-    replica.after = lambda: replica.refuse_proposals("full")
+    fill(fake, ["ann", "bea"])
+    fake.after = lambda: fake.refuse_proposals("full")
     answer = await node.put_namespace(put(), WAIT)
     assert (answer.accepted, answer.namespace.policy_version) == (True, 0)
     assert answer.namespace.pending_version == 3
     assert answer.namespace.pending_policy.profile == ns.Policy.USERNAME
-    replica.after = lambda: None
-    replica.refuse_proposals("")
+    fake.after = lambda: None
+    fake.refuse_proposals("")
     with pytest.raises(errors.ChangeUnderWay):
         await node.put_namespace(put(ns.Policy(squeeze=True)), WAIT)
     answer = await node.put_namespace(put(), WAIT)
@@ -156,18 +156,18 @@ async def test_a_pending_policy_is_reported_as_pending(node: Node, replica: Fake
     ),
 )
 async def test_a_conflicting_name_registered_after_the_check_drops_the_policy(
-    node: Node, replica: FakeReplica, policy: ns.Policy, label: str, names: Any, kind: int
+    node: Node, fake: FakeEngine, policy: ns.Policy, label: str, names: Any, kind: int
 ) -> None:
-    fill(replica, ["paypal"])
-    replica.before = lambda: fill(replica, [label])
+    fill(fake, ["paypal"])
+    fake.before = lambda: fill(fake, [label])
     answer = await node.put_namespace(put(policy), WAIT)
     assert not answer.accepted
     assert [(item.name, item.other, item.kind) for item in answer.conflicts] == [(*names, kind)]
     assert answer.namespace == ns.Namespace(name="user")
-    assert not namespace_state(replica.registry.view(), "user").pending_version
+    assert not namespace_state(fake.registry.view(), "user").pending_version
 
 
-async def test_a_conflicting_hold_back_drops_the_policy(node: Node, replica: FakeReplica) -> None:
+async def test_a_conflicting_hold_back_drops_the_policy(node: Node, fake: FakeEngine) -> None:
     """A look-alike of an existing name is registered and released during the rollout. The conflict
     lists both names."""
     held_back = ns.HoldBack(minimum_s=3600, maximum_s=3600)
@@ -176,7 +176,7 @@ async def test_a_conflicting_hold_back_drops_the_policy(node: Node, replica: Fak
     await node.register(pb.RegisterRequest(name="user:paypa1", owner="ann"), WAIT)
     alike = ns.Policy(hold_back=held_back, look_alikes=True)
     begun = requests.put_command(put(alike, expected_version=in_force))
-    assert replica.registry.decide(begun)[0].verdict is Verdict.POLICY_PENDING
+    assert fake.registry.decide(begun)[0].verdict is Verdict.POLICY_PENDING
     taken = pb.RegisterRequest(name="user:paypal", owner="bob")
     assert (await node.register(taken, WAIT)).registered
     await node.release(pb.ReleaseRequest(name="user:paypal", owner="bob"), WAIT)
@@ -190,10 +190,10 @@ async def test_a_conflicting_hold_back_drops_the_policy(node: Node, replica: Fak
 
 
 async def test_a_draining_node_leaves_a_pending_policy_to_the_others(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
-    fill(replica, [f"n{number:04}" for number in range(3 * policy_rollout.STEP_NAMES_MAX)])
-    replica.after = lambda: len(replica.calls.proposals) == 2 and node.begin_drain()
+    fill(fake, [f"n{number:04}" for number in range(3 * policy_rollout.STEP_NAMES_MAX)])
+    fake.after = lambda: len(fake.calls.proposals) == 2 and node.begin_drain()
     answer = await node.put_namespace(put(), WAIT)
     assert answer.accepted
     assert answer.namespace.pending_through == f"user:n{policy_rollout.STEP_NAMES_MAX - 1:04}"
@@ -201,45 +201,45 @@ async def test_a_draining_node_leaves_a_pending_policy_to_the_others(
 
 
 async def test_a_policy_dropped_by_another_node_is_not_accepted(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
-    fill(replica, ["ann"])
+    fill(fake, ["ann"])
 
     def drop() -> None:
-        version = namespace_state(replica.registry.view(), "user").pending_version
+        version = namespace_state(fake.registry.view(), "user").pending_version
         if version:
-            replica.registry.decide(AbandonPolicy(b"drop", "user", version))
+            fake.registry.decide(AbandonPolicy(b"drop", "user", version))
 
-    replica.after = drop
+    fake.after = drop
     answer = await node.put_namespace(put(), WAIT)
     assert (answer.accepted, answer.conflict_count) == (False, 0)
     assert answer.namespace == ns.Namespace(name="user")
 
 
-async def test_a_late_put_reports_its_progress(replica: FakeReplica, clock: Clock) -> None:
-    node, late = node_with(replica, clock), clock.now + 29.0
-    fill(replica, [f"n{number:04}" for number in range(2 * policy_rollout.STEP_NAMES_MAX)])
-    replica.after = lambda: len(replica.calls.proposals) == 2 and setattr(clock, "now", late)
+async def test_a_late_put_reports_its_progress(fake: FakeEngine, clock: Clock) -> None:
+    node, late = node_with(fake, clock), clock.now + 29.0
+    fill(fake, [f"n{number:04}" for number in range(2 * policy_rollout.STEP_NAMES_MAX)])
+    fake.after = lambda: len(fake.calls.proposals) == 2 and setattr(clock, "now", late)
     answer = await node.put_namespace(put(), 30.0)
     assert (answer.accepted, answer.namespace.policy_version) == (True, 0)
     assert answer.namespace.pending_version == 2 * policy_rollout.STEP_NAMES_MAX + 1
     assert answer.namespace.pending_through == f"user:n{policy_rollout.STEP_NAMES_MAX - 1:04}"
 
 
-async def test_an_invalid_policy_is_refused(node: Node, replica: FakeReplica) -> None:
+async def test_an_invalid_policy_is_refused(node: Node, fake: FakeEngine) -> None:
     with pytest.raises(errors.InvalidRequest) as caught:
         await node.put_namespace(put(ns.Policy(profile=ns.Policy.EMAIL, squeeze=True)), WAIT)
     assert caught.value.metadata == {"field": "policy.squeeze"}
     with pytest.raises(errors.InvalidRequest) as caught:
         await node.get_namespace(ns.GetNamespaceRequest(name="?"), WAIT)
     assert caught.value.metadata == {"field": "name"}
-    assert replica.calls.proposals == []
+    assert fake.calls.proposals == []
 
 
 async def test_policies_cannot_be_set_or_read_without_a_majority(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
-    replica.switches.quorum = False
+    fake.switches.quorum = False
     for call in (
         node.put_namespace(put(), WAIT),
         node.get_namespace(ns.GetNamespaceRequest(name="user"), WAIT),

@@ -16,7 +16,7 @@ from namestore.server.service.node import Node
 from namestore.server.service.preview import PolicyTrial
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 
 POLICY = Policy(
     profile=Profile.USERNAME,
@@ -28,11 +28,11 @@ POLICY = Policy(
 
 
 @pytest.fixture
-async def node(replica: FakeReplica) -> Node:
+async def node(fake: FakeEngine) -> Node:
     """With one name held and one given back, under a policy."""
-    replica.registry.decide(PutNamespace(b"p", "user", encode_policy(POLICY), 0))
-    clock_ms = replica.registry.clock_ms
-    node = Node(replica, dev_config("unused"), "dev", wall_clock=lambda: clock_ms / 1000)
+    fake.registry.decide(PutNamespace(b"p", "user", encode_policy(POLICY), 0))
+    clock_ms = fake.registry.clock_ms
+    node = Node(fake, dev_config("unused"), "dev", wall_clock=lambda: clock_ms / 1000)
     for name in ("user:paypal", "user:gone"):
         assert (await node.register(pb.RegisterRequest(name=name, owner="ann"), 5.0)).registered
     await node.release(pb.ReleaseRequest(name="user:gone", owner="ann"), 5.0)
@@ -53,11 +53,11 @@ async def node(replica: FakeReplica) -> Node:
     ),
 )
 async def test_a_check_matches_the_registration(
-    node: Node, replica: FakeReplica, name: str, owner: str, refusal: pb.Refusal.ValueType
+    node: Node, fake: FakeEngine, name: str, owner: str, refusal: pb.Refusal.ValueType
 ) -> None:
-    proposed = len(replica.calls.proposals)
+    proposed = len(fake.calls.proposals)
     check = await checked(node, name, owner)
-    assert len(replica.calls.proposals) == proposed
+    assert len(fake.calls.proposals) == proposed
     answer = await node.register(pb.RegisterRequest(name=name, owner=owner), 5.0)
     assert (check.refusal, check.available) == (refusal, answer.registered)
     for field in ("refusal", "until", "message", "policy_reason"):
@@ -73,9 +73,9 @@ async def checked(node: Any, name: str, owner: str = "") -> pb.CheckResponse.Res
     return response.results[0]
 
 
-async def test_a_check_without_an_owner_assumes_a_new_one(node: Node, replica: FakeReplica) -> None:
+async def test_a_check_without_an_owner_assumes_a_new_one(node: Node, fake: FakeEngine) -> None:
     policy = Policy(names_per_owner_max=1, hold_back=HoldBack.fixed(3600))
-    replica.registry.decide(PutNamespace(b"q", "post", encode_policy(policy), 0))
+    fake.registry.decide(PutNamespace(b"q", "post", encode_policy(policy), 0))
     assert (await node.register(pb.RegisterRequest(name="post:gone"), 5.0)).registered
     await node.release(pb.ReleaseRequest(name="post:gone"), 5.0)
     assert (await node.register(pb.RegisterRequest(name="post:held"), 5.0)).registered
@@ -84,11 +84,11 @@ async def test_a_check_without_an_owner_assumes_a_new_one(node: Node, replica: F
 
 
 async def test_a_check_hides_holders_and_names_outside_the_rights(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
     for namespace in ("login", "mail"):
         policy = encode_policy(Policy(exclusion_group="all"))
-        replica.registry.decide(PutNamespace(namespace.encode(), namespace, policy, 0))
+        fake.registry.decide(PutNamespace(namespace.encode(), namespace, policy, 0))
     await node.register(pb.RegisterRequest(name="mail:a", owner="ann"), 5.0)
     for name in ("user:paypal", "user:paypa1", "user:gone", "login:a"):
         assert "ann" not in str(await checked(node, name))

@@ -23,42 +23,42 @@ from namestore.server.service.node import Node
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import turns
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 from tests.unit.server.conftest import Clock, node_with
 
 WAIT = 30.0
 
 
-def hold(replica: FakeReplica, count: int) -> None:
+def hold(fake: FakeEngine, count: int) -> None:
     for number in range(1, count + 1):
         ended = Holding(f"o{number}", number, number, 1, number, EventKind.RELEASED)
-        replica.registry.state.content[st.holding_key("user:a", number)] = encode(ended)
+        fake.registry.state.content[st.holding_key("user:a", number)] = encode(ended)
 
 
-def test_a_long_history_returns_its_newest_holdings(replica: FakeReplica) -> None:
-    hold(replica, 50)
-    told = history(replica.registry.view(), "user:a", 10)
+def test_a_long_history_returns_its_newest_holdings(fake: FakeEngine) -> None:
+    hold(fake, 50)
+    told = history(fake.registry.view(), "user:a", 10)
     assert [holding.owner for holding in told] == [f"o{number}" for number in range(41, 51)]
 
 
-async def test_a_waiting_list_blocks_no_lookup(replica: FakeReplica, clock: Clock) -> None:
-    node = node_with(replica, clock)
+async def test_a_waiting_list_blocks_no_lookup(fake: FakeEngine, clock: Clock) -> None:
+    node = node_with(fake, clock)
     await node.register(pb.RegisterRequest(name="user:a"), WAIT)
-    replica.switches.hold = True
+    fake.switches.hold = True
     listing = asyncio.ensure_future(node.list(pb.ListRequest(), WAIT))
     await asyncio.sleep(0)
     clock.now += 0.6
     look = pb.LookupRequest(name="user:a", consistency=pb.STALE)
     assert (await node.lookup(look, WAIT)).found
-    replica.let_go()
+    fake.let_go()
     assert len((await listing).records) == 1
 
 
 async def test_a_slow_judge_does_not_block_a_read_past_its_deadline(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     policy = encode_policy(Policy(squeeze=True, reserved=("never-asked-before",)))
-    replica.registry.decide(PutNamespace(b"p", "user", policy, 0))
+    fake.registry.decide(PutNamespace(b"p", "user", policy, 0))
     going_on = threading.Event()
     monkeypatch.setattr(policy_check, "compile_policy", lambda _: going_on.wait(WAIT))
     try:
@@ -69,10 +69,10 @@ async def test_a_slow_judge_does_not_block_a_read_past_its_deadline(
 
 
 async def test_namespaces_are_listed_page_by_page_in_a_thread(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in "abcde":
-        replica.registry.decide(PutNamespace(name.encode(), name, encode_policy(Policy()), 0))
+        fake.registry.decide(PutNamespace(name.encode(), name, encode_policy(Policy()), 0))
     threads: list[Any] = []
     fill = responses.fill_namespace
 
@@ -97,7 +97,7 @@ async def test_namespaces_are_listed_page_by_page_in_a_thread(
 
 
 async def test_only_one_policy_is_checked_at_a_time(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     busy, going_on = threading.Event(), threading.Event()
 
@@ -120,10 +120,10 @@ async def test_only_one_policy_is_checked_at_a_time(
 
 
 async def test_page_reads_do_not_delay_writes(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     policy = encode_policy(Policy(squeeze=True))
-    replica.registry.decide(PutNamespace(b"p", "user", policy, 0))
+    fake.registry.decide(PutNamespace(b"p", "user", policy, 0))
     going_on = threading.Event()
     monkeypatch.setattr(read_path, "list_page", lambda *_, **__: going_on.wait(WAIT))
     listing = [asyncio.ensure_future(node.list(pb.ListRequest(), WAIT)) for _ in range(64)]
@@ -139,7 +139,7 @@ async def test_page_reads_do_not_delay_writes(
 
 
 async def test_an_abandoned_read_stops(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its thread is needed for others; the deadline may be an hour away."""
     reading, ended = threading.Event(), threading.Event()
@@ -163,24 +163,20 @@ async def test_an_abandoned_read_stops(
 
 
 @pytest.fixture
-async def barriers(replica: FakeReplica, clock: Clock) -> ReadBarriers:
-    return ReadBarriers(replica, CallbackQueue(), clock)
+async def barriers(fake: FakeEngine, clock: Clock) -> ReadBarriers:
+    return ReadBarriers(fake, CallbackQueue(), clock)
 
 
-async def test_simultaneous_reads_share_a_barrier(
-    replica: FakeReplica, barriers: ReadBarriers
-) -> None:
+async def test_simultaneous_reads_share_a_barrier(fake: FakeEngine, barriers: ReadBarriers) -> None:
     """A hundred reads need one round."""
     await asyncio.gather(*(barriers.wait(30) for _ in range(100)))
-    assert replica.calls.barriers == 1
+    assert fake.calls.barriers == 1
 
 
-async def test_a_read_joins_no_earlier_barrier(
-    replica: FakeReplica, barriers: ReadBarriers
-) -> None:
+async def test_a_read_joins_no_earlier_barrier(fake: FakeEngine, barriers: ReadBarriers) -> None:
     """A write may have been answered after it was issued and before the read arrived."""
     issued: list[BarrierDone] = []
-    replica.read_barrier = lambda timeout, done: issued.append(done)
+    fake.read_barrier = lambda timeout, done: issued.append(done)
     first = asyncio.create_task(barriers.wait(30))
     await turns()
     later = [asyncio.create_task(barriers.wait(30)) for _ in range(5)]
@@ -196,11 +192,11 @@ async def test_a_read_joins_no_earlier_barrier(
 
 
 async def test_a_read_does_not_wait_for_a_slow_barrier_to_end(
-    replica: FakeReplica, barriers: ReadBarriers, clock: Clock
+    fake: FakeEngine, barriers: ReadBarriers, clock: Clock
 ) -> None:
     """Barriers overlap, up to a limit."""
     issued: list[BarrierDone] = []
-    replica.read_barrier = lambda timeout, done: issued.append(done)
+    fake.read_barrier = lambda timeout, done: issued.append(done)
     reads = []
     for _ in range(70):
         reads.append(asyncio.create_task(barriers.wait(30)))
@@ -216,25 +212,23 @@ async def test_a_read_does_not_wait_for_a_slow_barrier_to_end(
     await asyncio.gather(*reads)
 
 
-async def test_a_refused_barrier_fails_its_reads(
-    replica: FakeReplica, barriers: ReadBarriers
-) -> None:
+async def test_a_refused_barrier_fails_its_reads(fake: FakeEngine, barriers: ReadBarriers) -> None:
     """The next read gets a new barrier."""
-    replica.switches.leader = False
+    fake.switches.leader = False
     results = await asyncio.gather(*(barriers.wait(30) for _ in range(3)), return_exceptions=True)
     assert [type(result) for result in results] == [errors.NoLeader] * 3
-    replica.switches.leader = True
+    fake.switches.leader = True
     await barriers.wait(30)
-    assert replica.calls.barriers == 2
+    assert fake.calls.barriers == 2
 
 
 @pytest.mark.parametrize(("quorum", "kind"), ((True, errors.NoLeader), (False, errors.NoQuorum)))
 async def test_a_read_ends_at_its_own_deadline(
-    quorum: bool, kind: type[Exception], replica: FakeReplica, barriers: ReadBarriers
+    quorum: bool, kind: type[Exception], fake: FakeEngine, barriers: ReadBarriers
 ) -> None:
-    replica.switches.quorum = quorum
+    fake.switches.quorum = quorum
     timeouts: list[float] = []
-    replica.read_barrier = lambda timeout, done: timeouts.append(timeout)
+    fake.read_barrier = lambda timeout, done: timeouts.append(timeout)
     patient = asyncio.create_task(barriers.wait(30))
     with pytest.raises(kind):
         await barriers.wait(0.01)
@@ -243,13 +237,11 @@ async def test_a_read_ends_at_its_own_deadline(
     patient.cancel()
 
 
-async def test_a_cancelled_read_affects_no_other(
-    replica: FakeReplica, barriers: ReadBarriers
-) -> None:
-    replica.switches.hold = True
+async def test_a_cancelled_read_affects_no_other(fake: FakeEngine, barriers: ReadBarriers) -> None:
+    fake.switches.hold = True
     gone, stays = (asyncio.create_task(barriers.wait(30)) for _ in range(2))
     await turns()
     gone.cancel()
-    replica.let_go()
+    fake.let_go()
     await stays
     assert gone.cancelled()

@@ -46,7 +46,7 @@ from namestore.server.http.operations import OPERATIONS, Operation
 from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 from tests.unit.server.conftest import Aborted, Call
 
 # The verbs of which a call needs one; none: whoever is known may call.
@@ -473,20 +473,18 @@ async def test_a_history_hides_names_that_its_caller_may_not_read(node: Node) ->
         assert [(each.renamed_from, each.renamed_to) for each in history.holdings] == [others]
 
 
-async def test_rights_apply_to_canonical_names(node: Node, replica: FakeReplica) -> None:
+async def test_rights_apply_to_canonical_names(node: Node, fake: FakeEngine) -> None:
     policy = encode_policy(Policy(profile=Profile.SLUG))
-    replica.registry.decide(PutNamespace(b"policy", "post", policy, 0))
+    fake.registry.decide(PutNamespace(b"policy", "post", policy, 0))
     await node.register(pb.RegisterRequest(name="post:team", owner="ann"), 5)
     team = guarded(node, "change:post:T")
     with pytest.raises(PermissionDenied, match="'post:Team'"):
         await team.release(pb.ReleaseRequest(name="post:Team", owner="ann"), 5)
 
 
-async def test_the_right_to_list_applies_to_the_folded_prefix(
-    node: Node, replica: FakeReplica
-) -> None:
+async def test_the_right_to_list_applies_to_the_folded_prefix(node: Node, fake: FakeEngine) -> None:
     policy = encode_policy(Policy(profile=Profile.SLUG))
-    replica.registry.decide(PutNamespace(b"policy", "post", policy, 0))
+    fake.registry.decide(PutNamespace(b"policy", "post", policy, 0))
     await node.register(pb.RegisterRequest(name="post:team", owner="ann"), 5)
     request = pb.ListRequest(prefix="post:Te")
     assert len((await guarded(node, "list:post:t").list(request, 5)).records) == 1

@@ -1,4 +1,4 @@
-"""Sessions over a node with a replica in memory: what each call gets, and what is bounded."""
+"""Sessions over a node with an engine in memory: what each call gets, and what is bounded."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from namestore.rpc.errors import error_from_call_error
 from namestore.server.service.session import WINDOW_CALLS, Session
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import until
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 from tests.unit.server.conftest import node_with
 
 Item = pb.SessionRequest.Item
@@ -37,8 +37,8 @@ class Caller:
         reads: It reads what is sent.
     """
 
-    def __init__(self, replica: FakeReplica) -> None:
-        self.node = node_with(replica)
+    def __init__(self, fake: FakeEngine) -> None:
+        self.node = node_with(fake)
         self.answers: dict[int, pb.SessionResponse.Answer] = {}
         self.granted: dict[int, int] = {}
         self.records: dict[int, NameRecord] = {}
@@ -99,8 +99,8 @@ class Caller:
 
 
 @pytest.fixture
-async def caller(replica: FakeReplica) -> Caller:
-    return Caller(replica)
+async def caller(fake: FakeEngine) -> Caller:
+    return Caller(fake)
 
 
 def registers(names: dict[int, str], owner: str = "ann", **fields: Any) -> Registers:
@@ -122,14 +122,14 @@ async def test_each_register_has_its_own_request_id_and_ttl(caller: Caller) -> N
     assert first.expire_time == first.create_time + timedelta(seconds=1.5)
 
 
-async def test_lookups_in_columns_share_a_barrier(caller: Caller, replica: FakeReplica) -> None:
+async def test_lookups_in_columns_share_a_barrier(caller: Caller, fake: FakeEngine) -> None:
     caller.say(registers=registers({1: "user:a"}))
     await caller.heard(1)
     names = [f"user:{letter}" for letter in "abc"]
     caller.say(lookups=Lookups(ids=(2, 3, 4), names=names))
     await caller.heard(2, 3, 4)
     assert caller.found == {2: 1, 3: 0, 4: 0}
-    assert replica.calls.barriers == 1
+    assert fake.calls.barriers == 1
 
 
 async def test_an_error_concerns_one_call_only(caller: Caller) -> None:
@@ -167,18 +167,18 @@ async def test_an_unexpected_error_is_an_unknown_outcome(
     assert "surprise" in caplog.text
 
 
-async def test_calls_under_a_policy_are_checked(caller: Caller, replica: FakeReplica) -> None:
+async def test_calls_under_a_policy_are_checked(caller: Caller, fake: FakeEngine) -> None:
     policy = encode_policy(Policy(profile=Profile.USERNAME, reserved=("admin",)))
-    replica.registry.decide(PutNamespace(b"policy", "user", policy, 0))
+    fake.registry.decide(PutNamespace(b"policy", "user", policy, 0))
     caller.say(registers=registers({1: "user:Ann", 2: "user:admin", 3: "post:Any"}))
     await caller.heard(1, 2, 3)
     assert [caller.records[its_id].name for its_id in (1, 3)] == ["user:ann", "post:Any"]
     assert caller.answers[2].register.refusal == pb.RESERVED_WORD
 
 
-async def test_each_call_keeps_its_own_timeout(caller: Caller, replica: FakeReplica) -> None:
+async def test_each_call_keeps_its_own_timeout(caller: Caller, fake: FakeEngine) -> None:
     """A call with a short timeout does not affect the others."""
-    replica.switches.drop_answers = True
+    fake.switches.drop_answers = True
     release = pb.ReleaseRequest(name="user:a")
     caller.say(*(Item(id=n, timeout_ms=ms, release=release) for n, ms in ((1, 20), (2, 4000))))
     await caller.heard(1)
@@ -187,32 +187,30 @@ async def test_each_call_keeps_its_own_timeout(caller: Caller, replica: FakeRepl
     caller.session.cancel()
 
 
-async def test_everything_is_answered_after_a_half_close(
-    caller: Caller, replica: FakeReplica
-) -> None:
+async def test_everything_is_answered_after_a_half_close(caller: Caller, fake: FakeEngine) -> None:
     """The caller sends no more, and still gets its answers; then the stream ends."""
-    replica.switches.hold = True
+    fake.switches.hold = True
     caller.say(registers=registers({1: "user:a"}))
-    await until(lambda: len(replica.calls.proposals) == 1)
+    await until(lambda: len(fake.calls.proposals) == 1)
     ending = asyncio.create_task(caller.end())
     await asyncio.sleep(0.01)
     assert not ending.done()
-    replica.let_go()
+    fake.let_go()
     await ending
     assert caller.granted == {1: 1}
 
 
 async def test_calls_beyond_the_window_are_refused_at_once(
-    caller: Caller, replica: FakeReplica
+    caller: Caller, fake: FakeEngine
 ) -> None:
-    replica.switches.hold = True
+    fake.switches.hold = True
     for start in range(0, WINDOW_CALLS - 96, 1000):
         caller.say(registers=registers({n: f"user:{n}" for n in range(start, start + 1000)}))
     caller.say(registers=registers({n: f"user:{n}" for n in range(10_000, 10_100)}))
     beyond = range(10_096, 10_100)
     await caller.heard(*beyond)
     assert {type(caller.error(its_id)) for its_id in beyond} == {errors.Overloaded}
-    replica.let_go()
+    fake.let_go()
     await until(lambda: len(caller.granted) + len(caller.answers) == WINDOW_CALLS + 4)
     caller.say(registers=registers({20_000: "user:more"}))
     await caller.heard(20_000)
@@ -240,10 +238,10 @@ async def test_nothing_is_read_from_a_caller_that_does_not_read(caller: Caller) 
     ),
 )
 async def test_an_invalid_message_ends_the_stream(
-    caller: Caller, replica: FakeReplica, request_: pb.SessionRequest, words: str
+    caller: Caller, fake: FakeEngine, request_: pb.SessionRequest, words: str
 ) -> None:
     caller.unread.append(request_.SerializeToString())
     caller.say()
     with pytest.raises(errors.InvalidRequest, match=words):
         await caller.session
-    assert replica.calls.proposals == []
+    assert fake.calls.proposals == []

@@ -18,7 +18,7 @@ from namestore.server.access.tls import CertificateWarnings
 from namestore.server.process import WarningLog
 from namestore.server.service.call_metrics import WINDOW_SECONDS, CallFigures, CallMetrics
 from namestore.server.service.status import ProcessorUse, StatusReport
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 from tests.unit.server.conftest import Clock
 
 
@@ -32,26 +32,26 @@ def member(node_id: str) -> MemberInfo:
 
 
 @pytest.fixture
-def replica() -> FakeReplica:
+def fake() -> FakeEngine:
     """That of n1, in a cluster of three."""
-    made = FakeReplica("n1")
+    made = FakeEngine("n1")
     made.members = (member("n1"), member("n2"), member("n3"))
     return made
 
 
-def warnings_of(replica: FakeReplica) -> tuple[str, ...]:
+def warnings_of(fake: FakeEngine) -> tuple[str, ...]:
     config = ClusterConfig("c", (node("n1"), node("n2"), node("n3")))
-    return StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(replica.status())
+    return StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(fake.status())
 
 
-def test_differences_between_file_and_members_cause_warnings(replica: FakeReplica) -> None:
+def test_differences_between_file_and_members_cause_warnings(fake: FakeEngine) -> None:
     """A founder in the file is no member. Files need not list later members, or drop old ones."""
-    replica.members = (member("n1"), member("n2"), member("n4"))
-    replica.warnings = ("said by the replica",)
-    own, outside = warnings_of(replica)
-    assert own == "said by the replica"
+    fake.members = (member("n1"), member("n2"), member("n4"))
+    fake.warnings = ("said by the engine",)
+    own, outside = warnings_of(fake)
+    assert own == "said by the engine"
     assert "lists n3, which is not a member" in outside
-    status = replace(replica.status(), removed=("n3",))
+    status = replace(fake.status(), removed=("n3",))
     config = ClusterConfig("c", (node("n1"), node("n3"), replace(node("n5"), replica=True)))
     assert StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(status) == (own,)
 
@@ -66,25 +66,25 @@ def test_busy_is_the_recent_share_of_a_core(clock: Clock) -> None:
     assert processor.busy() == 0.25
 
 
-def test_a_warning_names_both_addresses_of_an_unreachable_member(replica: FakeReplica) -> None:
+def test_a_warning_names_both_addresses_of_an_unreachable_member(fake: FakeEngine) -> None:
     """The member has moved, and this node's file still has the old address."""
-    replica.peers = (PeerInfo("n2", False, None, None), PeerInfo("n3", True, None, None))
-    (moved,) = warnings_of(replica)
+    fake.peers = (PeerInfo("n2", False, None, None), PeerInfo("n3", True, None, None))
+    (moved,) = warnings_of(fake)
     assert "cannot reach n2 at its configured address h:7202" in moved
     assert "original address r:7202" in moved
 
 
-def test_a_lost_majority_is_explained(replica: FakeReplica) -> None:
-    replica.peers = (PeerInfo("n2", False, None, None), PeerInfo("n3", False, None, None))
-    replica.switches.quorum = False
-    alone, *_ = warnings_of(replica)
+def test_a_lost_majority_is_explained(fake: FakeEngine) -> None:
+    fake.peers = (PeerInfo("n2", False, None, None), PeerInfo("n3", False, None, None))
+    fake.switches.quorum = False
+    alone, *_ = warnings_of(fake)
     assert alone.endswith("it cannot reach n2, n3")
 
 
-def test_clock_skew_causes_a_warning(replica: FakeReplica) -> None:
+def test_clock_skew_causes_a_warning(fake: FakeEngine) -> None:
     """Reservations end by them. Messages take time, so a little is normal."""
-    replica.peers = (PeerInfo("n2", True, 1, 0, -500), PeerInfo("n3", True, 1, 0, -42_000))
-    (wrong,) = warnings_of(replica)
+    fake.peers = (PeerInfo("n2", True, 1, 0, -500), PeerInfo("n3", True, 1, 0, -42_000))
+    (wrong,) = warnings_of(fake)
     assert "the clock of n3 is 42 s behind that of n1" in wrong
 
 
@@ -155,10 +155,10 @@ def test_figures_drop_calls_older_than_the_window(clock: Clock) -> None:
     assert metrics.figures().calls == 0
 
 
-def test_callers_without_tls_between_nodes_cause_a_warning(replica: FakeReplica) -> None:
+def test_callers_without_tls_between_nodes_cause_a_warning(fake: FakeEngine) -> None:
     """The raft port would be a way around their rights."""
     nodes, file = (node("n1"), node("n2"), node("n3")), Path("unused")
     for tls, count in ((None, 1), (TlsConfig(file, file, file), 0)):
         config = ClusterConfig("c", nodes, tls=tls, callers=CallersConfig(file, file))
-        warnings = StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(replica.status())
+        warnings = StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(fake.status())
         assert ["add [tls]" in warning for warning in warnings] == [True] * count

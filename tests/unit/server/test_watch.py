@@ -1,4 +1,4 @@
-"""`Watch` on a node, over a replica in memory: what is sent, when, and when it ends."""
+"""`Watch` on a node, over an engine in memory: what is sent, when, and when it ends."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from namestore.server.service.watch import OUT_OF_TOUCH_S_MAX, PAUSE_S
 from namestore.v1 import cluster_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import until
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 from tests.unit.server.conftest import Clock, node_with
 
 WAIT = 30.0
@@ -30,8 +30,8 @@ class Stage:
 
     def __init__(self, **limits: int) -> None:
         self.clock = Clock()
-        self.replica = FakeReplica()
-        self.node = node_with(self.replica, self.clock, **limits)
+        self.fake = FakeEngine()
+        self.node = node_with(self.fake, self.clock, **limits)
 
     async def register(self, *names: str, owner: str = "") -> None:
         requests = [pb.RegisterRequest(name=name, owner=owner) for name in names]
@@ -98,19 +98,19 @@ async def test_a_lagging_node_starts_a_feed_at_the_read_barrier(
     """A change that another node has acknowledged is not new, even if this node has not applied it
     yet. A follower can lag, and so can a new leader until it has committed an entry of its own
     term."""
-    replica, status = stage.replica, stage.replica.status
-    replica.switches.leads = leads
-    monkeypatch.setattr(replica, "status", lambda: replace(status(), serving=not leads))
-    replica.switches.hold = True
+    fake, status = stage.fake, stage.fake.status
+    fake.switches.leads = leads
+    monkeypatch.setattr(fake, "status", lambda: replace(status(), serving=not leads))
+    fake.switches.hold = True
     watch = stage.watch()
     beginning = asyncio.ensure_future(anext(watch))
-    await until(lambda: replica.calls.barriers > 0)
+    await until(lambda: fake.calls.barriers > 0)
     # Answered by the leader before the call, and applied here while the barrier is under way.
-    replica.switches.hold = False
+    fake.switches.hold = False
     await stage.register("user:elsewhere")
-    replica.let_go()
+    fake.let_go()
     assert await beginning is None
-    monkeypatch.setattr(replica, "status", status)
+    monkeypatch.setattr(fake, "status", status)
     await stage.register("user:new")
     assert told(await take(watch, 1)) == [(2, "REGISTERED", "user:new")]
 
@@ -134,7 +134,7 @@ async def test_a_lagging_node_catches_up_before_a_squashed_feed_starts(stage: St
     """Otherwise the feed would report that it has caught up before it has sent the changes that
     replaced skipped ones."""
     await stage.register("user:a", "user:b")
-    lagging = stage.replica
+    lagging = stage.fake
     lagging.switches.leads = False
     lagging.switches.hold = True
     # Elsewhere the first change was left out, as the name was released since.
@@ -247,7 +247,7 @@ async def test_an_isolated_node_sends_no_progress_and_ends_its_feeds(stage: Stag
     await stage.register("user:a")
     watch = await stage.begun(from_revision=1, progress_ms=1000)
     await take(watch, 3)
-    stage.replica.switches.quorum = False
+    stage.fake.switches.quorum = False
     waiting = await idle(watch)
     stage.pass_time(OUT_OF_TOUCH_S_MAX)
     # Somebody wakes it: being due is no reason to say that it is up to date.
@@ -260,13 +260,13 @@ async def test_an_isolated_node_sends_no_progress_and_ends_its_feeds(stage: Stag
     stage.pass_time(0.1)
     with pytest.raises(errors.NoQuorum, match="another"):
         await waiting
-    stage.replica.switches.quorum = True
+    stage.fake.switches.quorum = True
     assert len(await take(await stage.begun(from_revision=1), 1)) == 1
 
 
 async def test_a_lagging_node_reports_its_lag(stage: Stage) -> None:
     watch = await stage.begun(from_revision=1)
-    stage.replica.switches.behind = True
+    stage.fake.switches.behind = True
     assert (await stage.node.status(cluster_pb2.StatusRequest(), 1.0)).not_serving
     waiting = await idle(watch)
     stage.pass_time(OUT_OF_TOUCH_S_MAX + 0.1)
@@ -276,10 +276,10 @@ async def test_a_lagging_node_reports_its_lag(stage: Stage) -> None:
 
 async def test_a_compacted_revision_is_refused_with_the_oldest_available_one(stage: Stage) -> None:
     slow = await stage.begun(from_revision=1)
-    stage.replica.registry.apply(KeepEvents(b"keep", 1, 10**9))
+    stage.fake.registry.apply(KeepEvents(b"keep", 1, 10**9))
     for number in range(40):
         await stage.register(*(f"user:{number}-{n}" for n in range(100)))
-    oldest = stage.replica.meta.oldest_revision
+    oldest = stage.fake.meta.oldest_revision
     assert oldest > 1
     for watch in (slow, stage.watch(from_revision=oldest - 1)):
         with pytest.raises(errors.RevisionCompacted) as caught:
@@ -307,7 +307,7 @@ async def test_watchers_are_counted_and_bounded() -> None:
 @pytest.mark.parametrize("squash", (False, True))
 async def test_a_drain_does_not_wait_for_a_feed_that_begins(stage: Stage, squash: bool) -> None:
     await stage.register("user:a")
-    stage.replica.switches.hold = True
+    stage.fake.switches.hold = True
     watch = stage.watch(from_revision=int(squash), squash=squash)
     beginning = asyncio.ensure_future(anext(watch))
     await asyncio.sleep(0)
@@ -315,8 +315,8 @@ async def test_a_drain_does_not_wait_for_a_feed_that_begins(stage: Stage, squash
     stage.node.begin_drain()
     async with asyncio.timeout(WAIT):
         await stage.node.drained()
-    stage.replica.switches.hold = False
-    stage.replica.let_go()
+    stage.fake.switches.hold = False
+    stage.fake.let_go()
     with pytest.raises(errors.ShuttingDown):
         await beginning
 
@@ -367,10 +367,10 @@ async def test_a_feed_from_a_future_revision_waits_for_it(stage: Stage, from_rev
 
 async def test_a_follower_applies_at_once_only_while_it_has_watchers(stage: Stage) -> None:
     watch = await stage.begun()
-    assert stage.replica.changed is not None
+    assert stage.fake.changed is not None
     await watch.aclose()
     stage.node._watches._tick()
-    assert stage.replica.changed is None
+    assert stage.fake.changed is None
     async with aclosing(await stage.begun()) as later:
         await stage.register("user:alice")
         assert [event.record.name for event in await take(later, 1)] == ["user:alice"]

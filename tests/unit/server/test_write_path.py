@@ -23,7 +23,7 @@ from namestore.core.values import Verdict, encode_policy
 from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import until
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 
 WAIT = 30.0
 ALL = pb.RegisterManyRequest.ALL_OR_NOTHING
@@ -39,13 +39,13 @@ PAIR = pb.RegisterManyRequest(
 )
 
 
-def govern(replica: FakeReplica, policy: Policy, version: int = 0, *names: str) -> int:
+def govern(fake: FakeEngine, policy: Policy, version: int = 0, *names: str) -> int:
     """Gives `user`, which has these names, a policy unknown to the node; returns its version."""
     put = PutNamespace(f"p{version}".encode(), "user", encode_policy(policy), version)
-    outcome = replica.registry.decide(put)[0]
+    outcome = fake.registry.decide(put)[0]
     if outcome.verdict.name == "POLICY_PENDING":
         indexed = tuple((name, ()) for name in names)
-        replica.registry.decide(IndexNames(indexed, "user", outcome.revision))
+        fake.registry.decide(IndexNames(indexed, "user", outcome.revision))
     return outcome.revision
 
 
@@ -54,33 +54,33 @@ def wish(name: str, owner: str = "ann", **fields: Any) -> pb.RegisterRequest:
 
 
 class LateView:
-    """Makes a replica lag: it shows its present state until a read barrier has passed."""
+    """Makes an engine lag: it shows its present state until a read barrier has passed."""
 
-    def __init__(self, replica: Any) -> None:
+    def __init__(self, fake: Any) -> None:
         self.passed = False
-        old, view, barrier = replica.registry.view(), replica.view, replica.read_barrier
+        old, view, barrier = fake.registry.view(), fake.view, fake.read_barrier
 
         def read_barrier(timeout: float, done: Any) -> None:
             self.passed = True
             barrier(timeout, done)
 
-        replica.view = lambda: view() if self.passed else nullcontext(old)
-        replica.read_barrier = read_barrier
+        fake.view = lambda: view() if self.passed else nullcontext(old)
+        fake.read_barrier = read_barrier
 
 
-async def test_without_a_policy_nothing_is_judged(node: Node, replica: FakeReplica) -> None:
+async def test_without_a_policy_nothing_is_judged(node: Node, fake: FakeEngine) -> None:
     await node.register(wish("user:Admin", request_id=b"r"), WAIT)
-    assert (len(replica.calls.proposals), replica.calls.barriers) == (1, 0)
-    command = decode_command(replica.calls.proposals[0][0])
+    assert (len(fake.calls.proposals), fake.calls.barriers) == (1, 0)
+    command = decode_command(fake.calls.proposals[0][0])
     assert command == Register(("user:Admin",), Mode.INDEPENDENT, (b"r",), ("ann",))
 
 
-async def test_a_name_is_stored_as_the_policy_spells_it(node: Node, replica: FakeReplica) -> None:
-    govern(replica, USERNAME)
+async def test_a_name_is_stored_as_the_policy_spells_it(node: Node, fake: FakeEngine) -> None:
+    govern(fake, USERNAME)
     granted = await node.register(wish("user:Zoé"), WAIT)
     assert granted.registered
     assert (granted.record.name, granted.record.display_name) == ("user:zoé", "user:Zoé")
-    assert replica.calls.barriers == 0
+    assert fake.calls.barriers == 0
     lookup = pb.LookupRequest(name="user:ZOÉ")
     assert (await node.lookup(lookup, WAIT)).record == granted.record
     update = pb.UpdateRequest(name="user:ZOé", owner="ann", payload=b"x")
@@ -95,8 +95,8 @@ async def test_a_name_is_stored_as_the_policy_spells_it(node: Node, replica: Fak
     assert released.released
 
 
-async def test_a_policy_refuses_with_its_reason(node: Node, replica: FakeReplica) -> None:
-    govern(replica, USERNAME)
+async def test_a_policy_refuses_with_its_reason(node: Node, fake: FakeEngine) -> None:
+    govern(fake, USERNAME)
     reserved = await node.register(wish("user:Rooter"), WAIT)
     assert (reserved.registered, reserved.refusal) == (False, pb.RESERVED_WORD)
     assert reserved.in_way == "root*"
@@ -106,7 +106,7 @@ async def test_a_policy_refuses_with_its_reason(node: Node, replica: FakeReplica
         pb.INVALID_BY_POLICY,
         "FORBIDDEN_CHARACTER",
     )
-    assert (invalid.revision, replica.calls.proposals) == (1, [])
+    assert (invalid.revision, fake.calls.proposals) == (1, [])
     await node.register(wish("user:paypal"), WAIT)
     alike = await node.register(wish("user:paypa1", owner="bob"), WAIT)
     assert (alike.refusal, alike.record.name) == (pb.CONFUSABLE, "user:paypal")
@@ -117,16 +117,16 @@ async def test_a_policy_refuses_with_its_reason(node: Node, replica: FakeReplica
 
 
 async def test_a_name_that_the_policy_cannot_spell_is_not_found(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
-    govern(replica, USERNAME)
+    govern(fake, USERNAME)
     assert not (await node.lookup(pb.LookupRequest(name="user:two words"), WAIT)).found
     with pytest.raises(errors.NameNotFound):
         await node.release(pb.ReleaseRequest(name="user:two words", owner="ann"), WAIT)
 
 
-async def test_a_batch_is_judged_name_by_name(node: Node, replica: FakeReplica) -> None:
-    govern(replica, USERNAME)
+async def test_a_batch_is_judged_name_by_name(node: Node, fake: FakeEngine) -> None:
+    govern(fake, USERNAME)
     batch = [wish("user:Ann"), wish("user:admin"), wish("post:Any")]
     results = (await node.register_many(pb.RegisterManyRequest(requests=batch), WAIT)).results
     assert [result.registered for result in results] == [True, False, True]
@@ -143,24 +143,22 @@ async def test_a_batch_is_judged_name_by_name(node: Node, replica: FakeReplica) 
 
 
 async def test_a_node_that_does_not_know_the_policy_judges_again(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
     """The registry rejects the unchecked command, and the node repeats it with the same id."""
-    late = LateView(replica)
-    govern(replica, USERNAME)
+    late = LateView(fake)
+    govern(fake, USERNAME)
     granted = await node.register(wish("user:Ann", request_id=b"r"), WAIT)
     assert (granted.registered, granted.record.name) == (True, "user:ann")
     assert late.passed
-    first, second = (decode_command(commands[0]) for commands in replica.calls.proposals)
+    first, second = (decode_command(commands[0]) for commands in fake.calls.proposals)
     assert first.request_ids == second.request_ids == (b"r",)  # type: ignore[union-attr]
 
 
-async def test_a_node_that_lags_finds_a_name_by_any_spelling(
-    node: Node, replica: FakeReplica
-) -> None:
+async def test_a_node_that_lags_finds_a_name_by_any_spelling(node: Node, fake: FakeEngine) -> None:
     """The current policy decides which name a change means, not the one that the node knows."""
-    late = LateView(replica)
-    govern(replica, USERNAME)
+    late = LateView(fake)
+    govern(fake, USERNAME)
     late.passed = True
     await node.register(wish("user:ann"), WAIT)
     for call, request in (
@@ -170,51 +168,51 @@ async def test_a_node_that_lags_finds_a_name_by_any_spelling(
     ):
         late.passed = False
         await call(request, WAIT)  # type: ignore[operator]
-    assert replica.registry.names() == {"a:b"}
+    assert fake.registry.names() == {"a:b"}
 
 
-async def test_a_node_that_lags_releases_no_other_name(node: Node, replica: FakeReplica) -> None:
-    version = govern(replica, USERNAME)
-    late = LateView(replica)
-    govern(replica, Policy(), version)
+async def test_a_node_that_lags_releases_no_other_name(node: Node, fake: FakeEngine) -> None:
+    version = govern(fake, USERNAME)
+    late = LateView(fake)
+    govern(fake, Policy(), version)
     late.passed = True
     await node.register(wish("user:ann"), WAIT)
     late.passed = False
     with pytest.raises(errors.NameNotFound):
         await node.release(pb.ReleaseRequest(name="user:ANN", owner="ann"), WAIT)
-    assert replica.registry.names() == {"user:ann"}
+    assert fake.registry.names() == {"user:ann"}
 
 
 async def test_a_concurrent_policy_change_releases_no_other_name(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
-    version = govern(replica, USERNAME)
+    version = govern(fake, USERNAME)
     await node.register(wish("user:ann"), WAIT)
 
     def late() -> None:
-        second = govern(replica, Policy(), version, "user:ann")
+        second = govern(fake, Policy(), version, "user:ann")
         both = Register(
             ("user:ANN",), Mode.INDEPENDENT, (b"q",), ("ann",), judgements=((Judgement(second),),)
         )
-        assert replica.registry.decide(both)[0].verdict is Verdict.GRANTED
+        assert fake.registry.decide(both)[0].verdict is Verdict.GRANTED
 
-    replica.before = late
+    fake.before = late
     await node.release(pb.ReleaseRequest(name="user:ANN", owner="ann"), WAIT)
-    assert replica.registry.names() == {"user:ann"}
+    assert fake.registry.names() == {"user:ann"}
 
 
 @pytest.mark.parametrize("name", ("user:julian:post:hello", "user:Ann", "user:zoé", "user:a@b.org"))
 async def test_where_there_is_no_policy_a_change_is_one_proposal(
-    node: Node, replica: FakeReplica, name: str
+    node: Node, fake: FakeEngine, name: str
 ) -> None:
     await node.register(wish(name), WAIT)
-    replica.calls.proposals.clear()
+    fake.calls.proposals.clear()
     assert (await node.release(pb.ReleaseRequest(name=name, owner="ann"), WAIT)).released
-    assert (len(replica.calls.proposals), replica.calls.barriers) == (1, 0)
+    assert (len(fake.calls.proposals), fake.calls.barriers) == (1, 0)
 
 
 async def test_another_spelling_under_the_same_request_id_is_another_request(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
     for name in ("user:ann", "user:ANN"):
         await node.register(wish(name), WAIT)
@@ -222,14 +220,14 @@ async def test_another_spelling_under_the_same_request_id_is_another_request(
     again = pb.ReleaseRequest(name="user:ANN", owner="ann", request_id=b"r")
     with pytest.raises(errors.InvalidRequest, match="request_id"):
         await node.release(again, WAIT)
-    assert replica.registry.names() == {"user:ANN"}
+    assert fake.registry.names() == {"user:ANN"}
 
 
-async def test_an_old_policy_refuses_no_name(node: Node, replica: FakeReplica) -> None:
+async def test_an_old_policy_refuses_no_name(node: Node, fake: FakeEngine) -> None:
     """A node that lags gets the current policy before it refuses a name."""
-    version = govern(replica, USERNAME)
-    LateView(replica)
-    govern(replica, Policy(profile=Profile.USERNAME, look_alikes=True), version)
+    version = govern(fake, USERNAME)
+    LateView(fake)
+    govern(fake, Policy(profile=Profile.USERNAME, look_alikes=True), version)
     assert (await node.register(wish("user:admin"), WAIT)).registered
 
 
@@ -239,20 +237,18 @@ async def together(node: Node, *names: str) -> list[Any]:
     return await asyncio.gather(*calls, return_exceptions=True)
 
 
-async def test_registers_that_wait_together_join_one_command(
-    node: Node, replica: FakeReplica
-) -> None:
+async def test_registers_that_wait_together_join_one_command(node: Node, fake: FakeEngine) -> None:
     """Its size is bounded. A call with a much shorter timeout gets a command of its own."""
     names = [f"user:{number}" for number in range(600)]
     hasty = asyncio.ensure_future(node.register(wish("user:0"), 1.0))
     assert all(answer.registered for answer in await together(node, *names[1:]))
     assert (await hasty).registered
-    sizes = [names_asked(command) for (command,) in replica.calls.proposals]
+    sizes = [names_asked(command) for (command,) in fake.calls.proposals]
     assert sorted(sizes) == [1, 99, 250, 250]
 
 
 async def test_registers_of_consecutive_turns_join_one_command(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
     """gRPC accepts one call in each turn. Each caller gets its own result."""
     await node.register(wish("user:old"), WAIT)
@@ -267,32 +263,30 @@ async def test_registers_of_consecutive_turns_join_one_command(
     assert [answer.record.name for answer in answers] == [f"user:{n % 19}" for n in range(20)]
     assert [answer.registered for answer in answers] == [True] * 19 + [False]
     assert (await release).released
-    assert [list(map(names_asked, each)) for each in replica.calls.proposals] == [[1], [20, 1]]
+    assert [list(map(names_asked, each)) for each in fake.calls.proposals] == [[1], [20, 1]]
 
 
-async def test_a_batch_stays_one_command_whatever_its_names(
-    node: Node, replica: FakeReplica
-) -> None:
-    govern(replica, USERNAME)
+async def test_a_batch_stays_one_command_whatever_its_names(node: Node, fake: FakeEngine) -> None:
+    govern(fake, USERNAME)
     await node.register(wish("user:taken"), WAIT)
     labels = ["Ann", "taken", "admin", "Zo\u00eb", "two words", "bob", "ANN", "b0b"]
     batch = pb.RegisterManyRequest(names=[f"user:{each}" for each in labels], short_answer=True)
     answer = await node.register_many(batch, WAIT)
-    assert [list(map(names_asked, each)) for each in replica.calls.proposals] == [[1], [6]]
+    assert [list(map(names_asked, each)) for each in fake.calls.proposals] == [[1], [6]]
     assert answer.granted.names == ["user:ann", "user:zo\u00eb", "user:bob", "user:b0b"]
     refusals = dict(zip(answer.places, (each.refusal for each in answer.results), strict=True))
     assert refusals == {1: pb.TAKEN, 2: pb.RESERVED_WORD, 4: pb.INVALID_BY_POLICY, 6: pb.TAKEN}
 
 
 async def test_the_barrier_for_a_refusal_does_not_wait_for_the_proposal(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
     """Otherwise a reserved word would cost all names of its batch a second round trip."""
-    govern(replica, USERNAME)
-    replica.switches.drop_answers = True
+    govern(fake, USERNAME)
+    fake.switches.drop_answers = True
     call = asyncio.create_task(together(node, "user:ann", "user:admin"))
-    await until(lambda: replica.calls.barriers == 1)
-    assert len(replica.calls.proposals) == 1
+    await until(lambda: fake.calls.barriers == 1)
+    assert len(fake.calls.proposals) == 1
     call.cancel()
 
 
@@ -303,9 +297,9 @@ def candidates(*labels: str) -> pb.RegisterManyRequest:
     )
 
 
-async def test_only_the_first_available_name_is_granted(node: Node, replica: FakeReplica) -> None:
+async def test_only_the_first_available_name_is_granted(node: Node, fake: FakeEngine) -> None:
     """A retry gets the same answer, even if an earlier name is free by then."""
-    govern(replica, USERNAME)
+    govern(fake, USERNAME)
     await node.register(wish("user:a"), WAIT)
     request = candidates("admin", "a", "b", "c")
     answer = await node.register_many(request, WAIT)
@@ -314,56 +308,54 @@ async def test_only_the_first_available_name_is_granted(node: Node, replica: Fak
     await node.release(pb.ReleaseRequest(name="user:a", owner="ann"), WAIT)
     again = await node.register_many(request, WAIT)
     assert [(each.registered, each.refusal) for each in again.results] == results
-    assert replica.registry.names() == {"user:b"}
+    assert fake.registry.names() == {"user:b"}
 
 
 @pytest.mark.parametrize(("before", "after"), ((("a",), ("b",)), (("b",), ("a",))))
 async def test_a_retry_under_another_policy_is_not_granted_a_second_name(
-    node: Node, replica: FakeReplica, before: tuple[str], after: tuple[str]
+    node: Node, fake: FakeEngine, before: tuple[str], after: tuple[str]
 ) -> None:
     """The two attempts propose no name in common."""
-    version = govern(replica, Policy(reserved=before))
+    version = govern(fake, Policy(reserved=before))
     first = await node.register_many(candidates("a", "b"), WAIT)
-    govern(replica, Policy(reserved=after), version, f"user:{after[0]}")
+    govern(fake, Policy(reserved=after), version, f"user:{after[0]}")
     again = await node.register_many(candidates("a", "b"), WAIT)
     assert [each.registered for each in again.results] == [
         each.registered for each in first.results
     ]
-    assert replica.registry.names() == {f"user:{after[0]}"}
+    assert fake.registry.names() == {f"user:{after[0]}"}
 
 
 async def test_a_decided_call_is_never_reported_as_not_applied(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
-    govern(replica, USERNAME)
-    replica.after = lambda: setattr(replica.switches, "quorum", False)
+    govern(fake, USERNAME)
+    fake.after = lambda: setattr(fake.switches, "quorum", False)
     granted, error = await together(node, "user:Ann", "user:admin")
     assert granted.registered
     assert isinstance(error, errors.NoQuorum)
 
 
-async def test_a_partly_decided_batch_has_an_unknown_outcome(
-    node: Node, replica: FakeReplica
-) -> None:
-    govern(replica, USERNAME)
+async def test_a_partly_decided_batch_has_an_unknown_outcome(node: Node, fake: FakeEngine) -> None:
+    govern(fake, USERNAME)
     wishes = [wish("user:Ann", request_id=b"a"), wish("user:admin", request_id=b"b")]
     batch = pb.RegisterManyRequest(requests=wishes)
     other = pb.RegisterManyRequest(requests=[wish("user:admin"), wish("user:root")])
-    replica.after = lambda: setattr(replica.switches, "quorum", False)
+    fake.after = lambda: setattr(fake.switches, "quorum", False)
     with pytest.raises(errors.OutcomeUnknown):
         await node.register_many(batch, WAIT)
     with pytest.raises(errors.NoQuorum):
         await node.register_many(other, WAIT)
-    replica.after = lambda: None
-    replica.switches.quorum = True
+    fake.after = lambda: None
+    fake.switches.quorum = True
     results = (await node.register_many(batch, WAIT)).results
     assert [result.registered for result in results] == [True, False]
 
 
-async def test_a_pending_policy_is_enforced_too(node: Node, replica: FakeReplica) -> None:
+async def test_a_pending_policy_is_enforced_too(node: Node, fake: FakeEngine) -> None:
     await node.register(wish("user:old"), WAIT)
     put = PutNamespace(b"p", "user", encode_policy(USERNAME), 0)
-    assert replica.registry.decide(put)[0].verdict.name == "POLICY_PENDING"
+    assert fake.registry.decide(put)[0].verdict.name == "POLICY_PENDING"
     assert (await node.register(wish("user:new"), WAIT)).registered
     refused = await node.register(wish("user:New2"), WAIT)
     assert (refused.refusal, refused.policy_reason) == (pb.INVALID_BY_POLICY, "BAD_FORM")
@@ -371,15 +363,15 @@ async def test_a_pending_policy_is_enforced_too(node: Node, replica: FakeReplica
     assert (await node.register(wish("user:admin"), WAIT)).refusal == pb.RESERVED_WORD
 
 
-async def test_a_policy_that_keeps_changing_is_overload(node: Node, replica: FakeReplica) -> None:
+async def test_a_policy_that_keeps_changing_is_overload(node: Node, fake: FakeEngine) -> None:
     """The call is not applied, and ends after a limited number of attempts."""
-    old = replica.registry.view()
-    govern(replica, USERNAME)
-    replica.view = lambda: nullcontext(old)
+    old = fake.registry.view()
+    govern(fake, USERNAME)
+    fake.view = lambda: nullcontext(old)
     with pytest.raises(errors.Overloaded, match="keeps changing"):
         await node.register(wish("user:ann"), WAIT)
-    assert 1 < len(replica.calls.proposals) < 20
-    assert replica.registry.record("user:ann") is None
+    assert 1 < len(fake.calls.proposals) < 20
+    assert fake.registry.record("user:ann") is None
 
 
 # As nobody spells them: neither composed nor in small letters.
@@ -415,42 +407,42 @@ async def refuses_another(node: Node) -> bool:
 
 @pytest.mark.parametrize("profile", (Profile.EXACT, Profile.USERNAME))
 async def test_a_retry_is_recognized_across_the_first_policy(
-    node: Node, replica: FakeReplica, profile: Profile
+    node: Node, fake: FakeEngine, profile: Profile
 ) -> None:
     before = await write_all(node)
-    govern(replica, Policy(profile=profile, look_alikes=True))
-    revision = replica.registry.meta.revision
+    govern(fake, Policy(profile=profile, look_alikes=True))
+    revision = fake.registry.meta.revision
     assert await write_all(node) == before
     assert await refuses_another(node)
-    assert replica.registry.meta.revision == revision
+    assert fake.registry.meta.revision == revision
 
 
-async def test_a_node_that_lags_recognizes_a_retry(node: Node, replica: FakeReplica) -> None:
+async def test_a_node_that_lags_recognizes_a_retry(node: Node, fake: FakeEngine) -> None:
     """The request was decided under a policy that this node does not know yet."""
-    late = LateView(replica)
+    late = LateView(fake)
     late.passed = True
-    govern(replica, USERNAME)
+    govern(fake, USERNAME)
     before = await write_all(node)
-    revision = replica.registry.meta.revision
+    revision = fake.registry.meta.revision
     for again in range(2):
         late.passed = bool(again)
         assert await write_all(node) == before
     late.passed = False
     assert await refuses_another(node)
-    assert replica.registry.meta.revision == revision
+    assert fake.registry.meta.revision == revision
 
 
 async def test_a_retry_is_recognized_although_a_later_policy_refuses_it(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
-    version = govern(replica, Policy())
+    version = govern(fake, Policy())
     alone = wish(f"{ZOE} and I", request_id=b"r")
     batch = pb.RegisterManyRequest(requests=[wish(f"{BEA} too", request_id=b"b")], mode=ALL)
     first, many = await node.register(alone, WAIT), await node.register_many(batch, WAIT)
     assert first.registered
     for name in (alone.name, batch.requests[0].name):
         await node.release(pb.ReleaseRequest(name=name, owner="ann"), WAIT)
-    govern(replica, USERNAME, version)
+    govern(fake, USERNAME, version)
     fresh = wish(alone.name, request_id=b"fresh")
     assert (await node.register(fresh, WAIT)).refusal == pb.INVALID_BY_POLICY
     assert await node.register(alone, WAIT) == first
@@ -458,22 +450,22 @@ async def test_a_retry_is_recognized_although_a_later_policy_refuses_it(
 
 
 async def test_a_retry_is_recognized_although_its_canonical_name_changed(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
-    version = govern(replica, Policy(Profile.EMAIL, email_tag_domains=("*",)))
+    version = govern(fake, Policy(Profile.EMAIL, email_tag_domains=("*",)))
     await node.register(wish("user:ann@example.org"), WAIT)
     change = pb.UpdateRequest(
         name="user:ann+x@example.org", owner="ann", payload=b"x", request_id=b"u"
     )
     first = await node.update(change, WAIT)
-    govern(replica, Policy(Profile.EMAIL), version, "user:ann@example.org")
+    govern(fake, Policy(Profile.EMAIL), version, "user:ann@example.org")
     assert await node.update(change, WAIT) == first
 
 
-async def test_an_old_policy_refuses_no_batch(node: Node, replica: FakeReplica) -> None:
-    version = govern(replica, USERNAME)
-    late = LateView(replica)
-    govern(replica, Policy(), version)
+async def test_an_old_policy_refuses_no_batch(node: Node, fake: FakeEngine) -> None:
+    version = govern(fake, USERNAME)
+    late = LateView(fake)
+    govern(fake, Policy(), version)
     for _ in ("first", "again"):
         late.passed = False
         told = await node.register_many(PAIR, WAIT)
@@ -481,30 +473,30 @@ async def test_an_old_policy_refuses_no_batch(node: Node, replica: FakeReplica) 
 
 
 async def test_a_batch_is_recognized_although_its_names_are_now_equal(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
     first = await node.register_many(PAIR, WAIT)
     for name in ("user:Bea", "user:bea"):
         await node.release(pb.ReleaseRequest(name=name, owner="ann"), WAIT)
-    govern(replica, USERNAME)
+    govern(fake, USERNAME)
     assert await node.register_many(PAIR, WAIT) == first
     fresh = pb.RegisterManyRequest(requests=[wish("user:Bea"), wish("user:bea")], mode=ALL)
     with pytest.raises(errors.InvalidRequest):
         await node.register_many(fresh, WAIT)
 
 
-async def test_a_reused_id_is_refused_without_a_barrier(node: Node, replica: FakeReplica) -> None:
+async def test_a_reused_id_is_refused_without_a_barrier(node: Node, fake: FakeEngine) -> None:
     """The log has already decided it, so the node needs no majority to say so."""
     for name in ("user:a", "user:b"):
         await node.register(wish(name), WAIT)
     await node.release(pb.ReleaseRequest(name="user:a", owner="ann", request_id=b"r"), WAIT)
-    replica.read_barrier = lambda timeout, done: done(errors.NoQuorum("none"))
+    fake.read_barrier = lambda timeout, done: done(errors.NoQuorum("none"))
     with pytest.raises(errors.InvalidRequest, match="request_id"):
         await node.release(pb.ReleaseRequest(name="user:b", owner="ann", request_id=b"r"), WAIT)
 
 
 async def test_a_rename_under_the_id_of_a_register_is_another_request(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
     await node.register(wish("user:a"), WAIT)
     await node.register(wish("user:b", request_id=b"r"), WAIT)
@@ -514,40 +506,40 @@ async def test_a_rename_under_the_id_of_a_register_is_another_request(
 
 
 async def test_a_late_retry_finds_its_name_although_the_word_is_now_reserved(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
-    version = govern(replica, Policy(profile=Profile.USERNAME))
+    version = govern(fake, Policy(profile=Profile.USERNAME))
     asked = wish("user:Admin", request_id=b"r")
     first = await node.register(asked, WAIT)
-    replica.registry.pass_hours(26)
+    fake.registry.pass_hours(26)
     for number in range(3):
         await node.register(wish(f"x:{number}"), WAIT)
-    govern(replica, USERNAME, version, "user:admin")
+    govern(fake, USERNAME, version, "user:admin")
     late = await node.register(asked, WAIT)
     assert (late.registered, late.record) == (first.registered, first.record)
 
 
 @pytest.mark.slow
 async def test_names_that_grow_under_their_policy_are_proposed_in_parts(
-    node: Node, replica: FakeReplica
+    node: Node, fake: FakeEngine
 ) -> None:
     """A few hundred long names can grow to megabytes, which exceeds the size of a message between
     nodes."""
-    govern(replica, Policy(squeeze=True, look_alikes=True))
+    govern(fake, Policy(squeeze=True, look_alikes=True))
     grows = "\ufdfa" * 78 + "\ucb94" * 86
     names = [f"user:{number:04}{grows}" for number in range(500)]
-    replica.calls.proposals.clear()
+    fake.calls.proposals.clear()
     answer = await node.register_many(pb.RegisterManyRequest(names=names), 30.0)
     assert all(result.registered for result in answer.results)
-    sizes = [sum(map(len, commands)) for commands in replica.calls.proposals]
+    sizes = [sum(map(len, commands)) for commands in fake.calls.proposals]
     assert sum(sizes) > 2 * 1024 * 1024 >= max(sizes)
 
 
 async def test_checks_against_a_policy_are_bounded(
-    node: Node, replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A busy node refuses further batches at once, and not when their time is over."""
-    govern(replica, USERNAME)
+    govern(fake, USERNAME)
     never = asyncio.Event()
 
     async def look(*_: Any, **__: Any) -> None:

@@ -1,4 +1,4 @@
-"""An in-memory replica of a single-node cluster, with switches for faults.
+"""An in-memory engine of a single-node cluster, with switches for faults.
 
 It uses the real state machine. It answers on the caller's thread, on its own thread (`threaded`),
 or only on request (`hold`).
@@ -40,7 +40,7 @@ class Switches:
         behind: Whether this node has many entries to apply.
         overloaded: Refuse all calls at once.
         drop_answers: Apply proposals and complete read barriers, but do not answer.
-        hold: Keep all answers until `FakeReplica.let_go`.
+        hold: Keep all answers until `FakeEngine.let_go`.
         delay: Delay of each answer in seconds. Requires `threaded`.
         slow_disk: Whether another node should lead, because this disk is slow.
     """
@@ -62,7 +62,7 @@ def _nothing() -> None:
 
 @dataclass
 class Calls:
-    """The calls that the replica received."""
+    """The calls that the engine received."""
 
     proposals: list[list[bytes]] = field(default_factory=list)
     timeouts: list[float] = field(default_factory=list)
@@ -73,7 +73,7 @@ class Calls:
     stopped: bool = False
 
 
-class FakeReplica:
+class FakeEngine:
     """Implements `Engine` and `RaftControls` of `namestore.engine`.
 
     Attributes:
@@ -95,7 +95,7 @@ class FakeReplica:
         self.after: Callable[[], object] = _nothing
         self.refuses = ""
         self._node_id = node_id
-        self._worker = ThreadPoolExecutor(1, "fake-replica") if threaded else None
+        self._worker = ThreadPoolExecutor(1, "fake-engine") if threaded else None
         self._held: list[Callable[[], None]] = []
 
     # -- for tests --------------------------------------------------------------------------
