@@ -54,7 +54,7 @@ def test_a_name_that_was_granted_twice_after_a_copy_was_restored_is_found(tmp_pa
             cluster.start("n1")
             assert cluster.process("n1").wait_gone(SERVE_SECONDS)
             assert cluster.process("n1").exit_code == EXIT_STORAGE
-        assert cluster.process("n1").log_path.read_text().count("server.started") == 3
+        assert cluster.process("n1").log_path.read_text().count("transport.listening") == 3
         assert "cluster verify" in cluster.process("n1").log_tail(1)
 
         assert _verify(cluster).returncode == 3

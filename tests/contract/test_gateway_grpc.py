@@ -250,7 +250,7 @@ async def test_a_cluster_change_uses_the_callers_deadline(
     """A node may need minutes to catch up, so request_timeout_ms does not limit these calls."""
     call = getattr(cluster_pb2_grpc.ClusterStub(running.channel), rpc)
     await call(BY_NAME[rpc].request_type(node_id="n4"), timeout=deadline)
-    (given,) = running.fake.calls.timeouts
+    given = max(running.fake.calls.timeouts)  # the others are of background read barriers
     assert 0.8 * allowed < given < allowed
 
 
