@@ -49,9 +49,9 @@ _HALF_CALLS_MIN = 128
 # A batch costs as much as many calls. A batch that is much smaller than those in progress therefore
 # waits for more calls.
 _UNDER_WAY_PER_CALL_MAX = 4
-# On a long link, the limits above would make calls wait for a part of the round trip. So if all
-# calls would fit into one batch, they wait at most this long after the last one.
-_OVERLAP_SECONDS = 0.01
+# On a long link, the limits above would make calls wait for a part of the round trip. So if batches
+# take long although all calls would fit into one, the next batch follows after a short time.
+_LONG_SECONDS, _OVERLAP_SECONDS = 0.04, 0.01
 _WAITING_CALLS_MAX = 100_000
 # Searching for expired calls takes time for each call in progress. The next search waits this long
 # for each of them, so that searches take a small share of the time.
@@ -113,14 +113,15 @@ class _Queue:
         batches: The number of batches in progress.
         owed: The number of unanswered calls in them.
         sent_at: When the last batch was sent.
+        took: Seconds that the last answered batch took.
     """
 
-    __slots__ = ("batches", "owed", "sent_at", "waiting")
+    __slots__ = ("batches", "owed", "sent_at", "took", "waiting")
 
     def __init__(self) -> None:
         self.waiting: deque[_Entry] = deque()
         self.batches = self.owed = 0
-        self.sent_at = -inf
+        self.sent_at, self.took = -inf, 0.0
 
     @property
     def may_send(self) -> bool:
@@ -134,14 +135,20 @@ class _Queue:
             )
         )
 
+    @property
+    def may_overlap(self) -> bool:
+        """True if calls wait because of distance rather than load."""
+        waiting = len(self.waiting)
+        return self.took > _LONG_SECONDS and 0 < waiting <= _BATCH_CALLS_MAX - self.owed
+
 
 class _Batch:
     """Calls that were sent together. `owed` is the number of unanswered ones."""
 
-    __slots__ = ("owed", "queue")
+    __slots__ = ("owed", "queue", "sent_at")
 
-    def __init__(self, queue: _Queue, owed: int) -> None:
-        self.queue, self.owed = queue, owed
+    def __init__(self, queue: _Queue, owed: int, sent_at: float) -> None:
+        self.queue, self.owed, self.sent_at = queue, owed, sent_at
 
 
 class _Entry:
@@ -303,7 +310,7 @@ class Batcher:
         for queue in self._queues:
             while queue.may_send:
                 self._send(queue)
-            if queue.waiting and len(queue.waiting) + queue.owed <= _BATCH_CALLS_MAX:
+            if queue.may_overlap:
                 self._overlap(queue)
 
     def _overlap(self, queue: _Queue) -> None:
@@ -351,7 +358,8 @@ class Batcher:
                 return
         # Traced calls are counted separately, so that others do not wait for them.
         counted = self._traced if traceparent else queue
-        batch = _Batch(counted, len(entries))
+        now = counted.sent_at = self._loop.time()
+        batch = _Batch(counted, len(entries), now)
         counted.batches += 1
         counted.owed += len(entries)
         first = self._number + 1
@@ -359,7 +367,6 @@ class Batcher:
         self._sent.update(zip(range(first, self._number + 1), entries, strict=True))
         for entry in entries:
             entry.batch = batch
-        now = counted.sent_at = self._loop.time()
         self._silent_since = min(self._silent_since, now)
         left = max(entry.deadline for entry in entries) - now
         timeout_ms = max(1, int(left * 1000) + 1)  # 0 would mean the server's default
@@ -383,6 +390,7 @@ class Batcher:
         batch.queue.owed -= 1
         if not batch.owed:
             batch.queue.batches -= 1
+            batch.queue.took = self._heard_at - batch.sent_at
         return None if entry.future.done() else entry
 
     def _take_answer(self, answer: pb.SessionResponse.Answer) -> None:

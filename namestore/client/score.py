@@ -131,9 +131,10 @@ class Measurements:
 
     def probed(self, status: StatusResponse, took: float, now: float) -> None:
         """Records the answer to a probe."""
+        # The first probe also waits for the connection to be ready, which later calls do not.
+        self.answered(took if self._probes else None, now)
         self._probes.append(took)
         self._delay_ms, self._node_errors = status.replication_delay_ms, status.error_rate
-        self.answered(took, now)
 
     def answered(self, took: float | None, now: float) -> None:
         """Records an answer. `took` is None if the call may have waited for other nodes."""

@@ -131,6 +131,7 @@ async def test_stale_reads_do_not_move_to_a_leader_that_has_fallen_silent(scene:
 @simulated
 async def test_calls_do_not_wait_for_earlier_ones_on_a_long_link(scene: Scene) -> None:
     await read_for(scene, 2)
+    await scene.names.register("user:a")
 
     async def register(after: float) -> float:
         await asyncio.sleep(after)
@@ -151,6 +152,15 @@ async def test_scores_show_each_term(scene: Scene) -> None:
     assert (near.node_id, near.reads, near.writes) == ("n3", True, False)
     terms = near.delay, near.response, near.distance, near.errors, near.total, near.value
     assert terms == pytest.approx((10, 0, 1, 4, 15, 1 / 15), abs=0.01)
+
+
+@simulated
+async def test_a_slow_first_probe_does_not_count_against_a_node(scene: Scene) -> None:
+    """Behind a proxy, it includes the time to connect."""
+    scene.nodes["c:1"].delay_s = 0.5
+    await scene.names.status()
+    scene.nodes["c:1"].delay_s = 0.001
+    assert (await scene.names.scores())[2].total == pytest.approx(1, abs=0.01)
 
 
 @pytest.mark.parametrize("weight", (-1, float("nan"), float("inf"), "1"))
