@@ -21,7 +21,7 @@ from namestore.client.connection import NoAnswer, Silence
 from namestore.client.freshness import Seen
 from namestore.client.retry import Attempts
 from namestore.client.streams import ChangeFeed
-from namestore.core import batch, claims, keys, lifecycle, queries, register, state_machine
+from namestore.core import batch, claims, erasure, keys, lifecycle, queries, register, state_machine
 from namestore.core import commands as core
 from namestore.core import policy_rollout as rollout
 from namestore.core.keys import name_key
@@ -50,6 +50,7 @@ from namestore.server.service import (
     watch,
     write_path,
 )
+from namestore.server.service import erasure as erasures
 from namestore.server.service import read_path as pages
 from namestore.server.service.barriers import ReadBarriers
 from namestore.server.service.callbacks import PendingFuture, set_result
@@ -409,6 +410,19 @@ class RollbackIgnored(Planted):
     """A claim that rolled back is settled as committed."""
 
     replaced = ((state_machine, "settle", _all_committed),)
+
+
+_search = erasure.search
+
+
+def _except_events(view: Any, command: core.Erase) -> Any:
+    return (key for key in _search(view, command) if not key or key[:1] != keys.EVENTS_PREFIX)
+
+
+class ErasureKeepsEvents(Planted):
+    """An erasure reports success, but the feed still has the owner's events."""
+
+    replaced = ((erasures, "search", _except_events),)
 
 
 def _any_holding(txn: Any, command: Any) -> Any:
@@ -847,6 +861,7 @@ _MONITORED = {
 HUNTED_WITH: dict[str, dict[str, Any]] = {
     "ConditionsIgnored": _MONITORED,
     "ReplicasCommit": {"monitors": 0, "spares": 2, "every.replicate": 0.5, "every.depose": 2.0},
+    "ErasureKeepsEvents": {"lives.callers": 4, "lives.staff": 0.3},
     "ForgetsWhatItSaw": _STALE | _LAGGING,
     "FreshWithoutAnswer": _STALE,
     "IgnoresMinRevision": _STALE | _LAGGING,
