@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from typing import Any
 
@@ -20,7 +21,6 @@ smartquotes_action = "D"  # only dashes; quotes often enclose values that reader
 
 default_role = "py:obj"  # a name in backticks links to its description, if it has one
 autodoc_member_order = "bysource"
-autodoc_preserve_defaults = True
 add_module_names = False
 python_use_unqualified_type_names = True
 maximum_signature_line_length = 80
@@ -46,6 +46,15 @@ def _convert(_app: Sphinx, _kind: str, _name: str, *arguments: Any) -> None:
     lines[:] = re.sub(f"`({errors})`", r"`~namestore.errors.\1`", text).split("\n")
 
 
+def _is_internal(_app: Sphinx, _kind: str, _name: str, member: Any, *_: Any) -> bool | None:
+    """Hides the methods of Django's fields, and the text that Python gives the fields of tuples."""
+    function = getattr(member, "fget", member)
+    if inspect.isfunction(function) and function.__module__ == "namestore.contrib.django.fields":
+        return True
+    return True if (member.__doc__ or "").startswith("Alias for field") else None
+
+
 def setup(app: Sphinx) -> None:
     """Sphinx calls this once."""
     app.connect("autodoc-process-docstring", _convert, priority=400)  # before napoleon
+    app.connect("autodoc-skip-member", _is_internal)
