@@ -54,7 +54,14 @@ def _is_internal(_app: Sphinx, _kind: str, _name: str, member: Any, *_: Any) -> 
     return True if (member.__doc__ or "").startswith("Alias for field") else None
 
 
+def _mend_signature(*arguments: Any) -> tuple[str | None, str | None]:
+    """Sphinx cannot parse the default that dataclasses show for a field with a factory."""
+    signature, returned = arguments[-2:]
+    return signature and signature.replace("<factory>", "..."), returned
+
+
 def setup(app: Sphinx) -> None:
     """Sphinx calls this once."""
     app.connect("autodoc-process-docstring", _convert, priority=400)  # before napoleon
     app.connect("autodoc-skip-member", _is_internal)
+    app.connect("autodoc-process-signature", _mend_signature)
