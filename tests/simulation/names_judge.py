@@ -375,12 +375,17 @@ class Judge:
     ) -> set[str]:
         """Returns the refusals that these holdings cause for a name.
 
-        With `is_sure`, it ignores pending policies, which know only some of the names so far.
+        With `is_sure`, it ignores pending policies, which know only some of the names so far, and
+        earlier policies, whose keys a name keeps for as long as it is held.
         """
 
-        def places(name: str) -> set[object]:
-            space = self._ledger.space(name.partition(":")[0], revision)
-            policies = [space.policy] if is_sure else [space.policy, space.pending]
+        def places(name: str, since: int = revision) -> set[object]:
+            first = revision if is_sure else since
+            namespace = name.partition(":")[0]
+            spaces = [self._ledger.space(namespace, at) for at in range(first, revision + 1)]
+            policies = {space.policy for space in spaces}
+            if not is_sure:
+                policies |= {space.pending for space in spaces}
             return {place_of(name, key) for p in policies if p for key in keys_of(p, name)}
 
         namespace = name.partition(":")[0]
@@ -389,7 +394,7 @@ class Judge:
         causes = {
             "CONFUSABLE" if holding in own else "EXCLUDED"
             for holding in held
-            if places(holding.name) & places(name)
+            if places(holding.name, holding.revision) & places(name)
         }
         if any(holding.name == name for holding in own):
             causes.add("TAKEN")
