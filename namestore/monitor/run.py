@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from namestore import NameStore
 from namestore.client.endpoints import parse_endpoints
 from namestore.client.values import EndpointStatus, NodeStatus
-from namestore.errors import NamestoreError
+from namestore.errors import InvalidRequest, NamestoreError
 from namestore.monitor.hosts import Hosts, HostsFailed
 from namestore.monitor.plan import Action, Host, Planner, Verb, View, leader_in
 from namestore.monitor.settings import Settings
@@ -96,7 +96,11 @@ class Monitor:
         self._said = ""
 
     def run(self, stop: threading.Event, every: float = LOOK_EVERY_S) -> None:
-        """Looks at the cluster every so many seconds until `stop` is set. Call it only once."""
+        """Looks at the cluster every so many seconds until `stop` is set. Call it only once.
+
+        Raises:
+            InvalidRequest: The nodes run on a database.
+        """
         try:
             while not stop.is_set():
                 if not self._look():
@@ -177,6 +181,8 @@ class Monitor:
         """Returns the statuses of the cluster's nodes by address. If there are none, says why."""
         answers = self._store.status(timeout=_STATUS_S)
         found = {each.endpoint: each.node for each in answers if each.node is not None}
+        if any(status.database is not None for status in found.values()):
+            raise InvalidRequest("this registry does not run on Raft, so it needs no monitor")
         ids = {found[each].cluster_id for each in self._endpoints if each in found} - {""}
         if len(ids) > 1:
             self._say_once(Event("waits", None, "the endpoints belong to different clusters"))

@@ -5,19 +5,21 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import islice, product
+from pathlib import Path
 
 import pytest
 
-from namestore import ConflictKind, NameStore, Refusal, errors, testing
+from namestore import ConflictKind, NameStore, Refusal, errors
 from namestore.core.register import LOOK_ALIKES_MAX
 from namestore.policy import PRESETS, Policy
+from tests.support.served_node import registry
 
 USERNAME = PRESETS["username"]
 
 
 @pytest.fixture
-def names() -> Iterator[NameStore]:
-    with testing.registry() as store:
+def names(tmp_path: Path, engine: str | None) -> Iterator[NameStore]:
+    with registry(tmp_path, engine) as store:
         yield store
 
 

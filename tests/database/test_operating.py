@@ -208,12 +208,15 @@ def node(url: str, tmp_path: Path) -> Iterator[Any]:
         yield served
 
 
-def test_status_shows_the_database_and_raft_commands_say_that_they_do_not_apply(node: Any) -> None:
+def test_status_shows_the_database_and_raft_commands_say_that_they_do_not_apply(
+    node: Any, tmp_path: Path
+) -> None:
     def run(*words: str) -> Any:
         return CliRunner().invoke(cli, ("--endpoints", node.endpoint, "--timeout", "60", *words))
 
     eventually(lambda: "database: PostgreSQL" in run("status").output, "the status")
     assert json.loads(run("--json", "status").stdout)["database"]["schema"] == "namestore"
+    (tmp_path / "monitor.toml").write_text('leader_regions = ["eu"]')
     for command in (
         "members list",
         "members add n2 --raft a:1 --grpc a:2",
@@ -221,6 +224,7 @@ def test_status_shows_the_database_and_raft_commands_say_that_they_do_not_apply(
         "members transfer",
         "cluster rolling-restart",
         "cluster verify",
+        f"monitor --config {tmp_path}/monitor.toml",
     ):
         result = run(*command.split())
         assert (result.exit_code, "does not run on Raft" in result.output) == (2, True), command
