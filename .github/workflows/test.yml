@@ -39,7 +39,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - uses: azure/setup-helm@v4
+      - uses: mamba-org/setup-micromamba@v2
       - run: bash .ci/run
 
   containers:

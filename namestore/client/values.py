@@ -735,6 +735,11 @@ class NodeStatus:
             growing while the node is cut off.
         oldest_claim_age: For how long the oldest pending name has waited. None: there is none.
         busy: The share of one processor core that it used in the last seconds. It can exceed 1.
+        has_backup: Whether its configuration has a continuous backup.
+        backup_age: That backup contains every older change. Only a leader archives, so take the
+            least age of all nodes. None: this node has archived nothing since it started.
+        disk_free_bytes: The free space for its data. None: unknown, or it has no disk.
+        certificate_expire_time: When the first of its certificates expires. None: it has none.
         database: None with Raft. With a database, there are no members, `has_quorum` says whether
             the node can use it, and the leader is the node to which clients prefer to write.
     """
@@ -768,6 +773,10 @@ class NodeStatus:
     replication_delay_ms: float = 0.0
     oldest_claim_age: timedelta | None = None
     busy: float = 0.0
+    has_backup: bool = False
+    backup_age: timedelta | None = None
+    disk_free_bytes: int | None = None
+    certificate_expire_time: datetime | None = None
     database: DatabaseStatus | None = None
 
 
@@ -783,6 +792,7 @@ class EndpointStatus:
 def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
     """Converts the status of a node."""
     heard = message.HasField("last_heartbeat")
+    expires = message.HasField("certificate_expire_time")
     closure = Closure(
         time_from(message.closure.missing_after), message.closure.missing_after_revision
     )
@@ -819,6 +829,10 @@ def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
         warnings=tuple(message.warnings),
         watchers=message.watchers,
         busy=message.busy,
+        has_backup=message.has_backup,
+        backup_age=message.backup_age.ToTimedelta() if message.HasField("backup_age") else None,
+        disk_free_bytes=message.disk_free_bytes if message.HasField("disk_free_bytes") else None,
+        certificate_expire_time=time_from(message.certificate_expire_time) if expires else None,
         serving=not message.not_serving,
         damaged=message.damaged,
         closure=closure if message.HasField("closure") else None,

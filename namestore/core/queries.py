@@ -308,6 +308,13 @@ def namespaces(view: View, after: str = "") -> Iterator[tuple[str, NamespaceStat
         yield key[len(keys.NAMESPACE_PREFIX) :].decode(), decode_namespace(data)
 
 
+def name_counts(view: View, count: int) -> dict[str, int]:
+    """The number of names in each of the first `count` namespaces that have any, in byte order."""
+    prefix = keys.NAME_COUNT_PREFIX
+    rows = islice(view.scan(prefix, prefix), count)
+    return {key[len(prefix) :].decode(): keys.read_number(data) for key, data in rows}
+
+
 def names_to_index(
     view: View, namespace: str, count: int = BATCH_REQUESTS_MAX
 ) -> list[Record] | None:

@@ -125,12 +125,14 @@ class ServerProcess:
             own = replace(own, http=http.bind(own.http, loopback=loopback))
         config = _with_node(self._config, own)
         engine = self._open_engine(config, self._node_id, on_fatal=self._fatal)
+        certificates = CertificateWarnings(config, self._node_id, time.time)
         node = Node(
             engine,
             config,
             self._node_id,
             caller_warnings=self._caller_warnings,
-            certificate_warnings=CertificateWarnings(config, self._node_id, time.time).warnings,
+            certificate_warnings=certificates.warnings,
+            certificate_expiry=certificates.first_expiry,
         )
         server.add_services(node, self._health)
         self._listen_to_signals()

@@ -21,7 +21,7 @@ CHART = ROOT / "deploy/helm/namestore"
 Objects = dict[tuple[str, str], Any]
 
 # A value for everything that the chart passes on to Kubernetes.
-CUSTOM = {
+CUSTOM: dict[str, Any] = {
     "replicas": {"count": 2},
     "commonLabels": {"team": "accounts", "app.kubernetes.io/name": "other"},
     "commonAnnotations": {"contact": "accounts"},
@@ -78,6 +78,6 @@ def objects_of(result: subprocess.CompletedProcess[str]) -> Objects:
     return objects
 
 
-def rendered(release: str = "namestore", **values: Any) -> Objects:
+def rendered(**values: Any) -> Objects:
     """Returns the objects for the values of the guide, with these changes."""
-    return objects_of(helm("template", release, CHART, values=guide_values() | values))
+    return objects_of(helm("template", "namestore", CHART, values=guide_values() | values))

@@ -292,6 +292,7 @@ RULES = {
     "open_cluster": _OPERATE,
     "backup": _OPERATE,
     # For the console.
+    "count_names": Rule(("list",)),
     "preview_policy": Rule(("policy",), _policy_scope),
 }
 _STREAMS = {method.call for method in METHODS.values() if method.streams}

@@ -115,14 +115,25 @@ class CertificateWarnings:
             self._shown.append((f"{authority}, the authority of the nodes,", authority))
         self._next_look_at = -inf
         self._warnings: tuple[str, ...] = ()
+        self._first_expiry = inf
 
     def warnings(self) -> tuple[str, ...]:
         """Returns a warning for each such certificate. Reads the files every 10 s."""
+        self._look()
+        return self._warnings
+
+    def first_expiry(self) -> float:
+        """Returns when the first certificate expires, in seconds since the epoch. inf: unknown."""
+        self._look()
+        return self._first_expiry
+
+    def _look(self) -> None:
         now = self._clock()
         if now >= self._next_look_at:
             self._next_look_at = now + _LOOK_EVERY_S
-            self._warnings = tuple(self._expiring(now)) or tuple(self._unusable())
-        return self._warnings
+            expiries = {what: expires_at(path) for what, path in self._shown}
+            self._first_expiry = min(expiries.values(), default=inf)
+            self._warnings = tuple(_expiring(expiries, now)) or tuple(self._unusable())
 
     def _unusable(self) -> Iterator[str]:
         try:
@@ -130,12 +141,12 @@ class CertificateWarnings:
         except ConfigError as error:
             yield f"this node keeps its previous certificate, and cannot restart: {error.message}"
 
-    def _expiring(self, now: float) -> Iterator[str]:
-        for what, path in self._shown:
-            when = expires_at(path)
-            if when < now + _WARN_BEFORE_S:
-                word = "expires" if when > now else "expired"
-                yield f"{what} {word} on {_date(when)}; replace it"
+
+def _expiring(expiries: dict[str, float], now: float) -> Iterator[str]:
+    for what, when in expiries.items():
+        if when < now + _WARN_BEFORE_S:
+            word = "expires" if when > now else "expired"
+            yield f"{what} {word} on {_date(when)}; replace it"
 
 
 def expires_at(certificate: Path) -> float:

@@ -137,12 +137,16 @@ class ClusterView:
 
 
 def _lags(nodes: Iterable[NodeStatus]) -> Mapping[str, int | None]:
-    """Returns the log entries that each node lacks, as reported by the leader."""
+    """Returns the log entries that each node lacks, as reported by the leader.
+
+    It omits nodes that are not connected: in an idle cluster, they would seem to be up to date.
+    """
     leaders = [node for node in nodes if node.role is NodeRole.LEADER]
     if not leaders:
         return {}
     leader = max(leaders, key=lambda node: node.term)
-    return {leader.node_id: 0} | {peer.node_id: peer.lag_entries for peer in leader.peers}
+    peers = {peer.node_id: peer.lag_entries for peer in leader.peers if peer.connected}
+    return {leader.node_id: 0} | peers
 
 
 def _database(database: DatabaseStatus) -> dict[str, Any]:
@@ -156,6 +160,7 @@ def _database(database: DatabaseStatus) -> dict[str, Any]:
 
 
 def _described(node: NodeStatus) -> dict[str, Any]:
+    expiry = node.certificate_expire_time
     return {
         "state": "serving" if node.serving else "not-serving",
         "role": node.role.name.lower(),
@@ -168,6 +173,10 @@ def _described(node: NodeStatus) -> dict[str, Any]:
         "busy": node.busy,
         "revision": node.revision,
         "watchers": node.watchers,
+        "hasBackup": node.has_backup,
+        "backupAgeS": None if node.backup_age is None else node.backup_age.total_seconds(),
+        "diskFreeBytes": node.disk_free_bytes,
+        "certificateExpiry": None if expiry is None else expiry.timestamp(),
         "warnings": node.warnings,
         "missingAfter": node.closure and node.closure.missing_after.isoformat(),
     }

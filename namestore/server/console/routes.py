@@ -44,6 +44,9 @@ _TYPES = {
     "svg": "image/svg+xml",
 }
 _PAGE = "index.html"
+_COUNTS_MAX = 100
+# The page of the cluster waits for the counts, also while a database does not answer.
+_COUNTS_S_MAX = 1.0
 
 # Scripts, styles and data come only from this node, and nothing on the page can become a script,
 # because names and owners are untrusted text. No other site may show the page in a frame.
@@ -100,6 +103,7 @@ def routes(
         *(Route(f"/console/{name}", _file(name, data)) for name, data in files.items()),
         _route("GET", "session", known(partial(_session, config.name))),
         _route("GET", "cluster", known(partial(_cluster, ClusterView(config, callers)))),
+        _route("GET", "counts", known(_counts)),
         _route("GET", "characters", known(_characters)),
         _route("GET", "presets", known(_presets)),
         _route("POST", "policy", known(_policy)),
@@ -155,6 +159,13 @@ async def _cluster(view: ClusterView, node: Any, request: Request, timeout: floa
     """Returns the state of all nodes."""
     del request
     return await view.nodes(await node.status(cluster_pb2.StatusRequest(), timeout))
+
+
+async def _counts(node: Any, request: Request, timeout: float) -> Any:
+    """Returns the number of names in the first namespaces, and whether there are more."""
+    del request
+    counts = [*(await node.count_names(_COUNTS_MAX + 1, min(timeout, _COUNTS_S_MAX))).items()]
+    return {"counts": counts[:_COUNTS_MAX], "hasMore": len(counts) > _COUNTS_MAX}
 
 
 async def _characters(node: Any, request: Request, timeout: float) -> Any:

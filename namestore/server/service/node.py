@@ -17,9 +17,11 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from math import inf
 from typing import Any, TypeVar
 
 from namestore.config import ClusterConfig
+from namestore.core import queries
 from namestore.core.commands import Open, Register, encode_command, sent_by
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.values import Decision
@@ -64,6 +66,7 @@ class Node:
         wall_clock: Returns seconds since the epoch.
         caller_warnings: Returns warnings about the limits and rights of callers, for the status.
         certificate_warnings: Returns warnings about certificates, for the status and the log.
+        certificate_expiry: Returns when the first one expires, in seconds since the epoch.
 
     Attributes:
         reads: The read path.
@@ -84,6 +87,7 @@ class Node:
         wall_clock: Callable[[], float] = time.time,
         caller_warnings: Callable[[], Sequence[str]] = tuple,
         certificate_warnings: Callable[[], Sequence[str]] = tuple,
+        certificate_expiry: Callable[[], float] = lambda: inf,
     ) -> None:
         self._engine = engine
         self._node_id = node_id
@@ -92,6 +96,7 @@ class Node:
         self._clock = clock
         self._caller_warnings = caller_warnings
         self._certificate_warnings = certificate_warnings
+        self._certificate_expiry = certificate_expiry
         callbacks = CallbackQueue()
         self.reads = ReadPath(engine, Admission(config.limits, clock), callbacks, clock)
         limits = Admission(config.limits, clock), Admission(config.limits, clock)
@@ -318,10 +323,22 @@ class Node:
         serving, warnings = self._health(status)
         warnings = *warnings, *self._caller_warnings()
         response = self._report.response(status, self.metrics.figures(), warnings)
+        self._report.add_upkeep(
+            response, self.backup_status, self.disk.free_bytes, self._certificate_expiry()
+        )
         response.watchers = self._watches.count
         response.not_serving = not serving
         response.replication_delay_ms = self.reads.barriers.delay_s * 1000
         return response
+
+    async def count_names(self, count: int, timeout: float) -> dict[str, int]:
+        """Returns the number of names in each of the first `count` namespaces, for the console.
+
+        The numbers may be stale.
+        """
+        with self.unmeasured():
+            read = partial(queries.name_counts, count=count)
+            return await self.reads.read(read, requests.Freshness(inf), timeout)
 
     async def stored_names(self, names: Sequence[str], timeout: float) -> Sequence[str]:
         """Returns names in the form in which this node's policies store them.

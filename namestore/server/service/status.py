@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from math import inf
 
 from google.protobuf.duration_pb2 import Duration
 
@@ -102,6 +103,7 @@ class StatusReport:
         wall_clock: Callable[[], float],
     ) -> None:
         self._cluster_name = config.name
+        self._has_backup = config.backup is not None
         self._regions = {node.id: node.region for node in config.nodes}
         self._founders = [node.id for node in config.nodes if not node.replica]
         self._grpc_addresses = {node.id: node.grpc for node in config.nodes}
@@ -160,6 +162,23 @@ class StatusReport:
             heard_ms = self._wall_clock() * 1000 - status.heartbeat_age_ms
             response.last_heartbeat.CopyFrom(timestamp(int(heard_ms)))
         return response
+
+    def add_upkeep(
+        self,
+        response: pb.StatusResponse,
+        backup: BackupStatus,
+        free_bytes: int | None,
+        certificate_expiry: float,
+    ) -> None:
+        """Adds the backup, the free disk space and the expiry of certificates (inf: none)."""
+        response.has_backup = self._has_backup
+        if backup.succeeded_at is not None:
+            age_s = max(0.0, self._wall_clock() - backup.succeeded_at)
+            response.backup_age.CopyFrom(_duration(age_s))
+        if free_bytes is not None:
+            response.disk_free_bytes = free_bytes
+        if certificate_expiry < inf:
+            response.certificate_expire_time.FromSeconds(int(certificate_expiry))
 
     def warnings(self, status: EngineStatus) -> tuple[str, ...]:
         """Returns the engine's warnings, and where the configuration and the members differ.

@@ -1,12 +1,16 @@
 // The state of the cluster: whether it accepts names, how many nodes may fail, and its warnings.
 
-import { ask } from "./api.js";
-import { announce, count, decimal, duration, h, number, sentence, table, update } from "./dom.js";
+import { ask, may } from "./api.js";
+import { announce, count, decimal, duration, h, number, sentence, table, text, update } from "./dom.js";
 
 const EVERY_MS = 2000;
 // Time between the first two requests, because a rate needs two.
 const FIRST_MS = 500;
 const KEPT_MS = 5 * 60 * 1000;
+// Nodes warn from these values on.
+const BACKUP_AGE_S_MAX = 5 * 60, CERTIFICATE_LIFE_S_MIN = 30 * 86400;
+// A transaction of an application seldom takes longer.
+const PENDING_S_MAX = 60;
 
 // The measurements since the page was opened: {at, changes (per second), responseMs}.
 const seen = [];
@@ -18,11 +22,14 @@ export async function showCluster(place, signal) {
 
 // Shows the present state of the cluster, and returns it in one sentence.
 async function look(place, signal) {
-  const cluster = await ask("console/cluster", {}, signal);
+  const [cluster, namespaces] = await Promise.all([
+    ask("console/cluster", {}, signal),
+    may("list", "") && ask("console/counts", {}, signal).catch(() => null),  // the rest matters more
+  ]);
   remember(cluster);
   const verdict = judge(cluster);
   document.title = `${verdict.title} – ${cluster.clusterName}`;
-  update(place, parts(cluster, verdict));
+  update(place, parts(cluster, verdict), namespaces && counts(namespaces));
   return verdict.title;
 }
 
@@ -48,7 +55,8 @@ async function keepShowing(place, shown, signal) {
 function remember(cluster) {
   const at = Date.now();
   const responseMs = most(cluster, "responseTimeMs");
-  if (last && cluster.revision >= last.revision && at > last.at) {
+  const isClosed = cluster.nodes.some((node) => node.missingAfter);  // closing skips revisions
+  if (last && !isClosed && cluster.revision >= last.revision && at > last.at) {
     seen.push({ at, changes: ((cluster.revision - last.revision) * 1000) / (at - last.at), responseMs });
   }
   last = { at, revision: cluster.revision };
@@ -108,32 +116,93 @@ function judge({ nodes, leaderId, hasQuorum, database }) {
 }
 
 function parts(cluster, verdict) {
-  const warnings = new Map();
-  for (const node of cluster.nodes) {
-    for (const warning of node.warnings) warnings.set(warning, [...(warnings.get(warning) ?? []), node.nodeId]);
-  }
   const responseMs = most(cluster, "responseTimeMs"), errors = most(cluster, "errorRate");
   const now = seen.at(-1);
   return [
     h("h1", { class: `verdict ${verdict.level}` }, verdict.title),
     h("p", { class: "lead" }, verdict.more),
-    warnings.size > 0 && h("section", { class: "warnings", "aria-labelledby": "warnings" },
-      h("h2", { id: "warnings" }, count(warnings.size, "warning")),
-      h("ul", null, [...warnings].map(([warning, nodes]) => h("li", null,
-        !warning.startsWith(`${nodes[0]} `) && [h("strong", null, nodes.join(", ")), ": "], warning)))),
+    warnings(cluster.nodes),
     h("dl", { class: "figures" },
       figure("Names", number(cluster.nameCount)),
       figure("Changes per second", now ? number(Math.round(now.changes)) : "–", chart("changes")),
       figure("Response time", responseMs ? [decimal(responseMs), h("small", null, " ms")] : "–", chart("responseMs")),
-      figure("Failed calls", errors ? `${decimal(errors * 100)} %` : "none")),
-    cluster.oldestClaimAgeSeconds >= 60 && h("p", { class: "hint" }, `${count(cluster.claimCount, "open claim")}. `,
-      `The oldest name has been pending for ${count(Math.floor(cluster.oldestClaimAgeSeconds / 60), "minute")}. To list them: namestore-cli claims list`),
+      figure("Failed calls", errors ? `${decimal(errors * 100)} %` : "none"),
+      !cluster.database && [backup(cluster.nodes), disk(cluster.nodes)], certificates(cluster.nodes), pending(cluster)),
     regions(cluster),
     h("h2", null, cluster.database ? "Database" : "Nodes"),
     cluster.database ? table("Database", DATABASE_COLUMNS, [databaseRow(cluster)]) : table("Nodes", COLUMNS, cluster.nodes.map(row)),
     h("p", { class: "hint" }, !cluster.database && "A node's stale reads can be as old as its delay, plus half a second. ",
       "Response times and failed calls cover the last minute. The summary shows the slowest node. The charts start when you open this page, and show up to five minutes."),
   ];
+}
+
+// Shows each finding once. Its remedy follows the first semicolon, and appears once for all findings.
+function warnings(nodes) {
+  const remedies = new Map();
+  for (const node of nodes) {
+    for (const warning of node.warnings) {
+      const [finding, ...rest] = warning.split("; "), remedy = rest.join("; ");
+      const key = remedy || finding, findings = remedies.get(key)?.findings ?? new Map();
+      findings.set(finding, [...(findings.get(finding) ?? []), node.nodeId]);
+      remedies.set(key, { remedy, findings });
+    }
+  }
+  return remedies.size > 0 && h("section", { class: "warnings", "aria-labelledby": "warnings" },
+    h("h2", { id: "warnings" }, count(remedies.size, "warning")),
+    h("ul", null, [...remedies.values()].map(({ remedy, findings }) => h("li", null,
+      [...findings].map(([finding, ids]) => h("div", null, !finding.startsWith(`${ids[0]} `) && [h("strong", null, ids.join(", ")), ": "], finding)),
+      remedy && h("div", { class: "hint" }, remedy)))));
+}
+
+// Returns the node with the least value, among those that have one.
+function least(nodes, what) {
+  return nodes.filter((node) => typeof node[what] === "number").sort((a, b) => a[what] - b[what])[0];
+}
+
+function backup(nodes) {
+  const ageS = least(nodes, "backupAgeS")?.backupAgeS;
+  if (ageS !== undefined) return figure("Last backup", alarming(`${duration(ageS)} ago`, ageS > BACKUP_AGE_S_MAX));
+  return nodes.some((node) => node.hasBackup)
+    ? figure("Last backup", alarming("unknown", true), note("no node that answers has made one"))
+    : figure("Last backup", "none", note("[backup] is not configured"));
+}
+
+function disk(nodes) {
+  const node = least(nodes, "diskFreeBytes");
+  if (!node) return figure("Free disk", "–");
+  const gib = node.diskFreeBytes / 2 ** 30;
+  const [value, unit] = gib >= 1 ? [gib, " GiB"] : [gib * 1024, " MiB"];
+  return figure("Free disk", [decimal(value), h("small", null, unit)], nodes.length > 1 && note(`the least, on ${node.nodeId}`));
+}
+
+function certificates(nodes) {
+  const node = least(nodes, "certificateExpiry");
+  if (!node) return figure("Certificates", "none", note("TLS is not configured"));
+  const leftS = node.certificateExpiry - Date.now() / 1000;
+  const left = leftS <= 0 ? "expired" : leftS < 86400 ? `${duration(leftS)} left` : `${count(Math.floor(leftS / 86400), "day")} left`;
+  return figure("Certificates", alarming(left, leftS < CERTIFICATE_LIFE_S_MIN), nodes.length > 1 && note(`the first to expire, on ${node.nodeId}`));
+}
+
+function pending({ claimCount, oldestClaimAgeSeconds: ageS }) {
+  const isLate = ageS >= PENDING_S_MAX;
+  return figure("Pending names", claimCount ? alarming(count(claimCount, "claim"), isLate) : "none",
+    claimCount > 0 && note(`the oldest for ${duration(ageS)}`, isLate && "; see namestore-cli claims list"));
+}
+
+function alarming(value, isAlarming) {
+  return h("span", { class: isAlarming && "state warning" }, value);
+}
+
+function note(...words) {
+  return h("small", { class: "below" }, words);
+}
+
+function counts({ counts: found, hasMore }) {
+  return found.length > 0 && h("section", { class: "counts" }, h("h2", null, "Namespaces"),
+    h("dl", null, found.map(([namespace, names]) => h("div", null,
+      h("dt", null, h("a", { href: `#/names?${new URLSearchParams({ begin: `${namespace}:` })}` }, text(namespace))),
+      h("dd", null, count(names, "name"))))),
+    hasMore && h("p", { class: "hint" }, `These are the first ${found.length}, in alphabetical order.`));
 }
 
 const COLUMNS = [
@@ -155,7 +224,7 @@ function row(node) {
   return [
     [node.nodeId, h("small", null, [node.region, node.address].filter(Boolean).join(" · "))],
     [h("span", { class: `state ${level}` }, role, !node.isMember && ", not a member"), node.error && h("small", null, node.error)],
-    node.lagEntries === null ? "–" : node.lagEntries === 0 ? "none" : number(node.lagEntries),
+    node.lagEntries === null ? "unknown" : node.lagEntries === 0 ? "none" : number(node.lagEntries),
     known ? delay(node.replicationDelayMs) : "–",
     known ? `${Math.round(node.busy * 100)} %` : "–",
     known && node.responseTimeMs ? `${decimal(node.responseTimeMs)} ms` : "–",
