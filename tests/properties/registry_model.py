@@ -16,6 +16,7 @@ from namestore.core.commands import (
     Candidate,
     Change,
     Claim,
+    Close,
     Command,
     Confirm,
     Erase,
@@ -25,10 +26,12 @@ from namestore.core.commands import (
     Judgement,
     KeepEvents,
     Mode,
+    Open,
     PutNamespace,
     Register,
     Release,
     Rename,
+    Repair,
     Settle,
     Update,
     Wanted,
@@ -166,8 +169,11 @@ class RegistryModel:
         self.memory: dict[bytes, Memory] = {}
         # By the revision of each holding: what was asked for, and what was granted.
         self.granted: dict[int, tuple[object, Holding]] = {}
-        self.told: list[Told] = []
-        self.skipped = 0  # revisions without an event
+        self.revision = 0
+        self.told: dict[int, Told] = {}  # by revision; closing skips some
+        self.is_closed = False
+        # When it was last closed, and the revision from which it continued.
+        self.closed_ms = self.resumed_at = 0
         self.past: dict[str, list[Past]] = {}
         self.since: dict[str, int] = {}
         # The hold-back that each holding interrupted.
@@ -187,13 +193,10 @@ class RegistryModel:
         self.pending: dict[str, Pending] = {}
         # By the id of each claim that is not settled: its database, new name and old name.
         self.claims: dict[str, tuple[str, str, str]] = {}
+        self.claimed_ms: dict[str, int] = {}
         # The new names of renames that have not committed.
         self.uncounted: set[str] = set()
         self.time_ms = 1
-
-    @property
-    def revision(self) -> int:
-        return len(self.told) + self.skipped
 
     def space(self, name: str) -> Space:
         return self.spaces.get(name.partition(":")[0], Space())
@@ -203,9 +206,13 @@ class RegistryModel:
         self.time_ms = max(self.time_ms, time_ms)
         self.entries.append(self.revision)
 
+    def end_entry(self) -> None:
+        """Ends an entry. One that closed the registry skips revisions."""
+        self.revision = max(self.revision, self.resumed_at)
+
     def event(self, revision: int) -> Told:
         """An event as the feed has it now."""
-        told = self.told[revision - 1]
+        told = self.told[revision]
         if revision in self.erased:
             told = Told("ERASED", told.name, "", "", "", override=False, since=told.since)
         if told.kind == "ERASED":
@@ -240,8 +247,19 @@ class RegistryModel:
     # -- deciding --------------------------------------------------------------------------------
 
     def decide(self, command: Command) -> list[Answer]:
+        if isinstance(command, Repair):
+            command = command.command
+        elif self.is_closed and isinstance(command, Register | Change | Claim):
+            return [self._say("CLOSED")] * len(getattr(command, "names", [command]))
         self.by = getattr(command, "by", "")
         match command:
+            case Close():
+                self.is_closed, self.closed_ms = True, self.time_ms
+                self.resumed_at = max(self.time_ms * 1000, self.revision + 1)
+                return [self._say("ACCEPTED")]
+            case Open():
+                self.is_closed = False
+                return [self._say("ACCEPTED")]
             case Expire():
                 return [self._expire(item) for item in command.items]
             case Erase():
@@ -577,6 +595,7 @@ class RegistryModel:
         name, old_name = new.name if new else "", old.name if old else ""
         if name or old_name:
             self.claims[command.claim_id] = command.database, name, old_name
+            self.claimed_ms[command.claim_id] = self.time_ms
         holding = None
         if new is not None:
             holding = self._take(
@@ -617,7 +636,10 @@ class RegistryModel:
         if self.claims[claim_id][0] != database:
             return self._say("NOT_OWNER")
         by = self.by
-        for name in dict.fromkeys(filter(None, self.claims.pop(claim_id)[1:])):
+        _, new_name, old_name = self.claims.pop(claim_id)
+        for name in dict.fromkeys(filter(None, (new_name, old_name))):
+            if self.claimed_ms[claim_id] <= self.closed_ms:  # it keeps both names
+                committed = name == new_name
             marks = self._marks(name)
             (place,) = (n for n, mark in enumerate(marks) if mark.claim.claim_id == claim_id)
             if not committed:
@@ -755,7 +777,8 @@ class RegistryModel:
         elif kind == b"e" and (first := int.from_bytes(rest)) >= self.oldest_revision:
             last = min(before for before in self.entries if before >= first)
             for revision in range(first, min(last, first + 255) + 1):
-                self._erase_event(command, revision)
+                if revision in self.told:
+                    self._erase_event(command, revision)
         elif kind == b"o" and rest in self.memory:
             self._erase_memory(command, rest)
         return "ACCEPTED"
@@ -767,9 +790,7 @@ class RegistryModel:
             self.erased_ends.add(revision)
             if told.kind in ("RELEASED", "EXPIRED", "RENAMED_AWAY"):
                 prefix = told.name.partition(":")[0] + ":"
-                self.told.append(
-                    Told("ERASED", prefix, "", "", self.by, override=False, since=told.since)
-                )
+                self._add(Told("ERASED", prefix, "", "", self.by, override=False, since=told.since))
 
     def _erase_memory(self, command: Erase, request_id: bytes) -> None:
         what, answer, time_ms = self.memory[request_id]
@@ -974,7 +995,11 @@ class RegistryModel:
     ) -> None:
         by = "" if kind == "EXPIRED" else self.by
         owner, since = (holding.owner, holding.revision) if holding else ("", 0)
-        self.told.append(Told(kind, name, other, owner, by, override, since))
+        self._add(Told(kind, name, other, owner, by, override, since))
+
+    def _add(self, event: Told) -> None:
+        self.revision += 1
+        self.told[self.revision] = event
 
     def _say(self, verdict: str, holding: Holding | None = None) -> Answer:
         return Answer(verdict, self.revision, holding)

@@ -49,7 +49,7 @@ def test_a_closed_registry_decides_only_repairs(
     original, registry = registry, RegistryDriver()
     for chunk in backup.chunks(original.view(), original.meta):
         registry.decide(backup.restore_command(chunk))
-    model.skipped = registry.meta.revision - model.revision
+    model.revision = registry.meta.revision
     for command in map(next_command, closed):
         if not isinstance(command, Register | Change):
             assert as_answers(registry.decide(command)) == model.decide(command)

@@ -141,4 +141,4 @@ def test_every_rule_matches_the_model() -> None:
     machine.teardown()
     # Names of other namespaces: see tests/contract/test_one_name_for_each.py.
     assert set(Verdict) - seen == {Verdict.EXCLUDED, Verdict.CLOSED}
-    assert {told.kind for told in machine.model.told} == set(EventKind.__members__)
+    assert {told.kind for told in machine.model.told.values()} == set(EventKind.__members__)

@@ -21,6 +21,7 @@ from namestore.client.batcher import PERMANENT, Lookup, Register
 from namestore.client.connection import NoAnswer
 from namestore.client.streams import ChangeFeed, Incoming
 from namestore.client.values import NameEvent, NameRecord, RegisterResult, record_from
+from namestore.core.commands import Close, encode_command
 from namestore.core.policy import HoldBack, Policy, Profile
 from namestore.errors import (
     NamestoreError,
@@ -47,6 +48,7 @@ from tests.simulation.world import World
 from tests.support.batches import member_results
 
 _PAGE_S = 7.0
+_CLOSED_S = (0.1, 0.5, 2.0)
 _ASKS_AGAIN = 0.5  # share of unknown outcomes that are retried
 
 
@@ -91,6 +93,50 @@ class WholeCaller(Caller):
 
         seconds = self.plan.lines.call_timeout
         self._client.run(lambda: called(self._client.names, method, request, seconds), heard)
+
+
+class Repairer(WholeCaller):
+    """An operator who closes the registry, repairs names, and opens it again.
+
+    No rpc closes a registry. The operator proposes `Close` at a node, as a node does after its
+    database may have lost commits. Its repairs also continue while the registry is open.
+    """
+
+    def __init__(self, world: World, client: Client, plan: Plan, hosts: list[Any]) -> None:
+        super().__init__(world, client, plan, plan.lives.callers)
+        self._hosts = hosts
+
+    def close_until(self, until: float) -> None:
+        """Closes the registry now and then until that time, and opens it whenever it is closed."""
+        self._close_later(until)
+        self._open_later()
+
+    def _next(self) -> None:
+        if not self.stopped:
+            self.idle = False
+            self._ask(self._wishes.repair())
+
+    def _close_later(self, until: float) -> None:
+        def close() -> None:
+            if self.world.now >= until:
+                return
+            if (host := self._rng.choice(self._hosts)).running:
+                self.world.say(f"-- an operator closes the registry at {host.node_id}")
+                host.server.replica.propose([encode_command(Close())], 2.0, lambda _: None)
+            self._close_later(until)
+
+        self.world.after(self._rng.expovariate(1 / self.plan.lives.closes), close)
+
+    def _open_later(self) -> None:
+        """Keeps looking, because a `Close` with an unknown outcome may be applied at any time."""
+
+        def look() -> None:
+            if any(host.leads and host.state.meta.closure for host in self._hosts):
+                self._client.run(self._client.names.open_cluster, lambda _: self._open_later())
+            else:
+                self._open_later()
+
+        self.world.after(self._rng.choice(_CLOSED_S) * self._rng.random(), look)
 
 
 async def called(names: NameStore, method: Method, request: Any, seconds: float) -> Message:
@@ -237,6 +283,14 @@ class Wishes:
                 _write_large(wish.request)
         if wish.method.writes:
             self._writes.append(wish)
+        return wish
+
+    def repair(self) -> Wish:
+        """Returns the next request of an operator, which a closed registry also applies."""
+        kinds = self._many, self._many, self._release, self._confirm, self._update, self._page
+        wish = self._rng.choice(kinds)()
+        if wish.method.writes:
+            wish.request.repair = True
         return wish
 
     def learn(self, request: Any, answer: Any) -> None:

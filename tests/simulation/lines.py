@@ -23,6 +23,7 @@ from namestore.rpc import methods
 from namestore.rpc.methods import EXPORT, SESSION, WATCH, Method
 from namestore.rpc.requests import single_calls
 from namestore.v1 import registry_pb2 as pb
+from namestore.v1.cluster_pb2 import OpenClusterRequest
 from tests.simulation.names_model import Asked
 from tests.simulation.plan import LineFaults, Plan
 from tests.simulation.server import ENDED, Call, Conversation, Outpour
@@ -121,6 +122,8 @@ class Lines:
             operations = asked(request)
             note = self.echo(operations)
             return lambda heard: note(heard_each(request, heard, len(operations)))
+        if isinstance(request, OpenClusterRequest):  # the model finds it in the log
+            return lambda _: None
         late = Asked("late", method, request, self.world.now, late=True)
         self.late.append(late)
         return lambda heard: late.hear(heard, self.world.now)

@@ -828,6 +828,37 @@ class ReplacedEntriesStay(Planted):
     )
 
 
+# -- closing ----------------------------------------------------------------------------------
+
+
+class GrantsWhileClosed(Planted):
+    """A closed registry applies the writes of a node that does not know yet that it is closed."""
+
+    replaced = ((state_machine, "is_refused", lambda txn, command: False),)
+
+
+class EveryWriteRepairs(Planted):
+    """The server lets the writes of applications pass a closed registry as repairs."""
+
+    replaced = ((Node, "_writes", lambda node, repair: node._repairs),)
+
+
+_read_events = watch.EventReader.read
+
+
+async def _read_across(reader: Any, what: Feed, from_revision: int, *, squash: bool) -> Any:
+    meta = reader._engine.meta
+    if meta.restored is not None and from_revision == meta.restored.missing_after_revision + 1:
+        from_revision = meta.restored.revision + 1
+    return await _read_events(reader, what, from_revision, squash=squash)
+
+
+class FeedsCrossClosing(Planted):
+    """A feed that was up to date continues after a closing, although changes may be lost."""
+
+    replaced = ((watch.EventReader, "read", _read_across),)
+
+
 # -- all of them ------------------------------------------------------------------------------
 
 FAULTS: dict[str, type[Any]] = {
@@ -858,7 +889,11 @@ _MONITORED = {
     "links.slow_chance": 0.0,
     **{f"every.{kind}": None for kind in ALL},
 }
+_CLOSING = {"scene": "mixed", "lives.callers": 4, "lives.watchers": 2, "lives.closes": 1.0}
 HUNTED_WITH: dict[str, dict[str, Any]] = {
+    "EveryWriteRepairs": _CLOSING,
+    "FeedsCrossClosing": _CLOSING,
+    "GrantsWhileClosed": _CLOSING,
     "ConditionsIgnored": _MONITORED,
     "ReplicasCommit": {"monitors": 0, "spares": 2, "every.replicate": 0.5, "every.depose": 2.0},
     "ErasureKeepsEvents": {"lives.callers": 4, "lives.staff": 0.3},

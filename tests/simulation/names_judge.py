@@ -72,6 +72,7 @@ class Judge:
             others: request_ids of callers that other checks cover.
         """
         self._check_asked_for(asked, set(others))
+        self._check_repairs(asked)
         self._check_denied(asked)
         for each in asked:
             if each.answered:
@@ -90,7 +91,7 @@ class Judge:
         for each in filter(lambda each: isinstance(each.heard, pb.EraseResponse), erasures):
             request, index = each.request, ledger.decided[each.request.request_id].index
             called = min(other.called for other in erasures if other.request == request)
-            for event in ledger.happened[max(0, ledger.oldest_at[index] - 1) :]:
+            for event in ledger.after(ledger.oldest_at[index] - 1):
                 is_owners = event.holding is not None and event.holding.owner == request.owner
                 is_left = is_owners and ledger.erased_at.get(event.revision, inf) > index
                 is_earlier = self._committed_at[event.index] < called
@@ -111,6 +112,13 @@ class Judge:
             if wanted[request_id] != wished(decided.command):
                 told_of = f"{decided.command} instead of {wanted[request_id]}"
                 raise Violation("asked for", f"the log has {told_of}")
+
+    def _check_repairs(self, asked: list[Asked]) -> None:
+        """Checks that only requests with `repair` pass a closed registry."""
+        repairs = (each for each in asked if getattr(each.request, "repair", False))
+        allowed = {request_id for each in repairs for request_id in wishes(each.request)}
+        for request_id in self._ledger.repaired - allowed:
+            raise Violation("closed", f"request {request_id.hex()} became a repair")
 
     def _check_denied(self, asked: list[Asked]) -> None:
         """Checks that requests reported as not applied are not in the log."""
@@ -483,7 +491,7 @@ class Judge:
 
     def _check_staleness(self, each: Asked, revision: int) -> None:
         """Checks that the first change that a read lacks was committed recently enough."""
-        limit_s, lacking = max_staleness_s(each.request), self._ledger.happened[revision:]
+        limit_s, lacking = max_staleness_s(each.request), self._ledger.after(revision)
         if limit_s is not None and lacking:
             age_s = each.called - self._committed_at[lacking[0].index]
             if age_s > limit_s / (2 - _PACE_MAX) + 1e-6:  # the node's clock may be slightly slow
@@ -638,7 +646,7 @@ def history_differs(
     if now != ([] if holding is None else [(holding.owner, stood.since_ms, stood.by)]):
         return f"{holding} held it then"
     for span in ended:
-        event = model.told[span.end_revision - 1]
+        event = model.told[span.end_revision]
         if event.kind != pb.Event.Kind.Name(span.ended_by) or event.name != stood.name:
             return f"that end was {event}"
         if span.end_revision < heard.oldest_revision:
@@ -798,14 +806,17 @@ def _check_feed(model: RegistryModel, view: Any) -> None:
     """Checks that the feed has all changes since the oldest kept one, and enough of them."""
     meta = view.meta
     if not meta.oldest_revision:
-        _differ("feed", model.told, [])
+        _differ("feed", model.told, {})
         return
-    feed = queries.events(view, meta.oldest_revision, _EVENTS_MAX).events
+    first = max(meta.oldest_revision, model.resumed_at + 1)
+    feed = queries.events(view, first, _EVENTS_MAX).events
     revisions = [event.revision for event in feed]
-    _differ("feed", list(range(meta.oldest_revision, meta.revision + 1)), revisions)
+    _differ("feed", list(range(first, meta.revision + 1)), revisions)
     _differ("events", list(map(model.event, revisions)), list(map(as_told, feed)))
-    if meta.events_kept_max and len(feed) < min(meta.events_kept_max, meta.revision):
-        raise Violation("state of the model", f"only {len(feed)} events are kept")
+    # Histories also need the events from before a closing.
+    kept = sum(revision >= meta.oldest_revision for revision in model.told)
+    if kept < min(meta.events_kept_max, len(model.told)):
+        raise Violation("state of the model", f"only {kept} events are kept")
 
 
 def _check_pasts(model: RegistryModel, view: Any) -> None:
@@ -858,9 +869,12 @@ class FollowJudge:
         start = followed.asked or followed.first
         if not followed.asked and not self._is_now(followed):
             return "it did not begin with what was new"
+        if any(start <= revision <= followed.reached for revision in self._ledger.resumed):
+            return "it continued after the registry was closed, although changes may be lost"
         wanted = [
             happened
-            for happened in self._ledger.happened[start - 1 : followed.reached]
+            for happened in self._ledger.after(start - 1)
+            if happened.revision <= followed.reached
             if happened.subject.startswith(followed.prefix)
             or (happened.kind == "ERASED" and followed.prefix.startswith(happened.subject))
         ]
@@ -885,7 +899,7 @@ class FollowJudge:
 
     def _erased(self, revision: int, prefix: str) -> Happened | None:
         """Returns a change as it is after its erasure, if a watch with this prefix gets it."""
-        happened = self._ledger.happened[revision - 1]
+        happened = self._ledger.after(revision - 1)[0]
         subject = happened.subject.partition(":")[0] + ":"
         if not (subject.startswith(prefix) or prefix.startswith(subject)):
             return None
@@ -918,10 +932,10 @@ class FollowJudge:
     def _is_now(self, followed: Followed) -> bool:
         """Whether the watch began at a revision that was current while it was being opened."""
         revision = followed.first - 1
-        index = self._ledger.happened[revision - 1].index if revision else 0
+        index = self._ledger.index_of(revision)
         if index and self._committed_at[index] > followed.begun:
             return False
-        following = self._ledger.happened[revision:]
+        following = self._ledger.after(revision)
         # Changes that were committed before the call are not new.
         return not following or self._committed_at[following[0].index] >= followed.called
 

@@ -10,9 +10,11 @@ Invariant: the ledger keeps a request's first result, which all retries must get
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import defaultdict
 from dataclasses import dataclass
 from math import inf
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from google.protobuf.duration_pb2 import Duration
@@ -32,6 +34,7 @@ from namestore.core.commands import (
     Register,
     Release,
     Rename,
+    Repair,
     Settle,
     Update,
     Wanted,
@@ -150,6 +153,8 @@ class Ledger:
         decided: Results by request_id.
         settles: All Settle commands that were decided. They have no request_id.
         happened: All changes, in order.
+        resumed: By each revision at which a closed registry continued, the index of its entry.
+        repaired: The request_ids that the log contains as repairs.
         times: By revision, the log times of its states. Reads reflect one of these states.
         spaces: By namespace, its states with their first revisions.
         erased_at: By revision, the index of the entry that erased the event.
@@ -163,6 +168,8 @@ class Ledger:
         self.decided: dict[bytes, Decided] = {}
         self.settles: list[Decided] = []
         self.happened: list[Happened] = []
+        self.resumed: dict[int, int] = {}
+        self.repaired: set[bytes] = set()
         self.times: dict[int, list[int]] = {0: [1]}
         self.spaces: dict[str, list[tuple[int, Space]]] = defaultdict(list)
         self._names: dict[str, list[Stood]] = defaultdict(list)
@@ -182,15 +189,19 @@ class Ledger:
         read, model = decode_entry(entry.command[1:]), self.model
         model.pass_time(read.time_ms)
         before = model.revision
-        for data in read.commands:
-            for command in singles(decode_command(data)):
+        for logged in map(decode_command, read.commands):
+            is_repair = isinstance(logged, Repair)
+            for command in singles(logged.command if isinstance(logged, Repair) else logged):
                 self._check_judged(command)
                 if isinstance(command, Change):
                     self._check_meant(command)
                 if isinstance(command, Erase):
                     self._erase(entry.index, command)
                 else:
-                    self._decide(entry.index, command)
+                    self._decide(entry.index, command, is_repair=is_repair)
+        model.end_entry()
+        if model.resumed_at:
+            self.resumed.setdefault(model.resumed_at, entry.index)
         self._unapplied.append(entry.command[1:])
         self._note(before)
         self.times.setdefault(model.revision, []).append(model.time_ms)
@@ -208,17 +219,24 @@ class Ledger:
         self._decide(index, command)
         for revision in model.erased - self.erased_at.keys():
             self.erased_at[revision] = index
-            self.erased_names.add(model.told[revision - 1].name)
+            self.erased_names.add(model.told[revision].name)
         for key in command.rows:
             if key[:1] == b"o":
                 self.erased_answers.setdefault(key[1:].rpartition(b":")[0], index)
             elif key[:1] in (b"n", b"b"):
                 self.erased_names.add(key[1:].decode())
 
-    def _decide(self, index: int, command: Command) -> None:
-        answers = tuple(self.model.decide(command))
-        for event in self.model.told[len(self.happened) :]:
-            self._happen(index, event)
+    def _decide(self, index: int, command: Command, *, is_repair: bool = False) -> None:
+        model, before = self.model, self.model.revision
+        answers = tuple(model.decide(Repair(command) if is_repair else command))  # type: ignore[arg-type]
+        for revision in range(before + 1, model.revision + 1):
+            self._happen(index, revision, model.told[revision])
+        own = getattr(command, "request_id", None)
+        request_id = command.request_ids[0] if isinstance(command, Register) else own
+        if is_repair and request_id is not None:
+            self.repaired.add(request_id)
+        if answers and answers[0].verdict == "CLOSED":
+            return  # not remembered: a retry is decided once the registry is open
         if isinstance(command, Settle):
             self.settles.append(Decided(index, command, answers))
         if isinstance(command, Register) and command.mode is Mode.FIRST:
@@ -228,13 +246,11 @@ class Ledger:
                     decided = Decided(index, register([wanted]), (answer,))
                     self.decided.setdefault(wanted.request_id, decided)
             return
-        own = getattr(command, "request_id", None)
-        request_id = command.request_ids[0] if isinstance(command, Register) else own
         if request_id is not None and answers[0].verdict not in ("POLICY_CHANGED", "POLICY_BUSY"):
             self.decided.setdefault(request_id, Decided(index, command, answers))
 
-    def _happen(self, index: int, event: Told) -> None:
-        revision, name = len(self.happened) + 1, event.name
+    def _happen(self, index: int, revision: int, event: Told) -> None:
+        name = event.name
         subject, holding = name, self._last.pop(name, None)
         if event.kind.startswith("POLICY"):
             subject = f"{name}:"
@@ -248,7 +264,7 @@ class Ledger:
 
     def _note(self, before: int) -> None:
         model = self.model
-        for event in model.told[before:]:
+        for event in (model.told[each.revision] for each in self.after(before)):
             if event.kind.startswith("POLICY"):
                 self.spaces[event.name].append((model.revision, model.spaces[event.name]))
                 continue
@@ -264,6 +280,16 @@ class Ledger:
             self._names[name].append(stood)
 
     # -- earlier states ---------------------------------------------------------------------
+
+    def after(self, revision: int) -> list[Happened]:
+        """Returns the changes after a revision."""
+        return self.happened[bisect_right(self.happened, revision, key=attrgetter("revision")) :]
+
+    def index_of(self, revision: int) -> int:
+        """Returns the index of the entry that reached a revision; 0 for revision 0."""
+        if revision in self.model.told:
+            return self.after(revision - 1)[0].index
+        return self.resumed[revision] if revision else 0
 
     def stood(self, name: str, revision: int) -> Stood:
         """Returns the state of a name at a revision."""
@@ -482,7 +508,8 @@ class Asked:
         self._sent = self.request
         if isinstance(self._sent, pb.RegisterManyRequest):  # checked name by name
             requests = member_requests(self._sent)
-            self.request = pb.RegisterManyRequest(requests=requests, mode=self._sent.mode)
+            mode, repair = self._sent.mode, self._sent.repair
+            self.request = pb.RegisterManyRequest(requests=requests, mode=mode, repair=repair)
 
     def hear(self, heard: Any, now: float) -> None:
         """Records the answer. Ignores a broken connection."""

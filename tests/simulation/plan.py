@@ -129,6 +129,7 @@ class Lives:
         events: Minimum number of events to keep. 0: not configured.
         watchers: Number of watchers.
         signups: Number of applications that reserve and confirm names, and are killed meanwhile.
+        closes: Mean seconds until an operator closes the registry to repair it. 0: never.
         staff: Share of the calls that make exceptions, list by owner, or erase an owner.
     """
 
@@ -140,6 +141,7 @@ class Lives:
     events: int = 0
     watchers: int = 0
     signups: int = 0
+    closes: float = 0.0
     staff: float = 0.0
 
     @property

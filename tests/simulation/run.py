@@ -25,7 +25,7 @@ from tests.simulation.callers import (
     client_of,
     clients_forgotten,
 )
-from tests.simulation.callers_whole import Follower, SignUp, Site, WholeCaller
+from tests.simulation.callers_whole import Follower, Repairer, SignUp, Site, WholeCaller
 from tests.simulation.faults import Faults, Operators
 from tests.simulation.lines import Lines
 from tests.simulation.machine import Machine
@@ -102,6 +102,10 @@ class Run:
         self.lines = Lines(self.world, self.hosts, plan)
         whole = range(plan.lives.callers)
         self.whole = [WholeCaller(self.world, self._client(f"whole {n}"), plan, n) for n in whole]
+        self.repairer: Repairer | None = None
+        if plan.lives.any and plan.lives.closes:
+            self.repairer = Repairer(self.world, self._client("repairer"), plan, self.hosts)
+            self.whole.append(self.repairer)
         self.followers = [
             Follower(self.world, self._client(f"watcher {n}"), plan, n)
             for n in range(plan.lives.watchers)
@@ -160,6 +164,8 @@ class Run:
         self.world.run(self.world.now + _BEGIN_S)
         self.faults.begin()
         self.monitors.begin()
+        if self.repairer is not None:
+            self.repairer.close_until(self.faults.until)
         self.lines.begin(self.plan.span)
         self.world.run(self.faults.until)
         self._calm()
@@ -177,6 +183,7 @@ class Run:
         if ledger is not None:
             check_end(ledger, self._sound_state())
             self.site.judge(ledger.model)
+            self.watch.counts.update(closings=len(ledger.resumed), repairs=len(ledger.repaired))
         return Result(
             self.world.now - self.world.began,
             self.world.events,

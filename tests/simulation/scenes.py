@@ -364,6 +364,7 @@ def with_whole_callers(plan: Plan) -> Plan:
         events=rng.choice([0, 5, 50, 10_000]),
         watchers=rng.choice([0, 0, 1, 3]),
         signups=rng.choice([0, 0, 0, 4]),
+        closes=random.Random(f"closes {plan.seed}").choice([0, 0, 1.0, 4.0]),
         staff=random.Random(f"staff {plan.seed}").choice([0, 0, 0.2]),
     )
     every = {"drain": rng.choice([2.0, 6.0]), "clock_jump": rng.choice([1.0, 3.0])}
