@@ -73,6 +73,8 @@ def guarded(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> I
                 assert names.register("post:al\u200bice", owner="account-18")
                 names.claim("c1", "eu", "account-19", names=["user:joining"])
                 names.register_many([f"page:{each}" for each in range(60)])
+                assert names.register("post:first", owner="account-17")
+                assert names.rename("post:first", "post:second", "account-17")
             yield node
 
 
@@ -109,12 +111,15 @@ async def test_one_node_shows_all_nodes(node: ServedNode) -> None:
             tuple(NodeConfig(*each, "127.0.0.1:0", Path("unused")) for each in nodes.items()),
         )
         members = [pb.Member(node_id=each, voter=True) for each in nodes]
-        own = pb.StatusResponse(node_id="n1", role=pb.FOLLOWER, members=members, has_quorum=True)
+        peers = [
+            pb.PeerStatus(node_id=n, connected=n == "dev", lag_entries=0) for n in ("dev", "n3")
+        ]
+        own = pb.StatusResponse(node_id="n1", role=pb.LEADER, term=9, members=members, peers=peers)
         shown = await ClusterView(config).nodes(own)
-    assert {each["nodeId"]: each["state"] for each in shown["nodes"]} == {
-        "dev": "serving",
-        "n1": "serving",
-        "n3": "unreachable",
+    assert {each["nodeId"]: (each["state"], each["lagEntries"]) for each in shown["nodes"]} == {
+        "dev": ("serving", 0),
+        "n1": ("serving", 0),
+        "n3": ("unreachable", None),  # although it has every entry that the leader knows of
     }
 
 
@@ -249,6 +254,48 @@ def test_staff_make_an_exception_and_erase_an_owner(page: Any) -> None:
     page.get_by_role("link", name="Changes").click()
     page.get_by_role("row", name="a name in user erased").first.wait_for()
     assert page.get_by_text("account-20").count() == 0
+
+
+def test_the_cluster_page_shows_what_operators_look_for(page: Any) -> None:
+    """Counts are only for users who may list all names."""
+
+    def figure(label: str) -> Any:
+        return page.locator("dl > div", has=page.get_by_text(label, exact=True)).locator("dd")
+
+    sign_in(page, "support")
+    assert page.get_by_role("heading", name="Namespaces").count() == 0
+    page.get_by_role("button", name="Sign out").click()
+    sign_in(page, "operator")
+    assert "not configured" in figure("Last backup").inner_text()
+    figure("Free disk").get_by_text("iB").wait_for()
+    assert re.fullmatch(r"36[45] days left", figure("Certificates").inner_text())
+    assert figure("Pending names").inner_text().startswith("1 claim\nthe oldest for")
+    assert figure("page").inner_text() == "60 names"  # this namespace has no policy
+
+    def with_trouble(route: Any) -> None:
+        cluster = route.fetch().json()
+        (node,) = cluster["nodes"]
+        cluster["nodes"] = [
+            node | {"nodeId": name, "backupAgeS": age_s, "warnings": [f"{name} is full; free it"]}
+            for name, age_s in (("n1", 7200), ("n2", 400))
+        ]
+        route.fulfill(json=cluster)
+
+    page.route("**/console/cluster", with_trouble)
+    figure("Last backup").locator(".warning", has_text="6 minutes ago").wait_for()
+    assert page.locator(".warnings li").all_inner_texts() == ["n1 is full\nn2 is full\nfree it"]
+    page.unroute_all(behavior="ignoreErrors")
+
+
+def test_owners_and_renames_are_links(page: Any) -> None:
+    sign_in(page, "operator")
+    page.goto("/#/name/post:first")
+    page.get_by_role("table", name="History").get_by_role("link", name="post:second").click()
+    page.get_by_text("renamed from post:first").wait_for()
+    for view in ("name/post:first", "name/user:paypa1", "changes?begin=post:"):
+        page.goto(f"/#/{view}")
+        page.get_by_role("link", name="account-17").first.click()
+        page.get_by_role("heading", name="Names of account-17").wait_for()
 
 
 def test_people_sign_in_with_their_provider(

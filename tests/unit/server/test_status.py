@@ -5,13 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from math import inf
 from pathlib import Path
 
 import pytest
 
 from namestore import certificates
 from namestore.certificates import issue_certificate, make_authority
-from namestore.config import CallersConfig, ClusterConfig, NodeConfig, TlsConfig
+from namestore.client.values import status_from
+from namestore.config import BackupConfig, CallersConfig, ClusterConfig, NodeConfig, TlsConfig
 from namestore.engine import MemberInfo, PeerInfo
 from namestore.errors import NoLeader
 from namestore.server.access.tls import CertificateWarnings
@@ -19,6 +21,11 @@ from namestore.server.process import WarningLog
 from namestore.server.service.call_metrics import WINDOW_SECONDS, CallFigures, CallMetrics
 from namestore.server.service.status import ProcessorUse, StatusReport
 from tests.support.fake_engine import FakeEngine
+
+
+from namestore.server.service.status import BackupStatus, ProcessorUse, StatusReport
+from namestore.v1 import cluster_pb2 as pb
+from tests.support.replica import FakeReplica
 from tests.unit.server.conftest import Clock
 
 
@@ -162,3 +169,14 @@ def test_callers_without_tls_between_nodes_cause_a_warning(fake: FakeEngine) -> 
         config = ClusterConfig("c", nodes, tls=tls, callers=CallersConfig(file, file))
         warnings = StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(fake.status())
         assert ["add [tls]" in warning for warning in warnings] == [True] * count
+
+
+def test_the_status_has_the_age_of_the_backup_once_there_is_one() -> None:
+    config = ClusterConfig("c", (node("n1"),), backup=BackupConfig("s3://bucket"))
+    report = StatusReport(config, "n1", lambda: 0.0, lambda: 1000.0)
+    for succeeded_at, age in ((None, None), (940.0, timedelta(minutes=1))):
+        response = pb.StatusResponse()
+        report.add_upkeep(response, BackupStatus(succeeded_at), None, inf)
+        status = status_from(response)
+        assert (status.has_backup, status.backup_age) == (True, age)
+        assert (status.disk_free_bytes, status.certificate_expire_time) == (None, None)

@@ -5,6 +5,7 @@
 
 import { ask, follow, scope } from "./api.js";
 import { clock, count, h, link, number, sentence, table, tableRow, text } from "./dom.js";
+import { ownerLink } from "./names.js";
 
 const ROWS_MAX = 100;
 // Number of revisions to show from before the page was opened.
@@ -91,7 +92,7 @@ function cells(event) {
     clock(event.time),
     record ? link(record.name) : event.kind === "ERASED" ? ["a name in ", text(namespace)] : h("a", { href: `#/policies/${namespace}` }, text(namespace)),
     [KINDS[event.kind] ?? event.kind, otherName && [event.kind === "RENAMED" ? ", was " : ", now ", text(otherName)], event.override && h("small", null, "as an exception")],
-    text(record?.owner || "–"),
+    record?.owner ? ownerLink(record.owner) : "–",
     text(event.by || "–"),
   ];
 }

@@ -64,7 +64,8 @@ export async function showNames(place, begin, owner, signal) {
   await show([""]);
 }
 
-function ownerLink(owner) {
+// Links to the names of an owner, if the user may list names.
+export function ownerLink(owner) {
   return owner && may("list") ? h("a", { href: `#/names?${new URLSearchParams({ owner })}` }, text(owner)) : text(owner);
 }
 
@@ -117,7 +118,7 @@ async function showNamespaces(place, label, signal) {
   place.replaceChildren(
     h("h1", null, "In which namespace?"),
     h("p", { class: "lead" }, "A name has two parts, such as user:alice.", known.length > 0 && ` Only namespaces with a policy are listed${known.length > NAMESPACES_MAX ? `, the first ${NAMESPACES_MAX}` : ""}.`),
-    table("Names", [{ label: "Name" }, { label: "Held by" }], names.map((name, at) => [link(name), text(found[at].record ? found[at].record.owner || "somebody" : "–")])));
+    table("Names", [{ label: "Name" }, { label: "Held by" }], names.map((name, at) => [link(name), found[at].record?.owner ? ownerLink(found[at].record.owner) : found[at].record ? "an owner that is not shown" : "–"])));
 }
 
 // `holding` is the present owner's. The owner may have got the name from another one.
@@ -192,7 +193,7 @@ async function refused(name, answer, characters, redirect, signal) {
 
 // Answers "why can't I have this name?".
 function reason({ refusal, record, inWay, until, message }) {
-  const owner = record?.owner && [", which ", text(record.owner), " has held since ", time(record.createTime)];
+  const owner = record?.owner && [", which ", ownerLink(record.owner), " has held since ", time(record.createTime)];
   switch (refusal) {
     case "CONFUSABLE":
       return ["It is too similar to ", inWay ? link(inWay) : "another name", owner, "."];
@@ -214,9 +215,11 @@ function holdings({ holdings: found }) {
   return h("section", null, h("h2", null, "History"),
     found.length ? table("History", [{ label: "Owner" }, { label: "From" }, { label: "To" }, { label: "Held for", number: true }],
       found.toReversed().map((each) => [
-        text(each.owner || "–"),
-        [time(each.fromTime), (each.by || each.override) && h("small", null, "given", each.override && " as an exception", by(each.by))],
-        each.toTime ? [time(each.toTime), h("small", null, ENDS[each.endedBy], each.skippedHoldBack && " without hold-back", by(each.endCaller))] : "now",
+        each.owner ? ownerLink(each.owner) : "–",
+        [time(each.fromTime), (each.by || each.override || each.renamedFrom) && h("small", null,
+          each.renamedFrom ? ["renamed from ", link(each.renamedFrom)] : "given", each.override && " as an exception", by(each.by))],
+        each.toTime ? [time(each.toTime), h("small", null, ENDS[each.endedBy], each.renamedTo && [" to ", link(each.renamedTo)],
+          each.skippedHoldBack && " without hold-back", by(each.endCaller))] : "now",
         duration((new Date(each.toTime ?? Date.now()) - new Date(each.fromTime)) / 1000),
       ])) : h("p", null, "This name has no history."));
 }
