@@ -17,7 +17,7 @@ const COLUMNS = [{ label: "Time" }, { label: "Name" }, { label: "Change" }, { la
 
 const KINDS = {
   REGISTERED: "registered", RELEASED: "released", UPDATED: "updated", CONFIRMED: "confirmed", EXPIRED: "not confirmed in time",
-  RENAMED: "new name", RENAMED_AWAY: "renamed away", HANDED_OVER: "changed owner", ERASED: "erased",
+  RENAMED: "renamed", RENAMED_AWAY: "renamed", HANDED_OVER: "changed owner", ERASED: "erased",
   POLICY_PENDING: "policy being applied", POLICY_ACTIVE: "policy applied", POLICY_ABANDONED: "policy abandoned",
 };
 
@@ -91,7 +91,7 @@ function cells(event) {
   return [
     clock(event.time),
     record ? link(record.name) : event.kind === "ERASED" ? ["a name in ", text(namespace)] : h("a", { href: `#/policies/${namespace}` }, text(namespace)),
-    [KINDS[event.kind] ?? event.kind, otherName && [event.kind === "RENAMED" ? ", was " : ", now ", text(otherName)], event.override && h("small", null, "as an exception")],
+    [KINDS[event.kind] ?? event.kind, otherName && [event.kind === "RENAMED" ? " from " : " to ", link(otherName)], record?.pending && h("small", null, "pending"), event.override && h("small", null, "as an exception")],
     record?.owner ? ownerLink(record.owner) : "–",
     text(event.by || "–"),
   ];

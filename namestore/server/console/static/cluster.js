@@ -150,7 +150,7 @@ function warnings(nodes) {
   return remedies.size > 0 && h("section", { class: "warnings", "aria-labelledby": "warnings" },
     h("h2", { id: "warnings" }, count(remedies.size, "warning")),
     h("ul", null, [...remedies.values()].map(({ remedy, findings }) => h("li", null,
-      [...findings].map(([finding, ids]) => h("div", null, !finding.startsWith(`${ids[0]} `) && [h("strong", null, ids.join(", ")), ": "], finding)),
+      [...findings].map(([finding, ids]) => h("div", null, !ids.every((id) => finding.split(" ").includes(id)) && [h("strong", null, ids.join(", ")), ": "], finding)),
       remedy && h("div", { class: "hint" }, remedy)))));
 }
 
@@ -161,7 +161,7 @@ function least(nodes, what) {
 
 function backup(nodes) {
   const ageS = least(nodes, "backupAgeS")?.backupAgeS;
-  if (ageS !== undefined) return figure("Last backup", alarming(`${duration(ageS)} ago`, ageS > BACKUP_AGE_S_MAX));
+  if (ageS !== undefined) return figure("Last backup", alarming(ageS < 1 ? "just now" : `${duration(ageS)} ago`, ageS > BACKUP_AGE_S_MAX));
   return nodes.some((node) => node.hasBackup)
     ? figure("Last backup", alarming("unknown", true), note("no node that answers has made one"))
     : figure("Last backup", "none", note("[backup] is not configured"));
@@ -223,7 +223,7 @@ function row(node) {
   const known = node.role !== undefined;
   return [
     [node.nodeId, h("small", null, [node.region, node.address].filter(Boolean).join(" · "))],
-    [h("span", { class: `state ${level}` }, role, !node.isMember && ", not a member"), node.error && h("small", null, node.error)],
+    [h("span", { class: `state ${level}` }, role, !node.isMember && ", not a member"), node.error && h("small", null, node.error.replace(`${node.address}: `, ""))],
     node.lagEntries === null ? "unknown" : node.lagEntries === 0 ? "none" : number(node.lagEntries),
     known ? delay(node.replicationDelayMs) : "–",
     known ? `${Math.round(node.busy * 100)} %` : "–",

@@ -52,8 +52,9 @@ export function announce(text) {
 }
 
 // Creates a table whose rows become blocks on a narrow screen. Columns: {label, number, long};
-// numbers are aligned to the right, and long texts get lines of their own on a narrow screen. The
-// roles are explicit, because elements lose them when they are not laid out as a table.
+// numbers are aligned to the right, and long texts get lines of their own on a narrow screen, which
+// omits cells with a dash. The roles are explicit, because elements lose them when they are not
+// laid out as a table.
 export function table(caption, columns, rows) {
   return h("table", { role: "table" },
     h("caption", { class: "unseen" }, caption),
@@ -63,7 +64,7 @@ export function table(caption, columns, rows) {
 
 export function tableRow(columns, cells) {
   return h("tr", { role: "row" }, cells.map((cell, place) =>
-    h(place ? "td" : "th", { role: place ? "cell" : "rowheader", scope: place ? null : "row", class: kind(columns[place]), "data-label": columns[place].label }, h("span", null, cell))));
+    h(place ? "td" : "th", { role: place ? "cell" : "rowheader", scope: place ? null : "row", class: kind(columns[place]), "data-blank": cell === "–", "data-label": columns[place].label }, h("span", null, cell))));
 }
 
 function kind(column) {

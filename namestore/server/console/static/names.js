@@ -41,7 +41,7 @@ export async function showNames(place, begin, owner, signal) {
     }, label);
     list.replaceChildren(
       page.records.length ? table("Names", [{ label: "Name" }, { label: "Owner" }, { label: "Held since" }], page.records.map((record) => [
-        link(record.name), ownerLink(record.owner), [time(record.createTime), record.expireTime && h("small", null, "reserved")],
+        link(record.name), ownerLink(record.owner), [time(record.createTime), (record.pending || record.expireTime) && h("small", null, record.pending ? "pending" : "reserved")],
       ])) : h("p", null, prefix || owner ? "No names match." : "There are no names yet."),
       tokens.length > 1 || page.nextPageToken ? h("div", { class: "buttons" },
         turn("Previous", tokens.length > 1 && tokens.slice(0, -1)),

@@ -67,13 +67,20 @@ export async function showPolicies(place, signal) {
       h("label", { for: "namespace" }, "Another namespace"), name, h("button", { type: "submit" }, "Open")) : "");
 }
 
+// Describes a set of characters such as [:alpha:][:digit:]_.- in words.
+function characters(allowed) {
+  const classes = Object.entries({ "[:alpha:]": "letters", "[:digit:]": "digits" }).filter(([name]) => allowed.includes(name));
+  const others = classes.reduce((rest, [name]) => rest.replaceAll(name, ""), allowed);
+  return new Intl.ListFormat("en-GB").format([...classes.map(([, word]) => word), others && `“${others}”`].filter(Boolean));
+}
+
 function summary(policy) {
   if (!policy) return "None yet";
   const hold = Number(policy.holdBack?.maximumS ?? 0);
   const rules = [
     PROFILES[policy.profile],
     (policy.lengthMin > 1 || policy.lengthMax < 512) && `${number(policy.lengthMin)} to ${number(policy.lengthMax)} characters`,
-    policy.characters && `only the characters ${policy.characters}`,
+    policy.characters && `only ${characters(policy.characters)}`,
     policy.scoped && "unique within a scope",
     policy.lookAlikes && "no look-alikes",
     (policy.reserved.length > 0 || policy.reservedShipped) && "reserved words",
