@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 from namestore.core import backup, integrity
 from namestore.core.commands import (
     Candidate,
-    Change,
     Claim,
     Close,
     Command,
@@ -50,14 +49,12 @@ def test_a_closed_registry_decides_only_repairs(
     for chunk in backup.chunks(original.view(), original.meta):
         registry.decide(backup.restore_command(chunk))
     model.revision = registry.meta.revision
+    model.is_closed, model.closed_ms = True, registry.meta.time_ms
     for command in map(next_command, closed):
-        if not isinstance(command, Register | Change):
-            assert as_answers(registry.decide(command)) == model.decide(command)
-            continue
-        assert {outcome.verdict.name for outcome in registry.decide(command)} == {"CLOSED"}
+        assert as_answers(registry.decide(command)) == model.decide(command)
         if isinstance(command, Register | Release | Confirm | Update):
-            assert as_answers(registry.decide(Repair(command))) == model.decide(command)
-    registry.decide(Open())
+            assert as_answers(registry.decide(Repair(command))) == model.decide(Repair(command))
+    assert as_answers(registry.decide(Open())) == model.decide(Open())
     for command in map(next_command, opened):
         assert as_answers(registry.decide(command)) == model.decide(command)
     assert (registry.names(), registry.meta.revision) == (model.held.keys(), model.revision)

@@ -19,13 +19,9 @@ from namestore.errors import NoLeader
 from namestore.server.access.tls import CertificateWarnings
 from namestore.server.process import WarningLog
 from namestore.server.service.call_metrics import WINDOW_SECONDS, CallFigures, CallMetrics
-from namestore.server.service.status import ProcessorUse, StatusReport
-from tests.support.fake_engine import FakeEngine
-
-
 from namestore.server.service.status import BackupStatus, ProcessorUse, StatusReport
 from namestore.v1 import cluster_pb2 as pb
-from tests.support.replica import FakeReplica
+from tests.support.fake_engine import FakeEngine
 from tests.unit.server.conftest import Clock
 
 
