@@ -241,7 +241,7 @@ def test_staff_make_an_exception_and_erase_an_owner(page: Any) -> None:
     page.get_by_role("button", name="Rename", exact=True).click()
     page.get_by_role("heading", name="user:helper", exact=True).wait_for()
     search(page, "user:login")
-    page.get_by_text("renamed without hold-back by operator").wait_for()
+    page.get_by_text(re.compile(r"renamed to \S+ without hold-back by operator")).wait_for()
 
     page.get_by_role("link", name="Names", exact=True).click()
     page.get_by_label("Names of the owner").fill("account-20")
