@@ -240,9 +240,10 @@ class Judge:
         length, smallest, largest = len(canonical), self.policy.length_min, self.policy.length_max
         wide = sum(unicodedata.east_asian_width(char) == "W" for char in canonical)
         if length > largest or length + wide < smallest:
+            counted = "1 character" if length == 1 else f"{length} characters"
             raise invalid(
                 Reason.TOO_SHORT if length < smallest else Reason.TOO_LONG,
-                f"{shown(label)} has {length} characters; {smallest} to {largest} are allowed",
+                f"{shown(label)} has {counted}; {smallest} to {largest} are allowed",
             )
 
 
