@@ -415,7 +415,8 @@ def open_cluster(session: Session, yes: bool) -> int:
         nodes = [node for node in _nodes(store.status()) if node.serving]
         if not nodes:
             raise Unavailable("no node is serving; see: namestore-cli status")
-        closure = max(nodes, key=_how_far).closure
+        newest = max(nodes, key=_how_far)
+        closure = newest.closure
         if closure is None:
             session.result("the cluster is already open", {"opened": False})
             return DONE
@@ -428,7 +429,7 @@ def open_cluster(session: Session, yes: bool) -> int:
         if not yes and not click.confirm("Have you registered the missing names?", err=True):
             tell("the cluster stays closed; register the names with: namestore-cli reconcile --fix")
             return REFUSED
-        store.open_cluster()
+        store.open_cluster(revision=newest.revision)
     session.result("the cluster is open", {"opened": True})
     return DONE
 

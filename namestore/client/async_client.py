@@ -878,9 +878,12 @@ class NameStore:
         response = await self._call(request, seconds)
         return str(response.leader_id)
 
-    async def open_cluster(self, *, timeout: float | None = None) -> None:
+    async def open_cluster(self, *, revision: int = 0, timeout: float | None = None) -> None:
         """Opens a restored cluster; see `namestore.NameStore.open_cluster`."""
-        await self._call(cluster.OpenClusterRequest(), self._seconds(timeout))
+        await self._call(
+            cluster.OpenClusterRequest(revision=_checked_revision(revision, "revision")),
+            self._seconds(timeout),
+        )
 
     async def backup(self, *, timeout: float | None = None) -> AsyncBackup:
         """Iterates the chunks of a backup; see `namestore.NameStore.backup`."""

@@ -1051,16 +1051,24 @@ class NameStore:
         """
         return _run(self._names.transfer_leadership, node_id, timeout=timeout)
 
-    def open_cluster(self, *, timeout: float | None = None) -> None:
+    def open_cluster(self, *, revision: int = 0, timeout: float | None = None) -> None:
         """Lets a restored or recovered cluster accept writes. Has no effect on an open cluster.
 
         Such a cluster is closed at first, because it may lack names that were granted: writes raise
         `ClusterClosed`. Register those names first, with `namestore.reconcile.reconcile` or with
         `repair=True`. Otherwise the cluster grants them a second time.
 
-        Retry: safe.
+        Args:
+            revision: A fence: the revision of a status that showed the closure. 0: the revision
+                when the call arrives.
+            timeout: Seconds.
+
+        Raises:
+            StaleFence: The cluster was closed again after `revision`, and stays closed.
+
+        Retry: safe with the same `revision`.
         """
-        _run(self._names.open_cluster, timeout=timeout)
+        _run(self._names.open_cluster, revision=revision, timeout=timeout)
 
     def backup(self, *, timeout: float | None = None) -> Backup:
         """Iterates over the chunks of a backup of the whole registry at one revision.

@@ -86,8 +86,10 @@ def skip_revisions(txn: Transaction, meta: StateMeta) -> StateMeta:
     )
 
 
-def reopen(txn: Transaction) -> Outcome:
+def reopen(txn: Transaction, command: Open) -> Outcome:
     """Lets the registry accept the writes of applications. Causes no event."""
-    if txn.restored is not None:
+    if txn.restored is not None and txn.restored.is_closed:
+        if 0 < command.revision < txn.restored.revision:
+            return Outcome(Verdict.STALE_FENCE, txn.revision)
         txn.restored = txn.restored._replace(is_closed=False)
     return Outcome(Verdict.ACCEPTED, txn.revision)

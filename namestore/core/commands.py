@@ -472,7 +472,13 @@ class Close(Command, frozen=True, tag=15):
 
 
 class Open(Command, frozen=True, tag=16):
-    """Opens a closed registry to applications. It is idempotent and needs no request id."""
+    """Opens a closed registry to applications. It is idempotent and needs no request id.
+
+    Attributes:
+        revision: A fence: a registry that was closed after this revision stays closed. 0: none.
+    """
+
+    revision: RevisionOrNone = 0
 
 
 def sent_by(command: C, caller: str) -> C:

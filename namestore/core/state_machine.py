@@ -165,7 +165,7 @@ def _decide(txn: Transaction, command: Command) -> Decision:
         case IndexNames():
             return (index_names(txn, command),)
         case Open():
-            return (reopen(txn),)
+            return (reopen(txn, command),)
         case Close():
             return (close(txn),)
         case Settle():

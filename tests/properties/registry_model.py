@@ -257,6 +257,8 @@ class RegistryModel:
                 self.is_closed, self.closed_ms = True, self.time_ms
                 self.resumed_at = max(self.time_ms * 1000, self.revision + 1)
                 return [self._say("ACCEPTED")]
+            case Open(revision) if self.is_closed and 0 < revision < self.resumed_at:
+                return [self._say("STALE_FENCE")]
             case Open():
                 self.is_closed = False
                 return [self._say("ACCEPTED")]

@@ -24,9 +24,9 @@ from namestore.config import ClusterConfig
 from namestore.core import queries
 from namestore.core.commands import Open, Register, encode_command, sent_by
 from namestore.core.limits import BATCH_REQUESTS_MAX
-from namestore.core.values import Decision
+from namestore.core.values import Decision, Verdict
 from namestore.engine import Engine, EngineStatus, RaftControls, Role
-from namestore.errors import NamestoreError, OutcomeUnknown
+from namestore.errors import NamestoreError, OutcomeUnknown, StaleFence
 from namestore.logs import get_logger
 from namestore.rpc import requests, responses
 from namestore.rpc.columns import without
@@ -243,10 +243,19 @@ class Node:
         self, request: cluster_pb2.OpenClusterRequest, timeout: float
     ) -> cluster_pb2.OpenClusterResponse:
         """Lets a restored cluster accept the writes of applications."""
-        del request
         with self.unmeasured("OpenCluster"):
             deadline = self._clock() + timeout
-            await self.writes.decide([encode_command(Open())], 1, timeout)
+            revision = requests.checked_revision(request.revision, "revision")
+            if not revision:
+                await self.catch_up(timeout)
+                revision = max(self._engine.meta.revision, 1)
+            command = encode_command(Open(revision))
+            ((outcome,),) = await self.writes.decide([command], 1, deadline - self._clock())
+            if outcome.verdict is Verdict.STALE_FENCE:
+                raise StaleFence(
+                    "the cluster was closed again, so more names may be missing; register them, "
+                    "and then open it"
+                )
             _log.info("cluster.opened", node=self._node_id)
             with suppress(NamestoreError):  # so that this node accepts the caller's next write
                 await self.catch_up(max(0.0, deadline - self._clock()))

@@ -54,6 +54,17 @@ def test_a_backup_of_a_closed_registry_lacks_the_same_changes(original: Registry
     assert (closure.missing_after_ms, closure.missing_after_revision) == (original.clock_ms, 3)
 
 
+def test_a_delayed_open_does_not_end_a_later_closure(original: RegistryDriver) -> None:
+    """The operator has not registered the names that the second loss cost."""
+    original.decide(Close())
+    opening = Open(original.meta.revision)
+    assert original.decide(opening)[0].verdict is Verdict.ACCEPTED
+    assert original.decide(opening)[0].verdict is Verdict.ACCEPTED
+    original.decide(Close())
+    assert original.decide(opening)[0].verdict is Verdict.STALE_FENCE
+    assert original.meta.closure is not None
+
+
 def test_an_empty_registry_is_restored_as_a_closed_one() -> None:
     registry = restored(RegistryDriver(), 5000)
     assert registry.decide(register("1", "user:ann"))[0].verdict is Verdict.CLOSED
