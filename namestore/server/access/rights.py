@@ -174,6 +174,10 @@ def _owner(request: Any) -> Sequence[str]:
     return (request.owner,)
 
 
+def _owner_if_given(request: pb.CheckRequest) -> Sequence[str]:
+    return (request.owner,) if request.owner else ()
+
+
 def _update_owners(request: pb.UpdateRequest) -> Sequence[str]:
     return (request.owner, *((request.new_owner,) if request.HasField("new_owner") else ()))
 
@@ -208,6 +212,7 @@ class Rule:
         are_names: True for names, which a policy may spell differently, and False for prefixes.
         is_folded: True if `names` returns one prefix, which a policy folds like a name.
         owners: Returns the owners on whose behalf the request acts.
+        spans_owners: True if it can act for any owner, so that a caller bound to one is refused.
         is_logged: True if operators want to know who made the call, and its result.
         also: Further rules that must allow the call.
     """
@@ -217,6 +222,7 @@ class Rule:
     are_names: bool = False
     is_folded: bool = False
     owners: Callable[[Any], Sequence[str]] = _no_owners
+    spans_owners: bool = False
     is_logged: bool = False
     also: tuple[Rule, ...] = ()
 
@@ -237,7 +243,8 @@ _KEEP_LOOK_ALIKES = Rule(
     ("override",),
     lambda request: (f"{request.namespace.name}:",) if request.keep_look_alikes else (),
 )
-_CLAIM = Rule(("claim",), _database)
+# A database has the claims of all owners, and `follows` can name any of them.
+_CLAIM = Rule(("claim",), _database, spans_owners=True)
 _GIVE_UP = Rule(("change",), lambda request: [*filter(None, [request.old_name])], are_names=True)
 _OPERATE = Rule(("operate",), is_logged=True)
 
@@ -249,7 +256,12 @@ RULES = {
     "register_many": Rule(
         _REGISTER, _batch_names, are_names=True, owners=_batch_owners, also=(_OVERRIDE_BATCH,)
     ),
-    "check": Rule(("check", "read", "register"), lambda request: request.names, are_names=True),
+    "check": Rule(
+        ("check", "read", "register"),
+        lambda request: request.names,
+        are_names=True,
+        owners=_owner_if_given,
+    ),
     "lookup": Rule(_LOOK_UP, _name, are_names=True),
     "lookup_many": Rule(_LOOK_UP, lambda request: request.names, are_names=True),
     "release": Rule(
@@ -272,7 +284,7 @@ RULES = {
         _REGISTER,
         lambda request: request.names,
         are_names=True,
-        owners=_owner,
+        spans_owners=True,
         also=(_CLAIM, _GIVE_UP),
     ),
     "settle": _CLAIM,
@@ -452,6 +464,8 @@ class GuardedNode:
         if len(names) > BATCH_REQUESTS_MAX:  # before any work is done for them
             raise InvalidRequest(f"a call can have at most {BATCH_REQUESTS_MAX} names")
         if caller.owner is not None:
+            if rule.spans_owners:
+                raise self._denied(f"may not act for other owners, as the call {call} does")
             for owner in rule.owners(request):
                 if owner != caller.owner:
                     raise self._not_for(owner)

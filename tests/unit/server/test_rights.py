@@ -502,6 +502,8 @@ async def test_a_caller_may_be_bound_to_one_owner(node: Node) -> None:
     """It cannot take, change or hand over names for others."""
     ann = guarded(node, "*", owner="ann")
     assert (await ann.register(pb.RegisterRequest(name="user:a", owner="ann"), 5)).registered
+    for owner in ("ann", ""):
+        assert (await ann.check(pb.CheckRequest(names=["user:b"], owner=owner), 5)).results
     batch = [pb.RegisterRequest(name=f"user:{owner}", owner=owner) for owner in ("ann", "bob")]
     columns = register([Wanted(each.name, each.name.encode(), each.owner) for each in batch])
     answers = (await ann.register_columns([7, 8], columns, 5)).answers
@@ -514,6 +516,11 @@ async def test_a_caller_may_be_bound_to_one_owner(node: Node) -> None:
         ("register_many", pb.RegisterManyRequest(requests=batch)),
         ("update", pb.UpdateRequest(name="user:a", owner="ann", new_owner="bob")),
         ("release", pb.ReleaseRequest(name="user:a", owner="")),
+        ("erase", pb.EraseRequest(owner="bob")),
+        ("check", pb.CheckRequest(names=["user:b"], owner="bob")),
+        ("claim", pb.ClaimRequest(claim_id="2", database="eu", owner="ann", names=["user:b"])),
+        ("settle", pb.SettleRequest(database="eu", rolled_back=["1"])),
+        ("list_claims", pb.ListClaimsRequest(database="eu")),
     ):
         with pytest.raises(PermissionDenied, match="may not act for"):
             await getattr(ann, call)(request, 5)
