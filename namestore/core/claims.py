@@ -129,7 +129,9 @@ def _is_vacated(txn: Transaction, record: Record, command: Claim) -> bool:
     may_commit = [
         mark
         for mark in pending.marks
-        if mark.rows > 0 or mark.committed or mark.claim_id in command.follows
+        if mark.rows > 0
+        or mark.committed
+        or (mark.claim_id in command.follows and mark.database == command.database)
     ]
     if _has_row(record, pending, may_commit):
         return False
@@ -294,6 +296,8 @@ def _finish(txn: Transaction, record: Record, pending: Pending, by: str) -> None
         return
     if not _has_row(record, pending, pending.marks):
         last = pending.marks[-1]
+        if last.owner != record.owner:  # an erasure would not find its new name in this event
+            last = replace(last, to_name="", to_revision=0)
         kind = EventKind.RENAMED_AWAY if last.to_name else EventKind.RELEASED
         end(txn, settled, kind, last.to_name, last.to_revision, last.by)
         return

@@ -130,6 +130,14 @@ def test_giving_up_a_name_twice_does_not_take_it_from_its_next_row(names: NameSt
     assert held(names)["post:a"] == "bob"
 
 
+def test_a_claim_cannot_follow_one_of_another_database(names: NameStore) -> None:
+    """That one can still roll back, and its row then keeps the name."""
+    names.register("post:a", owner="ann")
+    names.claim("1", "eu", "ann", old_name="post:a")
+    with pytest.raises(NameTaken):
+        names.claim("2", "us", "bob", names=["post:a"], follows=["1"])
+
+
 def test_another_owner_follows_a_deletion_unless_the_name_is_held_back(names: NameStore) -> None:
     names.register("post:a", "ann", b"data")
     names.claim("1", "eu", "ann", old_name="post:a")

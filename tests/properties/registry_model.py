@@ -581,7 +581,11 @@ class RegistryModel:
         if not marks:
             return False
         worst = [
-            m for m in marks if m.rows > 0 or m.committed or m.claim.claim_id in command.follows
+            m
+            for m in marks
+            if m.rows > 0
+            or m.committed
+            or (m.claim.claim_id in command.follows and m.claim.database == command.database)
         ]
         has_row = _has_row(there, self.pending[there.name].was_held, worst)
         period_ms = self.space(there.name).in_force.hold_back.period_ms(
@@ -672,8 +676,10 @@ class RegistryModel:
         taken = [mark for mark in marks if mark.rows >= 0]
         if not _has_row(holding, was_held, marks):
             last, self.by = marks[-1], marks[-1].claim.by
-            kind = "RENAMED_AWAY" if last.to_name else "RELEASED"
-            self._end(holding, kind, last.to_name, last.to_revision)
+            if last.to_name and last.claim.owner == holding.owner:
+                self._end(holding, "RENAMED_AWAY", last.to_name, last.to_revision)
+            else:
+                self._end(holding, "RELEASED")
             return
         self._give_keys(name, self.keys_of[name])
         new = _taken_by(holding, taken[-1]) if taken else holding

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from namestore.core import keys
-from namestore.core.commands import Candidate, Claim, Close, Erase
+from namestore.core.commands import Candidate, Claim, Close, Erase, Settle
+from namestore.core.erasure import search
 from namestore.core.retention import OUTCOME_RETENTION_MS
 from tests.support.registry_driver import RegistryDriver, register, release
 
@@ -14,6 +15,22 @@ def test_a_step_changes_neither_a_pending_name_nor_that_of_another_owner() -> No
     registry.apply(Claim("c", "eu", "ann", (Candidate("user:a"),)), register("1", "user:b", "bob"))
     registry.apply(Erase(tuple(keys.name_keys(["user:a", "user:b"])), b"e", "ann"))
     assert registry.names() == {"user:a", "user:b"}
+
+
+def test_an_erased_name_is_not_left_in_the_events_of_an_earlier_owner() -> None:
+    """Ann takes Bob's name and renames it while it is pending, so its record stays Bob's."""
+    registry = RegistryDriver()
+    registry.apply(
+        register("1", "mail:shop", "bob"),
+        Claim("a", "eu", "bob", old_name="mail:shop"),
+        Claim("b", "eu", "ann", (Candidate("mail:shop"),), follows=("a",)),
+        Claim("c", "eu", "ann", (Candidate("mail:ann@example.org"),), "mail:shop"),
+        Settle((("a", True), ("b", True), ("c", True)), "eu"),
+    )
+    assert registry.names() == {"mail:ann@example.org"}
+    while rows := tuple(filter(None, search(registry.view(), Erase((), b"e", "ann")))):
+        registry.apply(Erase(rows, b"e", "ann"))
+    assert not [row for row in registry.state.content.items() if b"ann@" in b"".join(row)]
 
 
 def test_an_answer_that_is_erased_when_it_is_due_is_forgotten() -> None:
