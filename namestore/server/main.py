@@ -264,7 +264,10 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
         raise ConfigError(f"{error.message}; check the URL, and that the database runs") from None
     except DirectoryInUse as error:
         pid = error.metadata["pid"]
-        return f"node {node_id} of cluster {config.name} is running, as process {pid}"
+        return (
+            f"node {node_id} of cluster {config.name} can restart as configured; it is running as "
+            f"process {pid}, so its ports were not checked"
+        )
     with ExitStack() as claims:
         for key, address in node.addresses.items():
             try:

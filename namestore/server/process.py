@@ -208,6 +208,7 @@ class ServerProcess:
 
     def _log_start(self, own: NodeConfig) -> None:
         database = self._config.database
+        example = f"namestore-cli --endpoints {own.grpc} register user:alice --owner me"
         _log.info(
             "server.started",
             node=self._node_id,
@@ -217,7 +218,8 @@ class ServerProcess:
             **(
                 {"data_dir": str(own.data_dir)} if database is None else {"schema": database.schema}
             ),
-            try_this=f"namestore-cli --endpoints {own.grpc} register user:alice --owner me",
+            # With [callers], the example would fail: it has neither TLS nor a token.
+            **({"try_this": example} if self._config.callers is None else {}),
         )
 
     def _fatal(self, error: Exception) -> None:

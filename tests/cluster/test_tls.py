@@ -66,6 +66,8 @@ def test_callers_need_a_token(tmp_path: Path, authority: str) -> None:
         cluster.wait_until_equal(timeout=SERVE_SECONDS)
         with NameStore(cluster.endpoints, timeout=1) as names, pytest.raises(Unavailable):
             names.register("user:bob")
+    log = (path / "n1.log").read_text()
+    assert ("server.started" in log, "try_this" in log) == (True, False)
 
 
 def test_the_console_shows_all_nodes_without_sending_its_viewers_token(tmp_path: Path) -> None:

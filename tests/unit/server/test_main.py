@@ -78,7 +78,9 @@ def test_check_reports_obstacles_to_starting(run: Run, tmp_path: Path) -> None:
         code, output = check()
         assert (code, "another process uses the port" in output) == (2, True)
         with closing(DataDirectory.open(data, "c", "n1")):
-            assert check() == (0, f"node n1 of cluster c is running, as process {os.getpid()}\n")
+            code, output = check()
+            assert code == 0
+            assert f"can restart as configured; it is running as process {os.getpid()}," in output
     assert check() == (0, "node n1 of cluster c can start as configured\n")
     file.write_text(f'[cluster]\nname = "other"\n{node}')
     code, output = check()
