@@ -18,7 +18,7 @@ from typing import NamedTuple, TypeVar
 from namestore.client.sync_client import NameStore
 from namestore.client.values import CheckResult, Closure, NameRecord, NewName, Refusal
 from namestore.core.limits import BATCH_REQUESTS_MAX
-from namestore.core.names import normalized_name, shown
+from namestore.core.names import counted, normalized_name, shown
 from namestore.errors import InvalidName, InvalidRequest, Refused, RevisionCompacted
 
 __all__ = ["Difference", "Kind", "Report", "reconcile"]
@@ -102,7 +102,7 @@ class Report:
         counts = ", ".join(f"{kind.value} {kinds[kind]:,}" for kind in Kind)
         fixed = len(self.differences) - len(self.remaining)
         return (
-            f"compared {self.rows:,} rows: matching {self.matching:,}, {counts}; "
+            f"compared {counted(self.rows, 'row')}: matching {self.matching:,}, {counts}; "
             f"fixed {fixed:,}; pending or recent {self.skipped:,}"
         )
 

@@ -15,6 +15,7 @@ import click
 from namestore.cli.options import Session, command
 from namestore.cli.output import DONE, time_text
 from namestore.client.values import time_from_ms
+from namestore.core.names import counted
 from namestore.errors import ConfigError, Unavailable
 from namestore.terminal import tell
 
@@ -68,7 +69,7 @@ def create_backup(session: Session, url: str | None, key_file: Path | None) -> i
         archive = Archive(ObjectStore.open(place, create=True), chunks.cluster_id, key)
         meta = _run(write(archive, chunks))
     session.result(
-        f"backed up {meta.name_count:,} names at revision {meta.revision}",
+        f"backed up {counted(meta.name_count, 'name')} at revision {meta.revision}",
         {"names": meta.name_count, "revision": meta.revision},
     )
     return DONE
@@ -149,7 +150,7 @@ def verify_backup(session: Session, url: str | None, key_file: Path | None) -> i
         meta = _run(restored(directory))
     names, revision, time = meta.name_count, meta.revision, time_text(time_from_ms(meta.time_ms))
     session.result(
-        f"the backup is valid: {names:,} names at revision {revision} of {time}",
+        f"the backup is valid: {counted(names, 'name')} at revision {revision} of {time}",
         {"names": names, "revision": revision, "time": time},
     )
     return DONE
@@ -185,7 +186,8 @@ def restore_backup(session: Session, url: str, until: str | None, key_file: Path
         raise answer.error or Unavailable("the restored registry does not answer")
     names, revision = answer.node.name_count, answer.node.revision
     session.result(
-        f"restored {names:,} names into {session.data_dir}", {"names": names, "revision": revision}
+        f"restored {counted(names, 'name')} into {session.data_dir}",
+        {"names": names, "revision": revision},
     )
     for warning in answer.node.warnings:  # that the registry is closed, and how to open it
         tell(warning)

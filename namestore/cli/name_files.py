@@ -50,7 +50,7 @@ from namestore.client.values import (
     value,
 )
 from namestore.core.limits import BATCH_REQUESTS_MAX, OWNER_BYTES_MAX
-from namestore.core.names import normalized_name
+from namestore.core.names import counted, normalized_name
 from namestore.errors import InvalidName, NamestoreError, Unavailable
 from namestore.terminal import Progress, emit, tell, writing_output
 
@@ -436,7 +436,7 @@ class _Import:
             if len(examples) < _SHOWN_NAMES:
                 examples.append(shown(row.name, chars_max=40))
         if examples:
-            tell(f"  {self._names:,} names: {', '.join(examples)} …")
+            tell(f"  {counted(self._names, 'name')}: {', '.join(examples)} …")
         return line
 
     def send(self, store: NameStore, rows: Iterator[Row], lines: int) -> None:
@@ -528,9 +528,9 @@ class _Import:
     def finish(self) -> int:
         """Prints the counts, and returns the exit code."""
         seconds = monotonic() - self._start
-        line = f"imported {self._names:,} names in {seconds:.1f} s: {self._tally()}"
+        line = f"imported {counted(self._names, 'name')} in {seconds:.1f} s: {self._tally()}"
         if self._dry_run:
-            line = f"would import {self._names:,} names: {self._tally()}"
+            line = f"would import {counted(self._names, 'name')}: {self._tally()}"
         summary = {"dry_run": self._dry_run, "names": self._names, **self._counts}
         self._session.result(line, {"summary": summary | {"seconds": round(seconds, 3)}})
         return self._code
@@ -571,9 +571,9 @@ def export_command(
             sink.write(b"name,owner\n")
         for names, record in enumerate(export, 1):
             sink.write(_line(record, file_format).encode())
-            progress.say(f"exported {names:,} names")
+            progress.say(f"exported {counted(names, 'name')}")
         revision = export.revision
-    tell(f"exported {names:,} names at revision {revision}")
+    tell(f"exported {counted(names, 'name')} at revision {revision}")
     if as_json and output is not None:
         emit(json_line({"exported": names, "output": str(output), "revision": revision}))
     return DONE

@@ -24,6 +24,7 @@ from namestore.cli.name_files import (
 from namestore.cli.options import Session, command, limit_option, limited, request_id_option
 from namestore.cli.output import DONE, REFUSED, fields_of, shown
 from namestore.client.values import ConflictKind, NamespaceState, PolicyConflict, PutResult
+from namestore.core.names import counted
 from namestore.policy import PRESETS, Policy, policy_from, policy_to, read_words
 from namestore.terminal import tell
 
@@ -294,7 +295,7 @@ def check_command(
     stays = names - counts.total()
     text = ", ".join(f"{_words(kind)} {count:,}" for kind, count in counts.items())
     session.result(
-        f"checked {names:,} names: {text}; {stays:,} can stay as they are",
+        f"checked {counted(names, 'name')}: {text}; {stays:,} can stay as they are",
         {"summary": {"names": names, **{kind.lower(): count for kind, count in counts.items()}}},
     )
     return REFUSED if counts.total() else DONE

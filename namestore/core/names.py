@@ -114,6 +114,11 @@ def _check_code_points(label: str) -> None:
             )
 
 
+def counted(count: int, noun: str) -> str:
+    """Returns "1 name" or "2,000 names", for a message."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
 def shown(text: str) -> str:
     """Escapes and shortens a text for an error message."""
     found = ascii(text[:80])

@@ -25,6 +25,7 @@ from namestore.backup.archive import Moment, archives
 from namestore.backup.rebuild import RebuiltState, Until, describe, rebuild
 from namestore.config import BackupConfig, ClusterConfig, backup_key, split_address
 from namestore.core.backup import chunks, read_chunk
+from namestore.core.names import counted
 from namestore.errors import ConfigError, DiskDamaged, Refused, StorageError, Unavailable
 from namestore.logs import get_logger
 from namestore.raft.apply import MEMBERSHIP_KEY
@@ -74,8 +75,9 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
                 raise StorageError(
                     f"{path}: there are no names to recover{_remedy(path)}", path=str(path)
                 )
+            names = counted(meta.name_count, "name")
             if not confirm(
-                f"{node_id} becomes a new one-node cluster with {meta.name_count:,} names, as of "
+                f"{node_id} becomes a new one-node cluster with {names}, as of "
                 f"{describe(Moment.of(meta))}. Later changes are lost, so the cluster stays "
                 "closed until you open it. The other nodes must not start again with their old "
                 "data: two of them would continue as the old cluster. The old data of "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from namestore.core.names import LABEL_BYTES_MAX, normalized_name
+from namestore.core.names import LABEL_BYTES_MAX, counted, normalized_name
 from namestore.errors import InvalidName
 
 
@@ -76,3 +76,11 @@ def test_a_refusal_is_one_line_without_raw_input() -> None:
         normalized_name("\x1b[31m" * 10_000)
     assert len(caught.value.message) < 200
     assert caught.value.message.isprintable()
+
+
+def test_only_a_count_of_one_is_singular() -> None:
+    assert [counted(count, "name") for count in (0, 1, 2000)] == [
+        "0 names",
+        "1 name",
+        "2,000 names",
+    ]
