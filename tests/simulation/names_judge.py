@@ -390,7 +390,10 @@ class Judge:
         def places(name: str, since: int = revision) -> set[object]:
             first = revision if is_sure else since
             namespace = name.partition(":")[0]
-            spaces = [self._ledger.space(namespace, at) for at in range(first, revision + 1)]
+            # Not every revision in between, because closing skips a great many.
+            changes = self._ledger.spaces.get(namespace, ())
+            spaces = [self._ledger.space(namespace, first)]
+            spaces += [space for at, space in changes if first < at <= revision]
             policies = {space.policy for space in spaces}
             if not is_sure:
                 policies |= {space.pending for space in spaces}
