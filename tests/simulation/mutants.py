@@ -724,8 +724,10 @@ class SquashWhereOneLags(Planted):
 _change = lifecycle.change
 
 
-def _told_as_reserved(txn: Any, old: Record, new: Record, kind: EventKind, by: str = "") -> Record:
-    changed = _change(txn, old, new, kind, by)
+def _told_as_reserved(
+    txn: Any, old: Record, new: Record, kind: EventKind, by: str, **options: bool
+) -> Record:
+    changed = _change(txn, old, new, kind, by, **options)
     if kind is EventKind.CONFIRMED:
         reserved = structs.replace(changed, expire_time_ms=old.expire_time_ms)
         txn._records[-1] = encode(reserved)
