@@ -75,8 +75,9 @@ _ENGINE_SHARE, _ENGINE_MARGIN_S = 0.9, 0.1
 # maximum is small enough that a proposal is refused as a whole only if the node has almost no room.
 _TIMEOUT_STEP_S = 0.1
 _SINGLES_MAX = 250
-# gRPC accepts only one call in each turn of the event loop, and starts it some turns later.
-_QUIET_TURNS = 3
+# gRPC accepts only one call in each turn of the event loop, and starts it some turns later. With
+# 3 turns, unary calls cost half as much again. An idle turn takes a few microseconds.
+_QUIET_TURNS = 12
 
 
 class Reads(Protocol):
