@@ -143,3 +143,11 @@ def browser() -> Iterator[Any]:
         pytest.skip("there is no Chromium here; install the package chromium to test the page")
     with pytest.importorskip("playwright.sync_api").sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=path)
+
+
+@pytest.fixture(autouse=True)
+def _own_umask() -> Iterator[None]:
+    """Restores the umask, which commands change. Later tests start servers as other users."""
+    umask = os.umask(0o022)
+    yield
+    os.umask(umask)

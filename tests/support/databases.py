@@ -129,6 +129,7 @@ def pgbouncer(server: Postgres) -> Iterator[str]:
         f"[pgbouncer]\nlisten_addr = {HOST}\nlisten_port = {port}\nunix_socket_dir =\n"
         "auth_type = any\npool_mode = transaction\ndefault_pool_size = 3\nserver_round_robin = 1\n"
     )
+    (directory / "pgbouncer.ini").chmod(0o644)  # for USER, whatever the umask
     url = f"postgresql://postgres@{HOST}:{port}/postgres"
     with subprocess.Popen([program, "-q", "pgbouncer.ini"], cwd=directory, user=USER) as process:
         try:
