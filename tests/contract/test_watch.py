@@ -206,9 +206,11 @@ def test_a_plain_stub_receives_only_changes(node: ServedNode) -> None:
         stub.Register(pb.RegisterRequest(name="user:at-once"))
         stream.initial_metadata()
         stub.Register(pb.RegisterRequest(name="user:after"))
-        sent = [next(stream) for _ in range(2)]
+        sent = [next(stream)]
+        if sent[0].record.name == "user:at-once":  # it may have come before the feed began
+            sent.append(next(stream))
         stream.cancel()
-        assert [event.record.name for event in sent] == ["user:at-once", "user:after"]
+        assert sent[-1].record.name == "user:after"
         assert {event.kind for event in sent} == {pb.Event.REGISTERED}
         again = stub.Watch(pb.WatchRequest(from_revision=10**6), timeout=0.5)
         with pytest.raises(grpc.RpcError) as caught:

@@ -36,6 +36,6 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 async def turns() -> None:
-    """Runs all callbacks that are due in the event loop."""
-    for _ in range(10):
+    """Runs all callbacks that are due in the event loop, also the turns in which writes gather."""
+    for _ in range(50):
         await asyncio.sleep(0)
