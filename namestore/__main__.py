@@ -8,6 +8,7 @@ from importlib import import_module
 import click
 
 from namestore.errors import NotInstalled
+from namestore.terminal import end_process
 
 _COMMANDS = {
     "server": "namestore.server.main",
@@ -42,10 +43,18 @@ def _run(command: str, program: str | None = None) -> None:
     except NotInstalled as error:
         sys.stderr.write(f"error: {error.message}\n")
         sys.exit(2)
-    if isinstance(entry, click.Command):
-        entry.main(prog_name=program)
-    else:
+    if not isinstance(entry, click.Command):
         entry()
+        return
+    try:
+        entry.main(prog_name=program)
+    except SystemExit as ended:
+        # A thread of obstore may still need the interpreter. If Python shuts down meanwhile, the
+        # process aborts and loses its exit code.
+        if "obstore" in sys.modules and isinstance(ended.code, int):
+            import_module("namestore.logs").flush()
+            end_process(ended.code)
+        raise
 
 
 if __name__ == "__main__":
