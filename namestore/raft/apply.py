@@ -157,17 +157,14 @@ class Applier:
                 f"entry {entry.index} is of kind {kind}, which this version of namestore does not "
                 "know; start the node with the version that wrote it, or newer"
             )
-        proposals = self._proposals.in_log.pop(entry.index, None)
-        if proposals is not None:
-            # Answer before the write: a committed decision stands even if this node fails.
-            # Linearizable reads that follow the answer are served later in the turn, or after it,
-            # so they see the write.
-            self._proposals.decided(proposals, applied.decisions)
         self._checksums.extend(applied.changes)
         self._state.write(applied.changes, applied.meta)
         self.applied_index = entry.index
         self._raft.cluster_time.applied(applied.meta.time_ms)
         self.applied_bytes += len(entry.command)
+        # Only now, so that the caller finds its change in this node's status and stale reads.
+        if (proposals := self._proposals.in_log.pop(entry.index, None)) is not None:
+            self._proposals.decided(proposals, applied.decisions)
 
     def _decide(self, entry: LogEntry) -> Applied:
         decided, self._decided = self._decided, None

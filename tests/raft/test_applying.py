@@ -2,17 +2,30 @@
 
 from __future__ import annotations
 
+from math import inf
 from unittest.mock import Mock
 
 import pytest
 
-from namestore.core.commands import ENTRY_VERSION
+from namestore.core.commands import ENTRY_VERSION, encode_command
 from namestore.errors import InvariantViolation
 from namestore.raft import apply
+from namestore.raft.proposals import Proposal
 from namestore.raft.raft import KIND_COMMANDS
 from namestore.raft.settings import Bounds
 from namestore.storage.interfaces import LogEntry
 from tests.raft.cluster import UNJOINED, Cluster, led_by_a
+from tests.support.registry_driver import register
+
+
+def test_a_caller_gets_its_answer_only_when_the_state_shows_its_change() -> None:
+    """Otherwise a status that it asks for next could be older than the answer."""
+    cluster, counts = led_by_a(), []
+    state, command = cluster.disks["a"].state, encode_command(register("r", "n:alice", "ann"))
+    proposal = Proposal([command], inf, lambda _: counts.append(state.meta.name_count))
+    cluster.engines["a"].proposals.put(proposal)
+    cluster.settle()
+    assert counts == [1]
 
 
 def test_a_callback_that_raises_changes_nothing() -> None:
