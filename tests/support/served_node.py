@@ -7,7 +7,7 @@ import secrets
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -23,11 +23,25 @@ from namestore.config import (
 )
 from namestore.database.engine import DatabaseEngine
 from namestore.engine import Engine
+from namestore.errors import NoDatabase
 from namestore.raft.node import open_engine
 from namestore.server import EXIT_DONE
 from namestore.server.process import ServerProcess
 
 PATIENCE_SECONDS = 60.0
+
+
+class _SupervisedDatabaseEngine(DatabaseEngine):
+    """Starts again after `NoDatabase`, as under a supervisor.
+
+    On a busy machine, CockroachDB sometimes fails to create the tables in time.
+    """
+
+    def start(self) -> None:
+        for _ in range(2):
+            with suppress(NoDatabase):
+                return super().start()
+        return super().start()
 
 
 class ServedNode:
@@ -78,7 +92,7 @@ class ServedNode:
         self, config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]
     ) -> Engine:
         self._served.set_result(config.node(node_id))
-        opening = open_engine if config.database is None else DatabaseEngine
+        opening = open_engine if config.database is None else _SupervisedDatabaseEngine
         return opening(config, node_id, on_fatal=on_fatal)
 
 
