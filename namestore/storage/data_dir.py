@@ -143,6 +143,7 @@ class DataDirectory:
     def open_state(self, limits: StateLimits | None = None) -> RocksState:
         """Opens the state; see `RocksState.open`. Call it once."""
         self._state = RocksState.open(self.path / _STATE, self.path / _SNAPSHOTS, limits)
+        self._state.check_owner = lambda: _read_identity(self.path / _IDENTITY)
         return self._state
 
     def close(self) -> None:

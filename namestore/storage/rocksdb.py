@@ -7,6 +7,7 @@ wait for the disk.
 
 from __future__ import annotations
 
+import os
 import resource
 import struct
 import threading
@@ -176,6 +177,15 @@ def open_database(directory: Path, limits: StateLimits, create: bool = False) ->
 
 def _manifest_name(directory: Path) -> str:
     return (directory / "CURRENT").read_text(errors="replace").strip()
+
+
+def check_current(directory: Path) -> None:
+    """Raises `DiskDamaged` unless RocksDB's own CURRENT names a manifest, or `OSError`."""
+    current = directory / "CURRENT"
+    text = current.read_bytes()
+    names = {os.fsencode(path.name) + b"\n" for path in directory.glob("MANIFEST-*")}
+    if text not in names and current.read_bytes() == text:  # RocksDB may have begun a new one
+        raise damaged(current, "it names no manifest")
 
 
 def _check_manifest(directory: Path) -> None:

@@ -71,11 +71,16 @@ class RocksState:
 
     Only one thread may call `write`, `install` and `checkpoint`; the other methods are thread-safe.
     After a failed change or `close` every method raises.
+
+    Attributes:
+        check_owner: Raises `DiskDamaged` or `OSError` if the file that says whose state this is
+            cannot be read. `verify` calls it.
     """
 
     def __init__(
         self, root: Path, generation: Generation, checkpoints: Checkpoints, limits: StateLimits
     ) -> None:
+        self.check_owner: Callable[[], object] = lambda: None
         self._root = root
         self._generation = generation
         self._checkpoints = checkpoints
@@ -211,6 +216,8 @@ class RocksState:
                 return 0
             generation.checksums.record_new(generation.live_files)
             size, finding = generation.checksums.verify_next(generation.live_files)
+            if not size:
+                finding = self._damage_to_small_files(generation)
             if finding:
                 generation.note_damage(finding)
             return size
@@ -277,6 +284,18 @@ class RocksState:
             self._close_database()
 
     # -- internals ----------------------------------------------------------------------------
+
+    def _damage_to_small_files(self, generation: Generation) -> str:
+        """Reads the files that otherwise only the next start would read."""
+        try:
+            _decode_current(self._root / _CURRENT, (self._root / _CURRENT).read_bytes())
+            rocksdb.check_current(generation.directory)
+            self.check_owner()
+        except DiskDamaged as error:
+            return f"{error.metadata['path']} is damaged"
+        except FileNotFoundError as error:
+            return f"{error.filename} is missing"
+        return ""
 
     def _compact_tombstones(self, start: bytes, end: bytes) -> None:
         with self._held() as generation:

@@ -35,9 +35,10 @@ from namestore.storage.wal_format import (
     encode_segment_head,
     entry_bytes,
     index_entries,
+    marked_places,
     segment_name,
 )
-from namestore.storage.wal_recovery import RecoveredWal, create_wal, recover
+from namestore.storage.wal_recovery import RecoveredWal, create_wal, recover, write_mark
 
 # How much to read along with an entry's header. Most entries are smaller and need no second read.
 _READ_BYTES = 4096
@@ -300,6 +301,7 @@ class Wal:
         entries = self.entries(self.first_index, sys.maxsize)
         with self._failing("rewriting the log"):
             segments.append(self._meta(), entries, new_segment=True)
+            segments.repair_mark()
 
     def close(self) -> None:
         """See `LogStore.close`."""
@@ -401,6 +403,8 @@ class Segments:
         segment = next((each for each in self._segments[:] if each.name > self._verified), None)
         self._verified = "" if segment is None else segment.name
         if segment is None:
+            if not self._has_mark():
+                raise damaged(self._directory / MARK, "it is missing or cannot be read")
             return 0
         size, checksum = segment.written
         # A segment leaves the list before its file is removed.
@@ -433,6 +437,13 @@ class Segments:
         self._files.sync(MARK)
         for place in sorted(MARK_PLACES, key=self._marked.__getitem__):
             self._write_mark(place)
+
+    def repair_mark(self) -> None:
+        """Creates the file of the mark again if a start could not read it. Raises `OSError`."""
+        if not self._has_mark():
+            self._files.remove(MARK)
+            write_mark(self._files, self._log_id, self._sequence)
+            self._marked = dict.fromkeys(MARK_PLACES, self._sequence)
 
     def read(self, index: int) -> LogEntry:
         """Reads a valid entry and verifies its checksum.
@@ -467,6 +478,12 @@ class Segments:
                 break
             newest.append(entry)
         return newest[::-1]
+
+    def _has_mark(self) -> bool:
+        try:
+            return any(marked_places(self._files.read(MARK)).values())
+        except FileNotFoundError:
+            return False
 
     def _write_mark(self, place: int) -> None:
         self._files.write(MARK, place, encode_mark(self._log_id, self._sequence))

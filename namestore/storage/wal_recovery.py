@@ -102,7 +102,12 @@ def write_empty(files: WalFiles, log_id: int) -> None:
     """Writes the files of an empty log."""
     record = encode_record(log_id, _FIRST, 0, WalMeta(), ())[0]
     files.create(segment_name(_FIRST), encode_segment_head(log_id, _FIRST) + record)
-    mark = encode_mark(log_id, _FIRST)
+    write_mark(files, log_id, _FIRST)
+
+
+def write_mark(files: WalFiles, log_id: int, sequence: int) -> None:
+    """Creates the file of the high-water mark. The record `sequence` must be durable."""
+    mark = encode_mark(log_id, sequence)
     files.create(MARK, mark.ljust(MARK_PLACES[1], b"\x00") + mark)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+from namestore.storage.wal_format import MARK
 from tests.raft.cluster import Cluster, led_by_a
 
 
@@ -43,6 +44,17 @@ def test_a_repaired_log_keeps_its_vote_and_its_uncommitted_entries() -> None:
     cluster.restart("b", "c")
     assert cluster.grants_names()
     assert cluster.owner("c", "n:alice") == "ann"
+
+
+def test_all_nodes_create_a_lost_high_water_mark_again() -> None:
+    cluster = led_by_a()
+    cluster.fill("a", 3)
+    for node in "abc":
+        cluster.disks[node].log.disk.lose(MARK)
+    cluster.settle(seconds=12)
+    cluster.crash(*"abc")
+    cluster.restart(*"abc")
+    assert cluster.grants_names()
 
 
 def test_a_node_reports_a_damaged_state_and_keeps_helping_the_majority() -> None:

@@ -8,6 +8,7 @@ import shutil
 import signal
 import time
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -313,3 +314,23 @@ def test_wiping_an_absent_or_empty_directory_succeeds(tmp_path: Path) -> None:
     for path in (tmp_path, tmp_path / "gone"):
         assert check_wipeable(path, "home", "n1") == ""
         wipe(path)
+
+
+@pytest.mark.parametrize("name", ("identity", "state/CURRENT", "state/1/CURRENT"))
+@pytest.mark.parametrize("is_lost", (False, True))
+def test_a_running_node_finds_damage_to_a_file_that_only_a_start_needs(
+    used: Path, name: str, is_lost: bool
+) -> None:
+    def found() -> str:
+        while state.verify():
+            pass
+        return state.known_damage
+
+    with closing(_open(used)) as held:
+        state, path = held.open_state(), used / name
+        assert not found()
+        if is_lost:
+            path.unlink()
+        else:
+            path.write_bytes(path.read_bytes().replace(b"1", b"3").replace(b"0", b"2"))
+        assert str(path) in found()
