@@ -386,6 +386,7 @@ _ONLY_WITH_RAFT = {
 
 _SCHEMA = re.compile(r"[a-z0-9_]{1,63}")
 _NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+_SPARE = re.compile(r"(.+)-gen([2-9]|[1-9][0-9]+)")
 _ADDRESS = re.compile(
     r"(?:\[(?P<six>[0-9A-Fa-f:.]+)\]|(?P<host>[A-Za-z0-9._-]+)):(?P<port>[0-9]{1,5})"
 )
@@ -576,6 +577,15 @@ def unusable_node_id(node_id: str) -> str | None:
     if _NODE_ID.fullmatch(node_id):
         return None
     return "must be 1 to 63 letters, digits, dots, dashes or underscores"
+
+
+def seat_of(node_id: str) -> tuple[str, int]:
+    """Returns the seat and the generation in an id: ("n2", 1) for n2, ("n2", 3) for n2-gen3.
+
+    The monitor gives such ids to the nodes that replace a voter.
+    """
+    match = _SPARE.fullmatch(node_id)
+    return (match[1], int(match[2])) if match else (node_id, 1)
 
 
 def read_toml(path: Path, example: str) -> dict[str, Any]:

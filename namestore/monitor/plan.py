@@ -23,7 +23,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from namestore.client.values import MemberState, NodeRole, NodeStatus
-from namestore.config import unusable_node_id
+from namestore.config import seat_of, unusable_node_id
 from namestore.errors import InvalidRequest, NamestoreError
 from namestore.monitor.settings import Replicas, Settings
 
@@ -35,7 +35,6 @@ _TRANSFERS_COUNT_S = 3600.0
 # A host that is no member may be about to join. Without `dead_after`, it stays for this long.
 _STRAY_S = 600.0
 
-_SPARE = re.compile(r"(.+)-gen([2-9]|[1-9][0-9]+)")
 _SCALED = re.compile(r"(.+)-replica[0-9]+")
 
 
@@ -108,12 +107,6 @@ def leader_in(statuses: Mapping[str, NodeStatus]) -> NodeStatus | None:
     term = max((status.term for status in statuses.values()), default=0)
     leading = (s for s in statuses.values() if s.role is NodeRole.LEADER and s.term == term)
     return next((status for status in leading if status.has_quorum and status.serving), None)
-
-
-def seat_of(node_id: str) -> tuple[str, int]:
-    """The seat and the generation in an id: ("n2", 1) for n2, ("n2", 3) for n2-gen3."""
-    match = _SPARE.fullmatch(node_id)
-    return (match[1], int(match[2])) if match else (node_id, 1)
 
 
 class Planner:

@@ -71,7 +71,7 @@ class ServerProcess:
         open_engine: Makes the engine.
         end_process: Ends the process at once, without cleaning up.
         side_task: A task that runs while the node serves. If it raises a `NamestoreError`, the node
-            stops.
+            stops. After `DiskDamaged`, the caller of `run` restarts it within the same process.
         on_damage: Called on any thread before damage ends the process. It may replace the process.
 
     Raises:
@@ -94,6 +94,7 @@ class ServerProcess:
         self._side_task = side_task
         self._on_damage = on_damage
         self._exit_code = EXIT_DONE
+        self._restarts = False
         self._stopping = asyncio.Event()
         self._health = Health(REGISTRY_SERVICE)
         self._systemd = Systemd()
@@ -179,7 +180,8 @@ class ServerProcess:
             await side_task(node)
         except NamestoreError as error:
             _log.critical("server.stops", node=self._node_id, reason=error.message)
-            self._exit_code = EXIT_STORAGE
+            self._exit_code = EXIT_REMOVED if isinstance(error, MemberRemoved) else EXIT_STORAGE
+            self._restarts = isinstance(error, DiskDamaged)
             self.stop()
 
     def stop(self) -> None:
@@ -278,7 +280,8 @@ class ServerProcess:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + total_s
         _log.info("server.drain.started", node=self._node_id, timeout_s=total_s)
-        self._systemd.stopping()
+        if not self._restarts:  # systemd kills a process that says so and does not end
+            self._systemd.stopping()
         node.begin_drain()
         self._health.set_serving(False)
         if not await _within(total_s * 0.6, node.drained()):

@@ -101,8 +101,10 @@ def test_a_restored_cluster_rejects_nodes_of_the_old_one(tmp_path: Path) -> None
         for node_id in cluster.node_ids:
             data = cluster.config.node(node_id).data_dir
             data.rename(data.with_name(f"old-{node_id}"))
+        cluster.start()  # as a supervisor would
+        eventually(lambda: "contains a backup" in first.log_tail(100), "no new cluster begins")
+        cluster.kill("n1")
         first.start()
-        cluster.start("n2", "n3")
         with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as names:
             assert names.lookup("user:ann")
             names.open_cluster()

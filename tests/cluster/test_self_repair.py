@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from namestore.errors import OutcomeUnknown, Unavailable
+from namestore.errors import Unavailable
 from namestore.localcluster import LocalCluster
 from namestore.server import EXIT_STORAGE
 from tests.support.callers import Load
@@ -102,7 +102,7 @@ def test_a_node_that_a_damaged_block_stops_refills_itself_with_tls_and_tokens(
         (table.parent / "CHECKSUMS").unlink()  # so that a read finds the damage
         cluster.start("n2")
         cluster.wait_until_serving(timeout=SERVE_SECONDS)
-        with cluster.connect("n2", timeout=2) as store, suppress(Unavailable, OutcomeUnknown):
+        with cluster.connect("n2", timeout=2) as store, suppress(Unavailable):
             store.lookup_many(_NAMES)
         _wait_for(cluster, "n2", "repair.complete")
         assert "server.fatal" in cluster.process("n2").log_path.read_text()

@@ -8,10 +8,16 @@ import socket
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from namestore import NameStore
+from namestore.config import dev_config
+from namestore.errors import DiskDamaged, MemberRemoved
+from namestore.raft.node import open_engine
+from namestore.server.process import ServerProcess
+from namestore.server.systemd import Systemd
 from tests.cluster.conftest import dev_node
 
 pytestmark = pytest.mark.cluster
@@ -58,6 +64,17 @@ def test_a_node_runs_under_systemd(tmp_path: Path) -> None:
     modes = {path: path.stat().st_mode & 0o077 for path in (data, *data.rglob("*"))}
     assert len(modes) > 5
     assert not any(modes.values()), modes
+
+
+async def test_a_node_that_restarts_for_a_repair_does_not_report_that_it_stops(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise systemd would kill it in the middle of the repair."""
+    monkeypatch.setattr(Systemd, "stopping", stopping := Mock())
+    for error, reports in ((DiskDamaged("repair"), 0), (MemberRemoved("gone"), 1)):
+        config = dev_config(tmp_path, "127.0.0.1:0", http="127.0.0.1:0")
+        await ServerProcess(config, "dev", open_engine, Mock(), AsyncMock(side_effect=error)).run()
+        assert stopping.call_count == reports
 
 
 def test_a_node_exits_when_its_terminal_closes(tmp_path: Path) -> None:

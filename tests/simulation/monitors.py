@@ -13,10 +13,11 @@ from dataclasses import replace
 from typing import Any
 
 from namestore.client.values import NodeStatus, status_from
+from namestore.config import seat_of
 from namestore.engine import MemberInfo
 from namestore.errors import NamestoreError, OutcomeUnknown
 from namestore.monitor.hosts import HostsFailed
-from namestore.monitor.plan import Action, Host, Planner, Verb, View, leader_in, seat_of
+from namestore.monitor.plan import Action, Host, Planner, Verb, View, leader_in
 from namestore.monitor.settings import Replicas, Settings
 from namestore.v1.cluster_pb2 import StatusRequest
 from tests.simulation.faults import Operators

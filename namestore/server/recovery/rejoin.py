@@ -15,9 +15,9 @@ from collections.abc import Callable, Sequence
 from namestore import NameStore
 from namestore.client.credentials import Credentials
 from namestore.client.values import EndpointStatus, NodeStatus
-from namestore.config import ClusterConfig
+from namestore.config import ClusterConfig, seat_of
 from namestore.engine import Role
-from namestore.errors import ConfigError, NamestoreError, NoQuorum
+from namestore.errors import ConfigError, MemberRemoved, NamestoreError, NoQuorum
 from namestore.logs import get_logger
 from namestore.storage.data_dir import check_wipeable, wipe
 
@@ -92,10 +92,15 @@ async def join(config: ClusterConfig, node_id: str, *, replica: bool = False) ->
     """Adds the running node to its cluster. Retries until it succeeds or is cancelled.
 
     With `replica`, it does nothing if the node has been promoted to a voter.
+
+    Raises:
+        MemberRemoved: The monitor has given the voter's seat to another node meanwhile.
     """
     while True:
         try:
             await asyncio.to_thread(_add, config, node_id, replica)
+        except MemberRemoved:
+            raise
         except NamestoreError as error:
             _log.warning("rejoin.not_added_yet", node=node_id, reason=error.message)
             await asyncio.sleep(_RETRY_SECONDS)
@@ -107,10 +112,22 @@ async def join(config: ClusterConfig, node_id: str, *, replica: bool = False) ->
 def _add(config: ClusterConfig, node_id: str, replica: bool) -> None:
     node = config.node(node_id)
     with connect(config, other_endpoints(config, node_id)) as store:
-        if replica and any(m.voter for m in store.members() if m.node_id == node_id):
+        members = store.members()
+        is_voter = any(m.voter for m in members if m.node_id == node_id)
+        if replica and is_voter:
             return
+        if not (replica or is_voter):
+            _check_seat(node_id, [member.node_id for member in members])
         timeout = _ADD_REPLICA_SECONDS if replica else _ADD_SECONDS
         store.add_member(node_id, node.raft, node.grpc, replica=replica, timeout=timeout)
+
+
+def _check_seat(node_id: str, member_ids: Sequence[str]) -> None:
+    for other in member_ids:
+        if seat_of(other)[0] == seat_of(node_id)[0] and other != node_id:
+            raise MemberRemoved(
+                f"{node_id} does not join again, because {other} replaces it; retire this machine"
+            )
 
 
 def connect(config: ClusterConfig, endpoints: list[str]) -> NameStore:

@@ -26,7 +26,14 @@ from namestore.core.commands import Open, Register, encode_command, sent_by
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.values import Decision, Verdict
 from namestore.engine import Engine, EngineStatus, RaftControls, Role
-from namestore.errors import NamestoreError, OutcomeUnknown, StaleFence
+from namestore.errors import (
+    DiskDamaged,
+    DiskFailed,
+    NamestoreError,
+    OutcomeUnknown,
+    ShuttingDown,
+    StaleFence,
+)
 from namestore.logs import get_logger
 from namestore.rpc import requests, responses
 from namestore.rpc.columns import without
@@ -514,6 +521,8 @@ def stated_error(
     """
     if isinstance(error, NamestoreError) and type(error) in STATUS_OF_ERROR:
         return error, None
+    if isinstance(error, DiskDamaged | DiskFailed) and not writes:  # the engine logs it, and stops
+        return ShuttingDown("this node cannot read its disk, and stops; retry at another one"), None
     _log.error("call.failed", call=call, exc_info=error)
     unknown = OutcomeUnknown("internal error; see the log of the node")
     return unknown, None if writes else Code.INTERNAL

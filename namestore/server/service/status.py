@@ -217,6 +217,12 @@ class StatusReport:
             for peer in status.peers
             if abs(ahead := peer.clock_ahead_ms or 0) > _CLOCK_OFFSET_MS_MAX
         ]
+        voters = sum(member.voter for member in status.members)
+        even = (
+            f"the cluster has {voters} voters, and survives no more failures than with "
+            f"{voters - 1}; unless a node is being added or replaced, add one: namestore-cli "
+            "members add"
+        )
         slow = [_SLOW_DISK] if status.disk_is_slow else []
         lost = [] if status.has_quorum else [alone]
         return (
@@ -225,6 +231,7 @@ class StatusReport:
             *status.warnings,
             *slow,
             *clocks,
+            *([even] if voters and not voters % 2 else []),
             *outside,
             *unreached,
             *self._unprotected,

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, PeerState
 from namestore.config import ClusterConfig, NodeConfig
 from namestore.engine import Role
-from namestore.errors import ConfigError, NoQuorum, OutcomeUnknown
+from namestore.errors import ConfigError, MemberRemoved, NoQuorum, OutcomeUnknown
 from namestore.server.recovery import rejoin
 from tests.support.observed_store import status_of
 
@@ -121,3 +122,22 @@ def test_a_replica_stays_a_member_and_does_not_come_back_as_a_voter(leave: Leave
     others = Others(status_of("n1", NodeRole.LEADER, members=members, peers=()))
     assert leave(others) is Role.REPLICA
     assert others.removed == []
+
+
+@pytest.mark.parametrize("is_voter", (False, True))
+async def test_a_node_does_not_join_beside_the_one_that_replaces_it(
+    is_voter: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """n2 came back and left for a repair while the monitor was replacing it."""
+    store = MagicMock()
+    store.__enter__.return_value = store
+    store.members.return_value = [
+        MemberState("n1", "n1:1", "n1:2", voter=True),
+        MemberState("n2-gen2", "n4:1", "n4:2", voter=is_voter),
+    ]
+    monkeypatch.setattr(rejoin, "connect", lambda *_: store)
+    nodes = tuple(NodeConfig(node, f"{node}:1", f"{node}:2", tmp_path / node) for node in NODES)
+    with pytest.raises(MemberRemoved, match="n2-gen2 replaces it"):
+        await rejoin.join(ClusterConfig("test", nodes), "n2")
+    await rejoin.join(ClusterConfig("test", nodes), "n3")
+    assert [call.args[0] for call in store.add_member.call_args_list] == ["n3"]

@@ -59,6 +59,15 @@ def test_differences_between_file_and_members_cause_warnings(fake: FakeEngine) -
     assert StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(status) == (own,)
 
 
+def test_a_missing_voter_causes_a_warning_although_it_was_removed(fake: FakeEngine) -> None:
+    """Its host may have been lost while it repaired itself."""
+    fake.members = (member("n1"), member("n2"), replace(member("n4"), voter=False, replica=True))
+    config = ClusterConfig("c", (node("n1"), node("n2"), node("n3")))
+    status = replace(fake.status(), removed=("n3",))
+    (warning,) = StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(status)
+    assert "has 2 voters" in warning
+
+
 def test_busy_is_the_recent_share_of_a_core(clock: Clock) -> None:
     used = 0.0
     processor = ProcessorUse(clock, lambda: used)
