@@ -16,8 +16,10 @@ from dataclasses import dataclass
 
 from namestore.errors import DiskDamaged, DiskFailed, InvalidRequest
 from tests.simulation.mutants import FAULTS, planted
+from tests.simulation.old_copies import OldCopies
 from tests.simulation.plan import Plan
 from tests.simulation.run import Result, Run
+from tests.simulation.scenes import OLD_COPIES
 from tests.simulation.watch import Violation
 
 _CRASH = "crash: "
@@ -60,7 +62,7 @@ def attempt(plan: Plan, subject: str = "", trace: Callable[[str], None] | None =
     with alarmed() as errors, _garbage_kept():
         try:
             with planted(FAULTS[subject]) if subject else nullcontext():
-                result = Run(plan, trace=trace).go()
+                result = (OldCopies if plan.scene == OLD_COPIES else Run)(plan, trace=trace).go()
             if errors:
                 raise Violation("no error is logged", errors[0])
             return Ending(plan, result)

@@ -158,16 +158,14 @@ class Faults:
             self._stall(other, host.node_id)
 
     def rot(self) -> None:
-        """Damages data on a disk. A majority of the disks always stays intact."""
+        """Damages data on a disk, and tells no operator. A majority of the disks stays intact."""
         host = self._any()
-        if host.running and not host.drive.damaged and self.operators.may_hurt(host):
+        if host.running and host.drive.is_intact and self.operators.may_hurt(host):
             self.operators.hurt(host)
             self.world.say(f"-- the disk of {host.node_id} rots: {host.drive.rot(self.world.rng)}")
             self.operators.counts["rot"] += 1
             if self.world.rng.random() < 0.5:
                 host.kill()
-            seconds = self.world.rng.choice([1.0, 4.0, 30.0])  # until an operator notices
-            self.world.after(seconds, lambda: self.operators.notice(host))
 
     def rot_arrival(self) -> None:
         """Flips a bit of an incoming snapshot on its disk."""
@@ -189,6 +187,27 @@ class Faults:
         self.world.after(
             self.world.rng.choice([1.0, 5.0, 20.0]), lambda: self.operators.notice(host)
         )
+
+    def old_copy(self) -> None:
+        """Copies a data directory, and later restarts its node on the copy; see `may_forget`."""
+        host = self._any()
+        if host.running and host.drive.is_intact and not host.disk_fails:
+            copy = host.drive.copy(self.world.rng)
+            self.world.after(self.world.rng.uniform(0.2, 3.0), lambda: self._go_back(host, copy))
+
+    def _go_back(self, host: Any, copy: Any) -> None:
+        operators = self.operators
+        is_free = host.node_id not in (*operators.busy, *operators.damaged)
+        is_same = host.running and host.drive.incarnation == copy.incarnation
+        if self.world.now >= self.until or not (is_free and is_same):
+            return
+        if not operators.watch.may_forget(host, copy):
+            self.world.after(0.1, lambda: self._go_back(host, copy))
+            return
+        self.world.say(f"-- {host.node_id} gets a copy that ends at {copy.log.durable_last_index}")
+        operators.counts["old copies"] += copy.log.durable_last_index < host.log.last_index
+        host.kill()
+        host.go_back(copy)
 
     # -- links ------------------------------------------------------------------------------
 
@@ -321,6 +340,7 @@ class Operators:
     Attributes:
         members: The machines that callers know.
         busy: The current task by node id.
+        damaged: The nodes whose disks are damaged or lost, or about to be wiped.
         counts: Number of tasks and of their results.
     """
 
@@ -329,7 +349,7 @@ class Operators:
         self.members = list(founders)
         self.busy: dict[str, str] = {}
         self.counts: Counter[str] = Counter()
-        self._hurt: set[str] = set()
+        self.damaged: set[str] = set()
 
     # -- starting tasks ---------------------------------------------------------------------
 
@@ -339,9 +359,16 @@ class Operators:
             knows = host.ended == "damaged" or (host.running and host.state.known_damage)
             if knows and host.node_id not in self.busy:
                 self.replace(host)
+            elif host.node_id in self.damaged and self._has_repaired_itself(host):
+                self.counts["repaired in place"] += 1
+                self.damaged.discard(host.node_id)
             elif host.running and self._needs_new_file(host):
                 host.switch_off()
                 host.start()
+
+    def _has_repaired_itself(self, host: Any) -> bool:
+        was_damaged = host.drive.damaged and host.node_id not in self.busy
+        return bool(was_damaged and host.running and host.drive.is_intact)
 
     def _needs_new_file(self, host: Any) -> bool:
         """Whether a member knows no other present member, and a restart would tell it of one."""
@@ -373,7 +400,7 @@ class Operators:
         """Wipes a member's disk. The node then joins again."""
         host = host or self._any_member()
         if host is not None and self._bearable(hurt={host.node_id}):
-            self._hurt.add(host.node_id)
+            self.damaged.add(host.node_id)
             self._begin(host, "replace", self._replace)
 
     def move(self) -> None:
@@ -389,15 +416,15 @@ class Operators:
 
     def hurt(self, host: Any) -> None:
         """Marks a disk as damaged, until it is replaced."""
-        self._hurt.add(host.node_id)
+        self.damaged.add(host.node_id)
 
     def notice(self, host: Any) -> None:
-        """Replaces a node with a damaged disk, unless this has happened already."""
-        if host.node_id in self._hurt and host.node_id not in self.busy:
+        """Replaces a node with a lost disk, unless this has happened already."""
+        if host.node_id in self.damaged and host.node_id not in self.busy:
             self._begin(host, "replace", self._replace)
 
     def _is_free(self, host: Any) -> bool:
-        return host.node_id not in self.busy and host.node_id not in self._hurt
+        return host.node_id not in self.busy and host.node_id not in self.damaged
 
     def _any_member(self) -> Any:
         voters = self._voters()
@@ -414,7 +441,7 @@ class Operators:
 
     def _bearable(self, hurt: set[str] = frozenset(), leaving: set[str] = frozenset()) -> bool:  # type: ignore[assignment]
         """Whether most voters' disks stay intact, whatever becomes of the pending changes."""
-        hurt = hurt | self._hurt
+        hurt = hurt | self.damaged
         moving = set(self.busy) | leaving
         book = self.watch.book
         for config in (book.newest, *book.in_flight):
@@ -556,7 +583,7 @@ class Operators:
         yield from self._leave(host)
         host.wipe()
         host.start()
-        self._hurt.discard(host.node_id)
+        self.damaged.discard(host.node_id)
         yield from self._join(host)
 
     def _move(self, host: Any) -> Work:

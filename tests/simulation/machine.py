@@ -416,6 +416,11 @@ class Machine:
         self.watch.wiped(self)
         self._use(Drive(self.world.rng, self.plan.disk.tail_bytes))
 
+    def go_back(self, copy: Drive) -> None:
+        """Replaces the disk by an old copy. The machine must not be running."""
+        self._use(copy)
+        self.watch.forgets(self)
+
     def _use(self, drive: Drive) -> None:
         self.drive = drive
         self.log, self.state, self.incoming = drive.log, drive.state, drive.incoming
@@ -555,7 +560,18 @@ class Drive:
         self.log, self.state = MemoryLog(WalLimits(tail_bytes, _SEGMENT_BYTES)), MemoryState()
         self.incoming = MemoryIncoming(self.state.disk)
         self.damaged = ""
-        self._unreadable = False
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether no file is damaged now. The log must be open."""
+        return self.log.is_intact and self.state.is_intact
+
+    def copy(self, rng: random.Random) -> Drive:
+        """Returns what a snapshot of the disk would contain. The log must be open."""
+        copy = Drive(rng, 0)
+        copy.incarnation, copy.log = self.incarnation, self.log.copy()
+        copy.state.take_files_of(self.state)
+        return copy
 
     def power_off(self, rng: random.Random, *, stays_on: bool) -> str:
         """Loses data that was not durable. A log write in progress may stay incomplete until later.
@@ -582,7 +598,7 @@ class Drive:
         Raises:
             DiskDamaged: The data directory is damaged.
         """
-        if self._unreadable:
+        if self.state.owner_is_damaged:
             raise DiskDamaged(f"identity: does not match its checksum. {REMEDY}")
         self.state.reopen()
         self.log.reopen(doom, self.state.durable_index)
@@ -597,7 +613,7 @@ class Drive:
         elif kind == "state":
             self.damaged = self.state.damage(rng)
         else:
-            self._unreadable = True
+            self.state.owner_is_damaged = True
             self.damaged = "the identity"
         return self.damaged
 

@@ -37,7 +37,7 @@ KINDS = (
 )
 # Changes of the members and their disks.
 CHANGES = ("grow", "shrink", "replace", "move", "meddle", "replicate")
-DAMAGES = ("rot", "rot_arrival", "empty")
+DAMAGES = ("rot", "rot_arrival", "empty", "old_copy")
 ENDS = ("drain",)
 # Only for the scenes that name them.
 DIRECTED = ("stall_leader",)

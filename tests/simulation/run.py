@@ -86,7 +86,7 @@ class Run:
         self.plan = plan
         self.world = World(plan.seed)
         self.world.trace = trace
-        self.watch = NamesWatch() if plan.lives.any else Watch()
+        self.watch = self._new_watch()
         self.network = (Wires if plan.wired else Network)(self.world, plan.links)
         ids = [f"n{number}" for number in range(1, plan.size + 1)]
         spares = [f"n{plan.size + number}" for number in range(1, plan.spares + 1)]
@@ -125,6 +125,9 @@ class Run:
         self.monitors = Monitors(self.lines, self.hosts, self.operators, plan)
         self.faults = Faults(self.world, self.network, self.hosts, plan, self.operators)
 
+    def _new_watch(self) -> Watch:
+        return NamesWatch() if self.plan.lives.any else Watch()
+
     def _client(self, name: str, **options: Any) -> Client:
         return client_of(self.world, self.lines, self.hosts, self.plan, name, **options)
 
@@ -156,7 +159,7 @@ class Run:
         with seeded_identities(self.plan.seed), replaced(_BOUNDS), clients_forgotten():
             return self._go()
 
-    def _go(self) -> Result:
+    def _begin(self) -> None:
         for host in self.founders:
             host.start()
         for client in self.clients:
@@ -167,6 +170,9 @@ class Run:
         if self.repairer is not None:
             self.repairer.close_until(self.faults.until)
         self.lines.begin(self.plan.span)
+
+    def _go(self) -> Result:
+        self._begin()
         self.world.run(self.faults.until)
         self._calm()
         try:
@@ -184,6 +190,9 @@ class Run:
             check_end(ledger, self._sound_state())
             self.site.judge(ledger.model)
             self.watch.counts.update(closings=len(ledger.resumed), repairs=len(ledger.repaired))
+        return self._result()
+
+    def _result(self) -> Result:
         return Result(
             self.world.now - self.world.began,
             self.world.events,
@@ -258,12 +267,14 @@ class Run:
     def _check_changes(self) -> None:
         """Checks that all changes of members complete, and that removed nodes notice it.
 
+        Damaged disks must be repaired or replaced.
+
         This can take a simulated minute. Callers stop before, because their calls would take most
         of the run's time.
         """
 
         def done() -> bool:
-            changing = self.operators.busy or self.monitors.undone
+            changing = self.operators.busy or self.operators.damaged or self.monitors.undone
             return not changing and not self.watch.book.left_behind(self.hosts)
 
         self.world.run(self.world.now + _CALLERS_STAY_S, done)
@@ -274,6 +285,7 @@ class Run:
             raise Violation(
                 "liveness",
                 f"not carried out: {self.operators.busy or self.monitors.undone}; "
+                f"damaged: {sorted(self.operators.damaged)}; "
                 f"removed and not told: {self.watch.book.left_behind(self.hosts)}",
             )
 

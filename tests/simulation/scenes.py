@@ -29,6 +29,8 @@ SCENES = (
 
 # Never drawn by a seed: applications sign users up and are killed. See `callers_whole.SignUp`.
 SIGN_UPS = "sign-ups"
+# Never drawn by a seed either, because most checks do not hold in it. See `old_copies`.
+OLD_COPIES = "old-copies"
 
 # Equal in all plans, because it does not interfere with other faults.
 _CUT_SHORT = 0.5
@@ -38,6 +40,8 @@ def draw(seed: int, scene: str = "") -> Plan:
     """Returns the plan of a seed, in its own scene or in the given one."""
     if scene == SIGN_UPS:
         return _signing_up(seed)
+    if scene == OLD_COPIES:
+        return _forgetting(seed)
     rng = random.Random(f"plan {seed}")
     scene = scene if scene in SCENES else SCENES[seed % len(SCENES)]
     plan = Plan(
@@ -75,6 +79,21 @@ def _signing_up(seed: int) -> Plan:
         pause=0.02,
         lives=Lives(signups=60),
         every={"kill_leader": 2.0, "depose": 3.0, "kill": 3.0},
+    )
+
+
+def _forgetting(seed: int) -> Plan:
+    """Nodes go back in time while others are away, so that committed entries get lost."""
+    rng = random.Random(f"copies {seed}")
+    return Plan(
+        seed,
+        OLD_COPIES,
+        size=rng.choice([3, 3, 5]),
+        span=8.0,
+        names=40,
+        official=0.0,
+        bounds=Bounds(log_entries=rng.choice([30, 100_000])),
+        every={"old_copy": 0.7, "isolate": 1.5, rng.choice(["depose", "kill_leader"]): 1.5},
     )
 
 
@@ -482,6 +501,7 @@ def _damage(plan: Plan, rng: random.Random) -> Plan:
         "rot": rng.choice([1.5, 4.0]),
         "rot_arrival": rng.choice([0.5, 2.0]),
         "empty": rng.choice([4.0, 10.0]),
+        "old_copy": 1.0,
     }
     wanted = {kind: mean for kind, mean in every.items() if rng.random() < 0.8}
     if plan.scene == "rotten":

@@ -19,6 +19,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from namestore.raft.checksums import Checksums
 from namestore.raft.messages import AppendEntries
 from namestore.storage.interfaces import LogEntry
 from tests.simulation.attempt import attempt
@@ -125,6 +126,19 @@ def test_a_crash_between_reserve_and_confirm_loses_no_name() -> None:
     assert any(ending.result.counts.get(when) for when in ("died between", "died confirming")), (
         again
     )
+
+
+def test_states_that_differ_after_an_old_copy_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the comparison of checksums, the same run ends with different states."""
+    plans = (Plan.draw(seed, {"scene": "old-copies"}) for seed in range(100))
+    for ending in map(attempt, plans):
+        assert ending.result is not None, ending.told
+        if ending.result.counts.get("stopped: StateDiverged"):
+            monkeypatch.setattr(Checksums, "on_result", lambda *_: None)
+            if attempt(ending.plan).check == "differences are noticed":
+                return
+            monkeypatch.undo()
+    pytest.fail("no old copy has made the states differ")
 
 
 def test_a_seed_always_gives_the_same_run() -> None:

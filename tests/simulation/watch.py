@@ -118,6 +118,28 @@ class Watch:
         self._terms.pop(host.node_id, None)
         self._state[host.node_id] = 0
 
+    def may_forget(self, host: Any, copy: Any) -> bool:
+        """Whether all invariants must still hold if a node goes back to a copy of its disk.
+
+        They must if it keeps its vote and its members, and a majority has its entries without it.
+        """
+        log, newest = host.log, self.book.newest
+        last = self._committed.get(log.last_index)
+        if last is None or last.term != log.last_term or self.book.in_flight:
+            return False
+        others = [each for each in self.hosts if each is not host]
+        holders = [each.disk_id for each in others if each.log.has_durably(last.index, last.term)]
+        return (
+            copy.log.durable_vote == (log.term, log.voted_for)
+            and newest.index <= copy.log.durable_commit_index
+            and newest.majority(holders)
+        )
+
+    def forgets(self, host: Any) -> None:
+        """Called after a machine has got an old copy of its disk."""
+        self._acknowledged.pop(host.disk_id, None)
+        self._state[host.node_id] = digest_of(host.state)
+
     def arrives(self, host: Any, snapshot_id: bytes) -> None:
         """Called when a snapshot begins to arrive, or continues after a restart."""
         if (host.node_id, snapshot_id) not in self._arrivals:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from namestore.storage.interfaces import LogEntry
 from namestore.storage.wal import Wal, WalLimits
-from namestore.storage.wal_format import MARK, WalMeta, is_segment
+from namestore.storage.wal_format import MARK, WalMeta, is_segment, marked_places
 from namestore.storage.wal_recovery import write_empty
 from tests.support.memory_files import Killed, MemoryFiles
 
@@ -123,6 +123,24 @@ class MemoryLog(Wal):
             self.disk.lose(name)
         return f"{kind} in the log's {name} at {place}"
 
+    def copy(self) -> MemoryLog:
+        """Returns a log with copies of the files. Call `reopen` before using it."""
+        copy = MemoryLog(self._limits)
+        copy.disk.contents = {name: bytearray(data) for name, data in self.disk.contents.items()}
+        copy._durable, copy._written = self._durable, dict(self._written)
+        copy._begun, copy._is_damaged = self._begun, self._is_damaged
+        return copy
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether the log is open, and its files have what it wrote."""
+        if self._segments is None:
+            return False
+        written = {each.name: each.written for each in self._segments._segments}
+        return any(marked_places(bytes(self.disk.contents.get(MARK, b""))).values()) and all(
+            self.disk.checksum(name, size) == checksum for name, (size, checksum) in written.items()
+        )
+
     @property
     def disk_fails(self) -> bool:
         """Whether the next sync fails."""
@@ -136,6 +154,11 @@ class MemoryLog(Wal):
     def durable_last_index(self) -> int:
         """Index of the newest entry that survives a crash."""
         return self._durable.last_index
+
+    @property
+    def durable_commit_index(self) -> int:
+        """The commit index that survives a crash."""
+        return self._durable.commit_index
 
     @property
     def durable_vote(self) -> tuple[int, str | None]:

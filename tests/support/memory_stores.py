@@ -133,7 +133,7 @@ class MemoryState:
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
         self.disk = disk or MemoryDisk()
-        self.disk_fails = False
+        self.disk_fails = self.owner_is_damaged = False
         self.checkpoints_held: dict[tuple[int, int], int] = {}
         self._failed = self._closed = False
         self._table = self._durable = _Table({}, [], StateMeta())
@@ -181,6 +181,16 @@ class MemoryState:
         self._durable.unreadable |= set(block)
         return f"a block of the state, from {block[0]!r} on"
 
+    def take_files_of(self, other: MemoryState) -> None:
+        """Replaces this state by the durable part of another."""
+        self._table = self._durable = other._durable.copy()
+        self._installed_index = other._installed_index
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether no file is damaged."""
+        return not (self._durable.unreadable or self.owner_is_damaged)
+
     @property
     def unreadable(self) -> frozenset[bytes]:
         """Keys in damaged blocks, including those copied with a snapshot."""
@@ -214,8 +224,8 @@ class MemoryState:
         return self._known_damage
 
     def verify(self) -> int:
-        if self._durable.unreadable:
-            self._known_damage = damaged(Path("/memory/state"), "a table is damaged").message
+        if not self.is_intact:
+            self._known_damage = damaged(Path("/memory/state"), "a file is damaged").message
         return 0
 
     def write(self, changes: Mapping[bytes, bytes | None], meta: StateMeta) -> None:
