@@ -136,7 +136,7 @@ def _checked(path: str | PathLike[str]) -> Path:
     """Refuses an empty path, which would be the working directory."""
     if not fspath(path):
         raise InvalidRequest("path is empty; give a directory", field="path")
-    return Path(path)
+    return Path(path).absolute()  # the process may change its working directory
 
 
 def _check_process() -> None:

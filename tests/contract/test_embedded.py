@@ -44,6 +44,19 @@ def test_names_are_granted_once_and_survive_reopening(tmp_path: Path) -> None:
         assert store.register("user:alice", "you")
 
 
+def test_a_change_of_the_working_directory_does_not_look_like_damage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    logs: list[Wal] = []
+    sync = Wal.sync
+    monkeypatch.setattr(Wal, "sync", lambda log: (logs.append(log), sync(log))[1])
+    monkeypatch.chdir(tmp_path)
+    with embedded.open("names") as names:
+        monkeypatch.chdir(tmp_path.parent)
+        assert names.register("user:alice")
+        assert logs[-1].verify()
+
+
 def test_a_full_disk_stops_the_registry_but_not_the_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
