@@ -14,10 +14,10 @@ from collections.abc import Callable, Sequence
 
 from namestore import NameStore
 from namestore.client.credentials import Credentials
-from namestore.client.values import EndpointStatus, NodeStatus
+from namestore.client.values import EndpointStatus, MemberState, NodeStatus
 from namestore.config import ClusterConfig, seat_of
 from namestore.engine import Role
-from namestore.errors import ConfigError, MemberRemoved, NamestoreError, NoQuorum
+from namestore.errors import ConfigError, MemberRemoved, NamestoreError, NoQuorum, Unavailable
 from namestore.logs import get_logger
 from namestore.storage.data_dir import check_wipeable, wipe
 
@@ -63,7 +63,8 @@ def leave_and_wipe(
         ConfigError: The configuration names no other node, or its endpoints lead to another
             cluster.
         StorageError: The directory is in use, or belongs to another node.
-        Unavailable: The other nodes have no majority without this one, or do not answer.
+        Unavailable: The other nodes have no majority without this one, or do not answer, or the
+            monitor is replacing this node.
         OutcomeUnknown: The member may have been removed; run it again.
     """
     node = config.node(node_id)
@@ -74,6 +75,8 @@ def leave_and_wipe(
         is_voter = member is not None and member.voter
         stays = member is not None and member.replica
         as_replica = stays or (node.replica and not is_voter)
+        if not as_replica:
+            check_not_replaced(node_id, leader.members)
         if not confirm(
             f"{node_id} leaves cluster {config.name}, everything namestore keeps in "
             f"{node.data_dir} is removed ({content or 'it is empty'}), and {node_id} joins again "
@@ -116,18 +119,29 @@ def _add(config: ClusterConfig, node_id: str, replica: bool) -> None:
         is_voter = any(m.voter for m in members if m.node_id == node_id)
         if replica and is_voter:
             return
-        if not (replica or is_voter):
-            _check_seat(node_id, [member.node_id for member in members])
+        if not (replica or is_voter) and (successor := _successor(node_id, members)):
+            raise MemberRemoved(
+                f"{node_id} does not join again, because {successor} replaces it; retire this "
+                "machine"
+            )
         timeout = _ADD_REPLICA_SECONDS if replica else _ADD_SECONDS
         store.add_member(node_id, node.raft, node.grpc, replica=replica, timeout=timeout)
 
 
-def _check_seat(node_id: str, member_ids: Sequence[str]) -> None:
-    for other in member_ids:
-        if seat_of(other)[0] == seat_of(node_id)[0] and other != node_id:
-            raise MemberRemoved(
-                f"{node_id} does not join again, because {other} replaces it; retire this machine"
-            )
+def check_not_replaced(node_id: str, members: Sequence[MemberState]) -> None:
+    """Raises `Unavailable` if the node could not join again as a voter. That may pass."""
+    if successor := _successor(node_id, members):
+        raise Unavailable(
+            f"the monitor is replacing {node_id} by {successor}; let it finish, or first run: "
+            f"namestore-cli members remove {successor}"
+        )
+
+
+def _successor(node_id: str, members: Sequence[MemberState]) -> str:
+    """Returns the member that has the node's seat and a later generation, or an empty text."""
+    seat, generation = seat_of(node_id)
+    seats = ((member.node_id, *seat_of(member.node_id)) for member in members)
+    return next((other for other, its, later in seats if its == seat and later > generation), "")
 
 
 def connect(config: ClusterConfig, endpoints: list[str]) -> NameStore:

@@ -201,6 +201,8 @@ class SelfRepair:
         if self._step is not Step.LEAVING and not (own and (own.voter or own.replica)):
             raise Refused("it is neither a voter nor a replica of the cluster")
         self._is_replica = own is not None and own.replica
+        if not self._is_replica:
+            rejoin.check_not_replaced(self._node_id, leader.members)
         voters = {member.node_id for member in leader.members if member.voter}
         nodes = [answer.node for answer in answers if answer.node is not None]
         healthy = (voters - {self._node_id}) & {

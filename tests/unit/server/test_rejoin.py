@@ -11,7 +11,7 @@ import pytest
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, PeerState
 from namestore.config import ClusterConfig, NodeConfig
 from namestore.engine import Role
-from namestore.errors import ConfigError, MemberRemoved, NoQuorum, OutcomeUnknown
+from namestore.errors import ConfigError, MemberRemoved, NoQuorum, OutcomeUnknown, Unavailable
 from namestore.server.recovery import rejoin
 from tests.support.observed_store import status_of
 
@@ -115,6 +115,16 @@ def test_data_stays_unless_the_member_is_removed(
     others.error = OutcomeUnknown("the leader changed meanwhile")
     with pytest.raises(OutcomeUnknown):
         leave(others)
+
+
+def test_a_voter_does_not_leave_while_the_monitor_replaces_it(leave: Leave) -> None:
+    members = MemberState("n1", "", "", voter=True), MemberState("n2-gen2", "", "", voter=False)
+    peers = (PeerState("n2-gen2", True, None, None),)
+    others = Others(status_of("n1", NodeRole.LEADER, members=members, peers=peers))
+    with pytest.raises(Unavailable, match="members remove n2-gen2"):
+        leave(others)
+    assert others.removed == []
+    rejoin.check_not_replaced("n2-gen3", members)
 
 
 def test_a_replica_stays_a_member_and_does_not_come_back_as_a_voter(leave: Leave) -> None:

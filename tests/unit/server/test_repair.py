@@ -95,6 +95,7 @@ def test_the_member_is_removed_before_its_files_are_set_aside(scene: Scene) -> N
         (lambda scene: setattr(scene.n2, "leader_id", ""), "no leader"),
         (lambda scene: scene.n2.members.pop(0), "neither a voter nor"),
         (lambda scene: setattr(scene.n2.peers[0], "connected", True), "another node with the id"),
+        (lambda scene: setattr(scene.n2.members[2], "node_id", "n1-gen2"), "is replacing n1"),
         (lambda scene: (scene.path / "damaged").mkdir(), "less than a day ago"),
         (lambda scene: data_dir.note_divergence(scene.path, StateDiverged("differs")), "differs"),
     ),
