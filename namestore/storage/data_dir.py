@@ -33,6 +33,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from namestore.errors import DirectoryInUse, DiskDamaged, StateDiverged, StorageError
+from namestore.logs import get_logger
 from namestore.storage.errors import (
     REMEDY,
     damaged,
@@ -40,7 +41,7 @@ from namestore.storage.errors import (
     older_format,
     unusable,
 )
-from namestore.storage.files import sync_directory, write_atomically
+from namestore.storage.files import read_back, sync_directory, write_atomically
 from namestore.storage.interfaces import LogStore, StateStore
 from namestore.storage.rocksdb import StateLimits, noted_damage
 from namestore.storage.state_store import RocksState
@@ -80,6 +81,8 @@ _IDENTITY_MARK = b'"incarnation"'
 _MARK_SEARCH_BYTES = 4096
 _NAMES_SHOWN = 3
 
+_log = get_logger(__name__)
+
 
 @dataclass(frozen=True, slots=True)
 class _Identity:
@@ -100,9 +103,10 @@ class DataDirectory:
             disk.
     """
 
-    def __init__(self, path: Path, lock: int, incarnation: str) -> None:
+    def __init__(self, path: Path, lock: int, identity: _Identity) -> None:
         self.path = path
-        self.incarnation = incarnation
+        self.incarnation = identity.incarnation
+        self._identity = identity
         self._lock: int | None = lock
         self._log: Wal | None = None
         self._state: RocksState | None = None
@@ -123,7 +127,7 @@ class DataDirectory:
             raise unusable(path, "be used as a data directory", error) from error
         lock = _take_lock(path, create=True)
         try:
-            return cls(path, lock, _identify(path, cluster_name, node_id).incarnation)
+            return cls(path, lock, _identify(path, cluster_name, node_id))
         except OSError as error:
             os.close(lock)
             raise unusable(path, "create the data directory", error) from error
@@ -143,8 +147,17 @@ class DataDirectory:
     def open_state(self, limits: StateLimits | None = None) -> RocksState:
         """Opens the state; see `RocksState.open`. Call it once."""
         self._state = RocksState.open(self.path / _STATE, self.path / _SNAPSHOTS, limits)
-        self._state.check_owner = lambda: _read_identity(self.path / _IDENTITY)
+        self._state.verify_identity = self._verify_identity
         return self._state
+
+    def _verify_identity(self) -> None:
+        """Writes the file again if a start could not read it. Raises `OSError`."""
+        file = self.path / _IDENTITY
+        try:
+            _decode_identity(file, read_back(file))
+        except DiskDamaged:
+            _write_identity(self.path, self._identity)
+            _log.warning("identity.repaired", file=str(file))
 
     def close(self) -> None:
         """Closes the log and the state, and unlocks the directory. Idempotent."""
@@ -470,7 +483,7 @@ def _identify(path: Path, cluster_name: str, node_id: str) -> _Identity:
     """Reads the identity of the directory, or creates the directory's content if there is none."""
     file = path / _IDENTITY
     if file.exists():
-        identity = _read_identity(file)
+        identity = _decode_identity(file, file.read_bytes())
         _check_owner(file, (identity.cluster_name, identity.node_id), (cluster_name, node_id))
         if identity.finished:
             # The previous process may have died before it synced the name of this file.
@@ -510,9 +523,9 @@ def _write_identity(path: Path, identity: _Identity) -> None:
     write_atomically(path / _IDENTITY, text.encode() + b"\n")
 
 
-def _read_identity(file: Path) -> _Identity:
+def _decode_identity(file: Path, data: bytes) -> _Identity:
     try:
-        body: dict[str, Any] = json.loads(file.read_bytes())
+        body: dict[str, Any] = json.loads(data)
         if body.pop("checksum") != _checksum(body):
             raise damaged(file, "it does not match its checksum")
         if "format" in body:  # the name of `version` before the first release

@@ -21,6 +21,7 @@ _MODE = 0o600
 _PREALLOCATED_BYTES = 256 * 1024
 # The errors of file systems that do not support fallocate.
 _NO_FALLOCATE = (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOSYS)
+_LOST = (errno.ENOENT, errno.EIO)
 _READ_BYTES = 1024 * 1024
 
 
@@ -58,10 +59,27 @@ def checksum_of(path: Path, size: int, *, cached: bool = False) -> int | None:
             while size and (data := file.read(min(size, _READ_BYTES))):
                 checksum, size = zlib.crc32(data, checksum), size - len(data)
     except OSError as error:
-        if error.errno not in (errno.ENOENT, errno.EIO):
+        if error.errno not in _LOST:
             raise
         return None
     return None if size else checksum
+
+
+def read_back(path: Path) -> bytes:
+    """Reads a small file from the disk, not from the system's cache. Empty if it is lost.
+
+    Raises:
+        OSError: See `checksum_of`.
+    """
+    try:
+        with path.open("rb") as file:
+            if hasattr(os, "posix_fadvise"):
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            return file.read()
+    except OSError as error:
+        if error.errno not in _LOST:
+            raise
+        return b""
 
 
 def write_atomically(path: Path, data: bytes) -> None:
@@ -109,6 +127,10 @@ class WalFiles(Protocol):
 
     def checksum(self, name: str, size: int) -> int | None:
         """See `checksum_of`. Thread-safe."""
+        ...
+
+    def read_back(self, name: str) -> bytes:
+        """See `read_back`. Thread-safe."""
         ...
 
     def create(self, name: str, data: bytes) -> None:
@@ -166,6 +188,10 @@ class DirectoryFiles:
     def checksum(self, name: str, size: int) -> int | None:
         """See `WalFiles.checksum`."""
         return checksum_of(self._directory / name, size)
+
+    def read_back(self, name: str) -> bytes:
+        """See `WalFiles.read_back`."""
+        return read_back(self._directory / name)
 
     def create(self, name: str, data: bytes) -> None:
         """See `WalFiles.create`."""

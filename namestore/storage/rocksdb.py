@@ -8,6 +8,7 @@ wait for the disk.
 from __future__ import annotations
 
 import os
+import re
 import resource
 import struct
 import threading
@@ -36,7 +37,7 @@ from rocksdict import Checkpoint as RocksdictCheckpoint
 from namestore.core.keys import META_KEY
 from namestore.errors import DiskDamaged, DiskFailed, NamestoreError
 from namestore.storage.errors import damaged, failed, unusable
-from namestore.storage.files import write_atomically
+from namestore.storage.files import read_back, write_atomically
 
 # The number of level-0 files that triggers a compaction. Names arrive in random order, so every
 # compaction merges the new files with all old ones. It is therefore rare under load, and early when
@@ -179,13 +180,11 @@ def _manifest_name(directory: Path) -> str:
     return (directory / "CURRENT").read_text(errors="replace").strip()
 
 
-def check_current(directory: Path) -> None:
-    """Raises `DiskDamaged` unless RocksDB's own CURRENT names a manifest, or `OSError`."""
-    current = directory / "CURRENT"
-    text = current.read_bytes()
+def names_its_manifest(directory: Path) -> bool:
+    """Whether RocksDB's own CURRENT on the disk names a manifest. Raises `OSError`."""
+    text = read_back(directory / "CURRENT")
     names = {os.fsencode(path.name) + b"\n" for path in directory.glob("MANIFEST-*")}
-    if text not in names and current.read_bytes() == text:  # RocksDB may have begun a new one
-        raise damaged(current, "it names no manifest")
+    return text in names or read_back(directory / "CURRENT") != text  # it may have begun a new one
 
 
 def _check_manifest(directory: Path) -> None:
@@ -215,7 +214,8 @@ def live_files(database: Rdict, directory: Path) -> set[str]:
     with translated_errors(directory, "listing the files of the state"):
         names = {Path(file["name"]).name for file in database.live_files()}
     with suppress(OSError):
-        names.add(_manifest_name(directory))
+        if re.fullmatch("MANIFEST-[0-9]+", manifest := _manifest_name(directory)):
+            names.add(manifest)
     return names
 
 

@@ -43,6 +43,7 @@ from namestore.storage.errors import damaged, failed, newer_format, release_fram
 from namestore.storage.file_checksums import FileChecksums
 from namestore.storage.files import (
     creating_directory,
+    read_back,
     sync_directory,
     sync_file,
     write_atomically,
@@ -73,14 +74,13 @@ class RocksState:
     After a failed change or `close` every method raises.
 
     Attributes:
-        check_owner: Raises `DiskDamaged` or `OSError` if the file that says whose state this is
-            cannot be read. `verify` calls it.
+        verify_identity: Verifies the file that says whose state this is. `verify` calls it.
     """
 
     def __init__(
         self, root: Path, generation: Generation, checkpoints: Checkpoints, limits: StateLimits
     ) -> None:
-        self.check_owner: Callable[[], object] = lambda: None
+        self.verify_identity: Callable[[], None] = lambda: None
         self._root = root
         self._generation = generation
         self._checkpoints = checkpoints
@@ -287,14 +287,14 @@ class RocksState:
 
     def _damage_to_small_files(self, generation: Generation) -> str:
         """Reads the files that otherwise only the next start would read."""
+        self.verify_identity()
+        current = self._root / _CURRENT
         try:
-            _decode_current(self._root / _CURRENT, (self._root / _CURRENT).read_bytes())
-            rocksdb.check_current(generation.directory)
-            self.check_owner()
-        except DiskDamaged as error:
-            return f"{error.metadata['path']} is damaged"
-        except FileNotFoundError as error:
-            return f"{error.filename} is missing"
+            _decode_current(current, read_back(current))
+        except DiskDamaged:
+            return f"{current} is missing or does not match its checksum"
+        if not rocksdb.names_its_manifest(generation.directory):
+            return f"{generation.directory / 'CURRENT'} is missing or names no manifest"
         return ""
 
     def _compact_tombstones(self, start: bytes, end: bytes) -> None:

@@ -480,10 +480,7 @@ class Segments:
         return newest[::-1]
 
     def _has_mark(self) -> bool:
-        try:
-            return any(marked_places(self._files.read(MARK)).values())
-        except FileNotFoundError:
-            return False
+        return any(marked_places(self._files.read_back(MARK)).values())
 
     def _write_mark(self, place: int) -> None:
         self._files.write(MARK, place, encode_mark(self._log_id, self._sequence))

@@ -598,8 +598,8 @@ class Drive:
         Raises:
             DiskDamaged: The data directory is damaged.
         """
-        if self.state.owner_is_damaged:
-            raise DiskDamaged(f"identity: does not match its checksum. {REMEDY}")
+        if self.state.current_is_damaged:
+            raise DiskDamaged(f"CURRENT: does not match its checksum. {REMEDY}")
         self.state.reopen()
         self.log.reopen(doom, self.state.durable_index)
         if full:
@@ -607,14 +607,14 @@ class Drive:
 
     def rot(self, rng: random.Random) -> str:
         """Damages durable data at random. Returns a description."""
-        kind = rng.choice(["log", "log", "log", "state", "state", "identity"])
+        kind = rng.choice(["log", "log", "log", "state", "state", "CURRENT"])
         if kind == "log":
             self.damaged = self.log.damage(rng)
         elif kind == "state":
             self.damaged = self.state.damage(rng)
         else:
-            self.state.owner_is_damaged = True
-            self.damaged = "the identity"
+            self.state.current_is_damaged = True
+            self.damaged = "the file CURRENT"
         return self.damaged
 
 

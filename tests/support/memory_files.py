@@ -79,6 +79,9 @@ class MemoryFiles:
         data = self.contents.get(name, b"")[:size]
         return zlib.crc32(data) if len(data) == size else None
 
+    def read_back(self, name: str) -> bytes:
+        return bytes(self.contents.get(name, b""))
+
     def create(self, name: str, data: bytes) -> None:
         self._may_change()
         assert name not in self.contents

@@ -137,7 +137,7 @@ class MemoryLog(Wal):
         if self._segments is None:
             return False
         written = {each.name: each.written for each in self._segments._segments}
-        return any(marked_places(bytes(self.disk.contents.get(MARK, b""))).values()) and all(
+        return any(marked_places(self.disk.read_back(MARK)).values()) and all(
             self.disk.checksum(name, size) == checksum for name, (size, checksum) in written.items()
         )
 

@@ -133,7 +133,7 @@ class MemoryState:
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
         self.disk = disk or MemoryDisk()
-        self.disk_fails = self.owner_is_damaged = False
+        self.disk_fails = self.current_is_damaged = False
         self.checkpoints_held: dict[tuple[int, int], int] = {}
         self._failed = self._closed = False
         self._table = self._durable = _Table({}, [], StateMeta())
@@ -189,7 +189,7 @@ class MemoryState:
     @property
     def is_intact(self) -> bool:
         """Whether no file is damaged."""
-        return not (self._durable.unreadable or self.owner_is_damaged)
+        return not (self._durable.unreadable or self.current_is_damaged)
 
     @property
     def unreadable(self) -> frozenset[bytes]:

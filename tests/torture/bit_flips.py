@@ -41,6 +41,7 @@ _PATTERNS = (
 _REPAIRS = {
     "repair.complete": "whole: refilled from the others",
     "log.repaired": "whole: wrote its log again",
+    "identity.repaired": "whole: wrote its identity again",
     "log.damaged_entries_dropped": "whole: dropped applied entries",
 }
 _NO_REPAIR = "whole: the bit was not needed, or was overwritten"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import shutil
@@ -22,6 +23,8 @@ from namestore.errors import (
 )
 from namestore.storage import data_dir
 from namestore.storage.data_dir import DataDirectory, check_unused, check_wipeable, wipe
+from namestore.storage.files import read_back
+from namestore.storage.state_store import RocksState
 from tests.support.memory_files import Killed
 
 
@@ -316,21 +319,42 @@ def test_wiping_an_absent_or_empty_directory_succeeds(tmp_path: Path) -> None:
         wipe(path)
 
 
-@pytest.mark.parametrize("name", ("identity", "state/CURRENT", "state/1/CURRENT"))
-@pytest.mark.parametrize("is_lost", (False, True))
-def test_a_running_node_finds_damage_to_a_file_that_only_a_start_needs(
-    used: Path, name: str, is_lost: bool
-) -> None:
-    def found() -> str:
-        while state.verify():
-            pass
-        return state.known_damage
+_HARMS: dict[str, Callable[[Path], object]] = {
+    "lost": Path.unlink,
+    "zeroed": lambda path: path.write_bytes(bytes(path.stat().st_size)),
+    "changed": lambda path: path.write_bytes(path.read_bytes().replace(b"0", b"2").upper()),
+}
 
+
+def _verify(state: RocksState) -> str:
+    while state.verify():
+        pass
+    return state.known_damage
+
+
+@pytest.mark.parametrize("name", ("state/CURRENT", "state/1/CURRENT"))
+@pytest.mark.parametrize("harm", _HARMS)
+def test_a_running_node_finds_damage_to_a_file_that_only_a_start_needs(
+    used: Path, name: str, harm: str
+) -> None:
     with closing(_open(used)) as held:
-        state, path = held.open_state(), used / name
-        assert not found()
-        if is_lost:
-            path.unlink()
-        else:
-            path.write_bytes(path.read_bytes().replace(b"1", b"3").replace(b"0", b"2"))
-        assert str(path) in found()
+        state = held.open_state()
+        assert not _verify(state)
+        _HARMS[harm](used / name)
+        assert str(used / name) in _verify(state)
+
+
+@pytest.mark.parametrize("harm", _HARMS)
+def test_a_running_node_writes_a_damaged_identity_again(used: Path, harm: str) -> None:
+    before = (used / "identity").read_bytes()
+    with closing(_open(used)) as held:
+        _HARMS[harm](used / "identity")
+        assert not _verify(held.open_state())
+    assert (used / "identity").read_bytes() == before
+
+
+def test_a_file_that_the_disk_cannot_read_counts_as_lost(
+    used: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Path, "open", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+    assert read_back(used / "identity") == b""
