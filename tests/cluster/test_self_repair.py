@@ -63,6 +63,8 @@ def test_a_running_node_finds_a_damaged_table_and_refills_itself(
     _flip(table, table.stat().st_size // 3)
     cluster.start(node_id)
     pid = cluster.process(node_id).pid
+    # No writes yet: if the node fell behind, a snapshot would replace the damaged table.
+    _wait_for(cluster, node_id, "repair.restarting")
     with Load(cluster.endpoints, history):
         _wait_for(cluster, node_id, "repair.complete")
     assert cluster.process(node_id).pid == pid
