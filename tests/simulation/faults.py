@@ -160,7 +160,9 @@ class Faults:
     def rot(self) -> None:
         """Damages data on a disk, and tells no operator. A majority of the disks stays intact."""
         host = self._any()
-        if host.running and host.drive.is_intact and self.operators.may_hurt(host):
+        # Not a disk that replaces a lost one: its repair would seem to make the node whole.
+        is_whole = host.running and host.node_id not in self.operators.damaged
+        if is_whole and host.drive.is_intact and self.operators.may_hurt(host):
             self.operators.hurt(host)
             self.world.say(f"-- the disk of {host.node_id} rots: {host.drive.rot(self.world.rng)}")
             self.operators.counts["rot"] += 1
