@@ -25,7 +25,15 @@ from pathlib import Path
 
 from namestore.backup.archive import Moment, archives
 from namestore.backup.objects import ObjectStore
-from namestore.backup.rebuild import NEWEST, RebuiltState, Until, choose, describe, rebuild
+from namestore.backup.rebuild import (
+    NEWEST,
+    Progress,
+    RebuiltState,
+    Until,
+    choose,
+    describe,
+    rebuild,
+)
 from namestore.config import BackupConfig, ClusterConfig, backup_key
 from namestore.core.backup import restore_command
 from namestore.core.commands import KeepEvents, decode_command, decode_entry, encode_command
@@ -267,7 +275,9 @@ async def begin(config: ClusterConfig, node_id: str, state: RebuiltState) -> Non
             forget_restore(config.node(node_id).data_dir)
             raise _not_new(config.node(node_id).data_dir)
         node = Node(engine, alone, node_id)
-        for chunk in state.chunks():
+        progress = Progress("restore.storing")
+        for number, chunk in enumerate(state.chunks()):
+            progress.note(chunks=number)
             command = [encode_command(restore_command(chunk))]
             while not failures:
                 try:
