@@ -47,12 +47,20 @@ from namestore.errors import (
     DirectoryInUse,
     DiskDamaged,
     DiskFailed,
+    MemberRemoved,
     NamestoreError,
     NoDatabase,
     StorageError,
     Unavailable,
 )
-from namestore.server import EXIT_FAILED, EXIT_FATAL, EXIT_STORAGE, EXIT_USAGE
+from namestore.server import (
+    EXIT_DONE,
+    EXIT_FAILED,
+    EXIT_FATAL,
+    EXIT_REMOVED,
+    EXIT_STORAGE,
+    EXIT_USAGE,
+)
 from namestore.terminal import SafeCommand, emit, hush, tell
 
 # Other modules are imported where they are used, so that --help is fast.
@@ -82,6 +90,14 @@ Examples:
   namestore-server --config cluster.toml --node n2 --wipe-and-rejoin
   namestore-server --config cluster.toml --node n1 --restore s3://bucket/prefix
 """
+
+# The first match applies.
+_EXIT_CODES = {
+    ConfigError: EXIT_USAGE,
+    DiskFailed: EXIT_FATAL,  # for example full: the same code as if it failed later
+    StorageError: EXIT_STORAGE,
+    MemberRemoved: EXIT_REMOVED,
+}
 
 _log = logs.get_logger(__name__)
 
@@ -220,14 +236,9 @@ def main(
         if restore is not None:
             _end(_restore(config, node_id, restore, until))
         _end(serve(config, node_id))
-    except ConfigError as error:
-        sys.exit(_complain(error, EXIT_USAGE, log_format))
-    except DiskFailed as error:  # for example full: the same code as if it failed later
-        sys.exit(_complain(error, EXIT_FATAL, log_format))
-    except StorageError as error:
-        sys.exit(_complain(error, EXIT_STORAGE, log_format))
     except NamestoreError as error:
-        sys.exit(_complain(error, EXIT_FAILED, log_format))
+        codes = (code for kind, code in _EXIT_CODES.items() if isinstance(error, kind))
+        sys.exit(_complain(error, next(codes, EXIT_FAILED), log_format))
 
 
 def _checked(config: ClusterConfig, node_id: str) -> str:
@@ -352,6 +363,7 @@ def serve(
         ConfigError: The node cannot serve at its address.
         StorageError: The data directory cannot be used as it is.
         Unavailable: No name server answers, or the database does not.
+        MemberRemoved: The node was to join its cluster, but another node has replaced it.
     """
     gc.set_threshold(*_GC_THRESHOLDS)  # before the imports, which it makes faster
     import uvloop
@@ -386,15 +398,13 @@ def serve(
             config, node_id, opening, side_task=side_task, on_damage=repair.after_failure
         )
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            code = runner.run(process.run())
-        if repair.wants_restart:
-            repair.restart()
-        return code
+            runner.run(process.run())
+        return EXIT_DONE
     except DiskDamaged as error:
         raise repair.after_failed_start(error) from error
     except KeyboardInterrupt:
         return 128 + signal.SIGINT  # before the node handled signals: nothing was served
-    except (ConfigError, StorageError, Unavailable):
+    except (ConfigError, MemberRemoved, StorageError, Unavailable):
         raise
     except Exception:  # noqa: BLE001  # the last frame of the program
         _log.exception("server.failed", node=node_id)

@@ -71,7 +71,7 @@ class ServerProcess:
         open_engine: Makes the engine.
         end_process: Ends the process at once, without cleaning up.
         side_task: A task that runs while the node serves. If it raises a `NamestoreError`, the node
-            stops. After `DiskDamaged`, the caller of `run` restarts it within the same process.
+            stops, and `run` raises that error.
         on_damage: Called on any thread before damage ends the process. It may replace the process.
 
     Raises:
@@ -93,8 +93,7 @@ class ServerProcess:
         self._end_process = end_process
         self._side_task = side_task
         self._on_damage = on_damage
-        self._exit_code = EXIT_DONE
-        self._restarts = False
+        self._failure: NamestoreError | None = None  # of the side task
         self._stopping = asyncio.Event()
         self._health = Health(REGISTRY_SERVICE)
         self._systemd = Systemd()
@@ -104,21 +103,25 @@ class ServerProcess:
         self._certificate = None if config.callers is None else CertificateFiles(config.callers)
         self._limits = CallerLimits(config.limits.memory_bytes_max)
 
-    async def run(self) -> int:
-        """Serves until a signal or `stop` ends it. Returns the exit code.
+    async def run(self) -> None:
+        """Serves until a signal or `stop` ends it.
 
         Raises:
             ConfigError: The node cannot serve at its address.
             StorageError: The data directory cannot be used as it is.
+            NamestoreError: The side task has raised it.
         """
         server = GrpcServer(self._config.limits, self._callers, self._certificate, self._limits)
         http = HttpServer(self._certificate)
         try:
-            return await self._run(server, http)
+            await self._run(server, http)
         finally:
             await http.stop(0)  # if the node did not start
+        if self._failure is not None:
+            self._report_damage(self._failure)
+            raise self._failure
 
-    async def _run(self, server: GrpcServer, http: HttpServer) -> int:
+    async def _run(self, server: GrpcServer, http: HttpServer) -> None:
         own = self._config.node(self._node_id)
         loopback = self._config.listen_on_loopback
         own = replace(own, grpc=server.bind(own.grpc, loopback=loopback))
@@ -173,15 +176,13 @@ class ServerProcess:
             task.cancel()
         await self._drain(node, server, http, engine)
         await asyncio.wait(tasks, timeout=_BACKUP_S_MAX)
-        return self._exit_code
 
     async def _run_side_task(self, side_task: SideTask, node: Node) -> None:
         try:
             await side_task(node)
         except NamestoreError as error:
             _log.critical("server.stops", node=self._node_id, reason=error.message)
-            self._exit_code = EXIT_REMOVED if isinstance(error, MemberRemoved) else EXIT_STORAGE
-            self._restarts = isinstance(error, DiskDamaged)
+            self._failure = error
             self.stop()
 
     def stop(self) -> None:
@@ -230,10 +231,13 @@ class ServerProcess:
             _log.warning("server.removed", node=self._node_id, reason=error.message)
         else:
             _log.critical("server.fatal", node=self._node_id, error=str(error))
-        if isinstance(error, DiskDamaged) and self._on_damage is not None:
-            self._on_damage()
+        self._report_damage(error)
         logs.flush()
         self._end_process(_exit_code(error))
+
+    def _report_damage(self, error: Exception) -> None:
+        if isinstance(error, DiskDamaged) and self._on_damage is not None:
+            self._on_damage()
 
     def _listen_to_signals(self) -> None:
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -280,7 +284,8 @@ class ServerProcess:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + total_s
         _log.info("server.drain.started", node=self._node_id, timeout_s=total_s)
-        if not self._restarts:  # systemd kills a process that says so and does not end
+        # After damage, the process may go on. systemd would kill it if it had said that it stops.
+        if not isinstance(self._failure, DiskDamaged):
             self._systemd.stopping()
         node.begin_drain()
         self._health.set_serving(False)

@@ -71,10 +71,12 @@ async def test_a_node_that_restarts_for_a_repair_does_not_report_that_it_stops(
 ) -> None:
     """Otherwise systemd would kill it in the middle of the repair."""
     monkeypatch.setattr(Systemd, "stopping", stopping := Mock())
+    config = dev_config(tmp_path, "127.0.0.1:0", http="127.0.0.1:0")
     for error, reports in ((DiskDamaged("repair"), 0), (MemberRemoved("gone"), 1)):
-        config = dev_config(tmp_path, "127.0.0.1:0", http="127.0.0.1:0")
-        await ServerProcess(config, "dev", open_engine, Mock(), AsyncMock(side_effect=error)).run()
-        assert stopping.call_count == reports
+        side_task, restart = AsyncMock(side_effect=error), Mock()
+        with pytest.raises(type(error)):
+            await ServerProcess(config, "dev", open_engine, Mock(), side_task, restart).run()
+        assert (stopping.call_count, restart.call_count) == (reports, 1 - reports)
 
 
 def test_a_node_exits_when_its_terminal_closes(tmp_path: Path) -> None:

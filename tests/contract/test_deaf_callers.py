@@ -20,7 +20,6 @@ from h2.connection import H2Connection
 
 from namestore import errors
 from namestore.core.commands import names_asked
-from namestore.server import EXIT_DONE
 from namestore.server.access import limits
 from namestore.server.grpc import server as grpc_server
 from namestore.server.grpc import servicers
@@ -44,7 +43,7 @@ async def test_a_blocked_health_watcher_delays_no_other(tmp_path: Path) -> None:
         it.fake.switches.quorum = False
         await until(it.not_serving)
         it.node.stop()
-        assert await asyncio.wait_for(it.task, 30) == EXIT_DONE
+        await asyncio.wait_for(it.task, 30)
     assert it.exits == []
     await it.channel.close()
 

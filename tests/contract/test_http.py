@@ -99,7 +99,7 @@ async def test_probes_are_answered_while_a_node_starts(tmp_path: Path) -> None:
 
         await until(is_ready)
     process.stop()
-    assert await running == 0
+    await running
 
 
 # -- metrics --------------------------------------------------------------------------------------

@@ -25,7 +25,7 @@ class RunningNode:
     node: ServerProcess
     fake: FakeEngine
     channel: grpc.aio.Channel
-    task: asyncio.Task[int]
+    task: asyncio.Task[None]
     exits: list[int]
     address: str
     http: str
@@ -45,13 +45,12 @@ class RunningNode:
         answer = await stub.Check(health_pb2.HealthCheckRequest(service=service))
         return int(answer.status)
 
-    async def ended(self) -> int:
-        """Drains the node, and returns its exit code."""
+    async def ended(self) -> None:
+        """Drains the node."""
         self.fake.let_go()
         self.node.stop()
-        code = await asyncio.wait_for(self.task, 30)
+        await asyncio.wait_for(self.task, 30)
         await self.channel.close()
-        return code
 
 
 async def start(directory: Path, **limits: int) -> RunningNode:

@@ -25,7 +25,6 @@ from namestore.database.engine import DatabaseEngine
 from namestore.engine import Engine
 from namestore.errors import NoDatabase
 from namestore.raft.node import open_engine
-from namestore.server import EXIT_DONE
 from namestore.server.process import ServerProcess
 
 PATIENCE_SECONDS = 60.0
@@ -57,7 +56,7 @@ class ServedNode:
     ) -> None:
         self._served: Future[NodeConfig] = Future()
         self._loop: Future[asyncio.AbstractEventLoop] = Future()
-        self._code: int | None = None
+        self._has_drained = False
         config = dev_config(directory, "127.0.0.1:0", http="127.0.0.1:0")
         config = replace(config, callers=callers, **settings)
         if engine:
@@ -79,14 +78,15 @@ class ServedNode:
         if self._thread.is_alive():
             self.begin_stop()
         self._thread.join(PATIENCE_SECONDS)
-        assert self._code == EXIT_DONE, "the node did not drain in time"
+        assert self._has_drained, "the node did not drain in time"
 
     def _run(self) -> None:
-        async def run() -> int:
+        async def run() -> None:
             self._loop.set_result(asyncio.get_running_loop())
-            return await self._node.run()
+            await self._node.run()
 
-        self._code = asyncio.run(run())
+        asyncio.run(run())
+        self._has_drained = True
 
     def _open(
         self, config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]

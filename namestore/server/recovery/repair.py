@@ -62,9 +62,6 @@ class SelfRepair:
         config: The configuration, which also names the other nodes.
         node_id: The id of this node.
         options: The command-line options with which the process restarts.
-
-    Attributes:
-        wants_restart: Whether `run` has stopped the node for a repair.
     """
 
     def __init__(self, config: ClusterConfig, node_id: str, options: Sequence[str]) -> None:
@@ -80,7 +77,6 @@ class SelfRepair:
         step, _, role = data_dir.repair_step(self._path).partition(" ")
         self._step = next((each for each in Step if each.value == step), Step.NONE)
         self._is_replica = role == _REPLICA
-        self.wants_restart = False
 
     def before_start(self) -> None:
         """Continues a repair, or begins one for known damage. Blocks.
@@ -111,7 +107,7 @@ class SelfRepair:
         """Runs `first`, and completes a repair. Then waits for damage that can be repaired safely.
 
         Raises:
-            DiskDamaged: The node should stop now, and then call `restart`.
+            DiskDamaged: The node should stop now, and then call `after_failure`.
         """
         if first is not None:
             await first(node)
@@ -124,7 +120,6 @@ class SelfRepair:
             status = await node.status(StatusRequest(), _LOOK_EVERY_S)
             is_due = status.damaged and time.monotonic() >= self._restart_from
             if is_due and await asyncio.to_thread(self._is_safe):
-                self.wants_restart = True
                 raise DiskDamaged("the state is damaged; the node restarts to repair itself")
 
     def restart(self) -> None:

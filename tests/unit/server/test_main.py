@@ -18,7 +18,15 @@ from click.testing import CliRunner
 
 from namestore import __version__
 from namestore.config import ClusterConfig
-from namestore.errors import ConfigError, DirectoryInUse, DiskDamaged, InvariantViolation
+from namestore.errors import (
+    ConfigError,
+    DirectoryInUse,
+    DiskDamaged,
+    DiskFailed,
+    InvariantViolation,
+    MemberRemoved,
+    StorageError,
+)
 from namestore.server import main as server_main
 from namestore.server.process import ServerProcess
 from namestore.storage.data_dir import DataDirectory
@@ -158,6 +166,19 @@ def test_serve_logs_unexpected_errors(
     monkeypatch.setattr(ServerProcess, "run", Mock(side_effect=DirectoryInUse("lock")))
     with pytest.raises(DirectoryInUse):
         server_main.serve(config, "dev")
+
+
+@pytest.mark.parametrize(
+    ("error", "code"),
+    ((MemberRemoved("why"), 4), (StorageError("why"), 3), (DiskFailed("why"), 70)),
+)
+def test_the_error_that_stops_a_node_decides_its_exit_code(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: Exception, code: int
+) -> None:
+    monkeypatch.setattr(server_main.sys, "setswitchinterval", lambda _: None)
+    monkeypatch.setattr(ServerProcess, "run", Mock(side_effect=error))
+    result = CliRunner().invoke(server_main.main, ["--dev", "--data-dir", str(tmp_path / "d")])
+    assert (result.exit_code, "why" in result.output) == (code, True)
 
 
 def test_a_node_raises_its_limit_of_open_files() -> None:
