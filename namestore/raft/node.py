@@ -771,6 +771,7 @@ class RaftEngine(NodeCalls):
                 rng=random.Random(),
                 background=self._background,
                 incoming=IncomingDirectory(node.data_dir / "incoming"),
+                verify_identity=self._directory.verify_identity,
             )
             identity = Identity(
                 node.id,

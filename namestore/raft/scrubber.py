@@ -42,8 +42,15 @@ class Scrubber:
         for store, due_at in self._due_at.items():
             if now >= due_at:
                 self._due_at[store] = math.inf
-                verify = self._seams.log.verify if store == "log" else self._seams.state.verify
+                verify = self._seams.log.verify if store == "log" else self._verify_state
                 self._seams.background(verify, partial(self._verified, store))
+
+    def _verify_state(self) -> int:
+        """Runs in the background. A pass over the state ends with the identity file."""
+        size = self._seams.state.verify()
+        if not size:
+            self._seams.verify_identity()
+        return size
 
     def _verified(self, store: str, size: int | Exception) -> None:
         if isinstance(size, DiskDamaged) and store == "log":

@@ -89,6 +89,7 @@ class Seams:
         background: Runs a job on another thread, then calls the second argument on the Raft thread
             with the result or exception.
         incoming: The storage for a snapshot from another node.
+        verify_identity: Verifies the file that says whose data this is, and repairs it.
     """
 
     log: LogStore
@@ -98,6 +99,7 @@ class Seams:
     rng: random.Random
     background: Background
     incoming: IncomingSnapshot
+    verify_identity: Callable[[], None] = lambda: None
 
 
 class Formats(NamedTuple):

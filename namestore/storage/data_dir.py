@@ -147,11 +147,10 @@ class DataDirectory:
     def open_state(self, limits: StateLimits | None = None) -> RocksState:
         """Opens the state; see `RocksState.open`. Call it once."""
         self._state = RocksState.open(self.path / _STATE, self.path / _SNAPSHOTS, limits)
-        self._state.verify_identity = self._verify_identity
         return self._state
 
-    def _verify_identity(self) -> None:
-        """Writes the file again if a start could not read it. Raises `OSError`."""
+    def verify_identity(self) -> None:
+        """Writes the identity file again if a start could not read it. Raises `OSError`."""
         file = self.path / _IDENTITY
         try:
             _decode_identity(file, read_back(file))

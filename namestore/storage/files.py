@@ -54,8 +54,8 @@ def checksum_of(path: Path, size: int, *, cached: bool = False) -> int | None:
     checksum = 0
     try:
         with path.open("rb", buffering=0) as file:
-            if not cached and hasattr(os, "posix_fadvise"):
-                os.posix_fadvise(file.fileno(), 0, size, os.POSIX_FADV_DONTNEED)
+            if not cached:
+                _evict(file.fileno(), size)
             while size and (data := file.read(min(size, _READ_BYTES))):
                 checksum, size = zlib.crc32(data, checksum), size - len(data)
     except OSError as error:
@@ -73,13 +73,18 @@ def read_back(path: Path) -> bytes:
     """
     try:
         with path.open("rb") as file:
-            if hasattr(os, "posix_fadvise"):
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            _evict(file.fileno())
             return file.read()
     except OSError as error:
         if error.errno not in _LOST:
             raise
         return b""
+
+
+def _evict(descriptor: int, size: int = 0) -> None:
+    """Drops the first `size` bytes of a file from the system's cache; with 0, all of them."""
+    if hasattr(os, "posix_fadvise"):
+        os.posix_fadvise(descriptor, 0, size, os.POSIX_FADV_DONTNEED)
 
 
 def write_atomically(path: Path, data: bytes) -> None:

@@ -72,15 +72,11 @@ class RocksState:
 
     Only one thread may call `write`, `install` and `checkpoint`; the other methods are thread-safe.
     After a failed change or `close` every method raises.
-
-    Attributes:
-        verify_identity: Verifies the file that says whose state this is. `verify` calls it.
     """
 
     def __init__(
         self, root: Path, generation: Generation, checkpoints: Checkpoints, limits: StateLimits
     ) -> None:
-        self.verify_identity: Callable[[], None] = lambda: None
         self._root = root
         self._generation = generation
         self._checkpoints = checkpoints
@@ -287,7 +283,6 @@ class RocksState:
 
     def _damage_to_small_files(self, generation: Generation) -> str:
         """Reads the files that otherwise only the next start would read."""
-        self.verify_identity()
         current = self._root / _CURRENT
         try:
             _decode_current(current, read_back(current))

@@ -54,6 +54,14 @@ def test_damage_to_applied_log_entries_on_two_nodes_stops_neither(cluster: Local
         _wait_for(cluster, node_id, "log.damaged_entries_dropped")
 
 
+def test_a_running_node_writes_a_damaged_identity_again(cluster: LocalCluster) -> None:
+    file = cluster.config.node("n1").data_dir / "identity"
+    before = file.read_bytes()
+    _flip(file, 40)
+    _wait_for(cluster, "n1", "identity.repaired")
+    assert file.read_bytes() == before
+
+
 def test_a_running_node_finds_a_damaged_table_and_refills_itself(
     cluster: LocalCluster, history: History
 ) -> None:

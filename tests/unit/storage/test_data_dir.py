@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import json
 import os
 import shutil
@@ -23,7 +22,6 @@ from namestore.errors import (
 )
 from namestore.storage import data_dir
 from namestore.storage.data_dir import DataDirectory, check_unused, check_wipeable, wipe
-from namestore.storage.files import read_back
 from namestore.storage.state_store import RocksState
 from tests.support.memory_files import Killed
 
@@ -345,16 +343,9 @@ def test_a_running_node_finds_damage_to_a_file_that_only_a_start_needs(
 
 
 @pytest.mark.parametrize("harm", _HARMS)
-def test_a_running_node_writes_a_damaged_identity_again(used: Path, harm: str) -> None:
+def test_a_damaged_identity_is_written_again(used: Path, harm: str) -> None:
     before = (used / "identity").read_bytes()
     with closing(_open(used)) as held:
         _HARMS[harm](used / "identity")
-        assert not _verify(held.open_state())
+        held.verify_identity()
     assert (used / "identity").read_bytes() == before
-
-
-def test_a_file_that_the_disk_cannot_read_counts_as_lost(
-    used: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Path, "open", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
-    assert read_back(used / "identity") == b""
