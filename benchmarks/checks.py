@@ -19,8 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import interruption
-from benchmarks.names import NAMESPACE, POLICY
-from benchmarks.ten_million import Table, import_names
+from benchmarks.capacity import Table, import_names, set_policy
 from namestore.localcluster import LocalCluster
 from namestore.raft.checksums import Checksums
 from namestore.server.main import main as run_server
@@ -75,8 +74,7 @@ def main() -> None:
         ) as cluster,
     ):
         cluster.bring_up()
-        with cluster.connect() as store:
-            assert store.put_namespace(NAMESPACE, POLICY)
+        set_policy(cluster)
         import_names(cluster, Table(), names, callers=2)
         for node_id in cluster.node_ids:
             cluster.stop(node_id)

@@ -8,23 +8,19 @@ hours.
 
 from __future__ import annotations
 
-import argparse
 import random
-import re
 import shutil
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from benchmarks import interruption
-from benchmarks.names import NAMESPACE, POLICY, seen_name
+from benchmarks.capacity import Table, import_names, memory_mib, run, set_policy
+from benchmarks.names import seen_name
 from benchmarks.processes import disk_bytes
-from benchmarks.ten_million import Table, import_names
 from namestore.localcluster import LocalCluster
 from namestore.localcluster.cluster import SERVER_COMMAND
 
@@ -38,13 +34,12 @@ _LOOK_UPS = 1000
 def step(table: Table, what: str, cluster: LocalCluster, path: Path) -> Iterator[None]:
     """Reports the time of a block, and the highest memory of the node and size of `path`."""
     ended = threading.Event()
-    memory = disk = 0
+    memory, disk = 0.0, 0
 
     def sample() -> None:
         nonlocal memory, disk
         with suppress(OSError):  # the node or a file is gone
-            status = Path(f"/proc/{cluster.process(_NODE).pid}/status").read_text()
-            memory = max([memory, *map(int, re.findall(r"VmRSS:\s+(\d+) kB", status))])
+            memory = max(memory, memory_mib(cluster, _NODE).get("VmRSS", 0))
             disk = max(disk, disk_bytes(path))
 
     def keep_sampling() -> None:
@@ -59,7 +54,7 @@ def step(table: Table, what: str, cluster: LocalCluster, path: Path) -> Iterator
         ended.set()
     seconds = time.monotonic() - began
     sample()
-    table.add(what, f"{seconds:,.1f} s, {memory / 2**10:,.0f} MiB memory, {disk / 1e9:.1f} GB disk")
+    table.add(what, f"{seconds:,.1f} s, {memory:,.0f} MiB memory, {disk / 1e9:.1f} GB disk")
 
 
 def command_line(cluster: LocalCluster, *arguments: str) -> subprocess.Popen[bytes]:
@@ -111,8 +106,7 @@ def measure_all(path: Path, names: int, callers: int, with_policy: bool) -> None
         data = cluster.config.node(_NODE).data_dir
         cluster.bring_up()
         if with_policy:
-            with cluster.connect() as store:
-                assert store.put_namespace(NAMESPACE, POLICY)
+            set_policy(cluster)
         with step(table, "import", cluster, data):
             names = import_names(cluster, table, names, callers)
         cluster.kill(_NODE)
@@ -133,19 +127,5 @@ def measure_all(path: Path, names: int, callers: int, with_policy: bool) -> None
         look_up(cluster, table, names)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--names", type=int, default=100_000_000)
-    parser.add_argument("--callers", type=int, default=2, help="processes that import")
-    parser.add_argument("--directory", type=Path, help="where the data goes [default: temporary]")
-    parser.add_argument("--no-policy", action="store_true", help="omit the username policy")
-    arguments = parser.parse_args()
-    with (
-        interruption.heeded(),
-        tempfile.TemporaryDirectory(prefix="namestore-benchmark-", dir=arguments.directory) as path,
-    ):
-        measure_all(Path(path), arguments.names, arguments.callers, not arguments.no_policy)
-
-
 if __name__ == "__main__":
-    main()
+    run(measure_all, __doc__, names=100_000_000, callers=2)
