@@ -12,12 +12,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import aclosing
 from datetime import UTC, datetime
 from pathlib import Path
-from time import monotonic
 from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
 from namestore.backup.archive import Archive, Log, Moment, archives, pieces_of
+from namestore.backup.progress import Progress
 from namestore.core import backup, integrity, keys
 from namestore.core.commands import (
     Command,
@@ -42,7 +42,6 @@ from namestore.storage.interfaces import LogEntry
 from namestore.storage.state_store import RocksState
 
 _EVER = 2**63 - 1
-_PROGRESS_EVERY_S = 10.0
 
 _log = get_logger(__name__)
 
@@ -64,19 +63,6 @@ class Until(NamedTuple):
 
 
 NEWEST = Until()
-
-
-class Progress:
-    """Logs how far a step of a restore has come, if it takes long."""
-
-    def __init__(self, event: str) -> None:
-        self._event, self._due_at = event, monotonic() + _PROGRESS_EVERY_S
-
-    def note(self, **figures: int) -> None:
-        """Logs the figures if that is due. Call it often."""
-        if monotonic() >= self._due_at:
-            self._due_at = monotonic() + _PROGRESS_EVERY_S
-            _log.info(self._event, **figures)
 
 
 class RebuiltState:
@@ -274,15 +260,15 @@ async def load(archive: Archive, moment: Moment, directory: Path) -> RebuiltStat
     """Loads the base of a moment, and checks it. See `rebuild` for arguments and errors."""
     base = await archive.read_base(moment)
     state = RebuiltState(directory / str(moment))
-    progress, loaded = Progress("restore.loading"), 0
+    progress, loaded = Progress(), 0
     try:
         async with aclosing(archive.rows(base)) as pieces:
             async for found in pieces:
                 state.add(found)
                 loaded += 1
-                progress.note(pieces=loaded, of=len(base.pieces))
+                progress.note("restore.loading", pieces=loaded, of=len(base.pieces))
         state.begin(base.meta)
-        _log.info("restore.checking", names=base.meta.name_count)
+        progress.note("restore.checking", names=base.meta.name_count)
         try:
             state.check()
         except InvariantViolation as error:
@@ -298,11 +284,13 @@ async def load(archive: Archive, moment: Moment, directory: Path) -> RebuiltStat
 
 async def _replay(state: RebuiltState, archive: Archive, log: Log, until: Until) -> bool:
     """Applies the log up to `until`. Returns whether the log ended before that."""
+    progress = Progress()
     try:
         async with aclosing(archive.entries(log.files, state.meta.applied_index)) as entries:
             async for entry in entries:
                 if not state.apply(entry, until):
                     return False
+                progress.note("restore.replaying", revision=state.meta.revision)
     except (DiskDamaged, InvariantViolation, ValueError) as error:
         end = Moment.of(state.meta)
         if end.revision == until.revision:

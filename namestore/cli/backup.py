@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import sys
 import tempfile
@@ -17,7 +18,7 @@ from namestore.cli.output import DONE, time_text
 from namestore.client.values import time_from_ms
 from namestore.core.names import counted
 from namestore.errors import ConfigError, Unavailable
-from namestore.terminal import tell
+from namestore.terminal import Progress, tell
 
 if TYPE_CHECKING:
     from namestore.backup.archive import Moment
@@ -57,7 +58,10 @@ def create_backup(session: Session, url: str | None, key_file: Path | None) -> i
     from namestore.backup.objects import ObjectStore
 
     async def each(chunks: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
+        size, progress = 0, Progress()
         while (chunk := await asyncio.to_thread(next, chunks, None)) is not None:
+            size += len(chunk)
+            progress.say(f"read {size / 1e6:,.0f} MB from the registry")
             yield chunk
 
     async def write(archive: Archive, chunks: Iterator[bytes]) -> StateMeta:
@@ -178,7 +182,7 @@ def restore_backup(session: Session, url: str, until: str | None, key_file: Path
     session.select_registry()
     from namestore import embedded
 
-    _log_warnings()
+    _log_warnings_and_progress()
     embedded.restore(session.data_dir, url, until=until, key_file=key_file)
     with session.store() as store:
         (answer,) = store.status()
@@ -229,11 +233,13 @@ def _settings(session: Session) -> BackupConfig | None:
 
 
 def _run(work: Coroutine[Any, Any, T]) -> T:
-    _log_warnings()
+    _log_warnings_and_progress()
     return asyncio.run(work)
 
 
-def _log_warnings() -> None:
+def _log_warnings_and_progress() -> None:
     from namestore import logs
+    from namestore.backup import progress
 
     logs.configure(level="warning", stream=sys.stderr)  # standard output is for results
+    logging.getLogger(progress.__name__).setLevel(logging.INFO)

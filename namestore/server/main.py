@@ -92,7 +92,7 @@ Examples:
 """
 
 # The first match applies.
-_EXIT_CODES = {
+_EXIT_CODES: dict[type[Exception], int] = {
     ConfigError: EXIT_USAGE,
     DiskFailed: EXIT_FATAL,  # for example full: the same code as if it failed later
     StorageError: EXIT_STORAGE,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import shutil
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -79,6 +80,27 @@ def test_backups_are_created_listed_and_verified(url: str, tmp_path: Path) -> No
     assert (code, verified["names"], verified["revision"]) == (0, 1, 3)
     code, (restored,) = run(tmp_path / "new", "restore", url)
     assert (code, restored["names"]) == (0, 1)
+
+
+def test_only_long_commands_show_their_progress(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def told(directory: str, command: str) -> str:
+        arguments = ("--data-dir", str(tmp_path / directory), "backup", command, url)
+        result = CliRunner().invoke(cli, arguments)
+        assert result.exit_code == 0
+        return result.stderr
+
+    url = (tmp_path / "backups").as_uri()
+    with embedded.open(tmp_path / "old") as names:
+        use(names)
+    assert (told("old", "create"), told("old", "verify")) == ("", "")
+    monkeypatch.setattr("namestore.terminal.PROGRESS_SECONDS", 0)
+    monkeypatch.setattr("namestore.backup.progress._EVERY_S", 0)
+    assert "MB from the registry" in told("old", "create")
+    assert "restore.checking" in told("old", "verify")
+    steps = dict.fromkeys(re.findall(r"restore\.(\w+)", told("new", "restore")))
+    assert list(steps) == ["loading", "checking", "storing"]
 
 
 def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None:

@@ -25,9 +25,9 @@ from pathlib import Path
 
 from namestore.backup.archive import Moment, archives
 from namestore.backup.objects import ObjectStore
+from namestore.backup.progress import Progress
 from namestore.backup.rebuild import (
     NEWEST,
-    Progress,
     RebuiltState,
     Until,
     choose,
@@ -275,9 +275,9 @@ async def begin(config: ClusterConfig, node_id: str, state: RebuiltState) -> Non
             forget_restore(config.node(node_id).data_dir)
             raise _not_new(config.node(node_id).data_dir)
         node = Node(engine, alone, node_id)
-        progress = Progress("restore.storing")
+        progress = Progress()
         for number, chunk in enumerate(state.chunks()):
-            progress.note(chunks=number)
+            progress.note("restore.storing", chunks=number)
             command = [encode_command(restore_command(chunk))]
             while not failures:
                 try:
