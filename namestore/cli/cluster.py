@@ -388,7 +388,7 @@ def _print_members(
             elif not connected:
                 words.append("not connected")
             elif lag is not None:
-                words.append(f"{lag:,} entries behind")
+                words.append(f"{lag:,} {'entry' if lag == 1 else 'entries'} behind")
         session.result("  ".join(words), value)
 
 

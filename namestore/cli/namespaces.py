@@ -200,7 +200,9 @@ def _print_put(session: Session, result: PutResult, *, dry_run: bool) -> int:
             word = "pending; to see the progress: namestore-cli namespace get"
         line = f"{shown(state.name)}  version {state.policy_version}  {word}"
     else:
-        line = f"refused  {shown(state.name)}  {result.conflict_count:,} names conflict with it"
+        line = (
+            f"refused  {shown(state.name)}  conflicts with {counted(result.conflict_count, 'name')}"
+        )
     value = {
         "accepted": result.accepted,
         "dry_run": dry_run,

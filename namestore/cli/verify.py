@@ -19,6 +19,7 @@ from namestore.cli.cluster import STATUS_SECONDS, leader_view, require_raft
 from namestore.cli.options import DEFAULT_TIMEOUT, Session, command, open_store
 from namestore.cli.output import DONE, REFUSED, UNAVAILABLE, fields_of, shown
 from namestore.client.values import EndpointStatus, NameRecord, record_from
+from namestore.core.names import counted
 from namestore.errors import NoLeader
 from namestore.terminal import tell
 
@@ -64,7 +65,8 @@ def verify_command(session: Session, directory: Path | None) -> int:
             for pair in found:
                 _print(session, where, pair)
             count += len(found)
-            tell(f"{shown(where)}: {len(found):,} names differ from {shown(status.node_id)}")
+            names = counted(len(found), "name")
+            tell(f"{shown(where)}: differs from {shown(status.node_id)} in {names}")
     for node_id in missing:
         tell(f"{shown(node_id)} was not compared: it is not serving, or not among the endpoints")
     if count:

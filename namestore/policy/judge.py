@@ -287,8 +287,7 @@ def _check_bytes(text: str, bytes_max: int) -> None:
 
 def _refuse_reserved(label: str, hit: Hit) -> Refusal:
     relation = "looks like" if hit.looks_only else "matches"
-    return Refusal(
-        Reason.RESERVED_WORD,
-        f"{shown(label)} {relation} the reserved word {shown(hit.word)}; choose another",
-        hit.word,
-    )
+    finding = f"{relation} the reserved word {shown(hit.word)}"
+    if label == hit.word:
+        finding = "is a reserved word"
+    return Refusal(Reason.RESERVED_WORD, f"{shown(label)} {finding}; choose another", hit.word)

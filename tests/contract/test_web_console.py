@@ -187,7 +187,7 @@ def test_the_console_shows_names_and_confirms_changes(page: Any) -> None:
     page.get_by_text("looks like the reserved word").wait_for()
     assert page.locator("mark").all_inner_texts() == ["1", "l"]
     search(page, "user:login")
-    page.get_by_text("matches the reserved word").wait_for()
+    page.get_by_text("is a reserved word").wait_for()
     assert page.locator("mark").count() == 0
 
     search(page, "user:alice")

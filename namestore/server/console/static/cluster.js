@@ -111,7 +111,7 @@ function judge({ nodes, leaderId, hasQuorum, database }) {
     : `Names can be registered. If one more ${kind} fails, they cannot.`;
   const all = nodes.filter((node) => node.isVoter || node.isReplica), allUp = all.filter(isUp).length;
   return allUp === all.length
-    ? { level: "good", title: `All ${allUp} nodes are up`, more }
+    ? { level: "good", title: allUp === 1 ? "The node is up" : `All ${allUp} nodes are up`, more }
     : { level: "warning", title: `${allUp} of ${all.length} nodes are up`, more };
 }
 
