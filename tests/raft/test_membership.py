@@ -174,6 +174,28 @@ def test_a_new_voter_that_missed_its_removal_stops() -> None:
     assert engine.removed
 
 
+def test_a_voter_stops_when_it_is_removed_although_a_snapshot_replaced_its_promotion() -> None:
+    """It never applied that entry. It was removed, and got the snapshot for a second addition."""
+    cluster = _one_voter()
+    _add(cluster, "b")
+    _is_told(cluster, "a", "b")
+    cluster.deliver("b", "a")
+    cluster.crash("b")
+    cluster.turn("a")
+    cluster.order("a", Remove("b"))
+    _goes_on(cluster, "a", "a")
+    cluster.restart("b")
+    engine = cluster.engines["b"]
+    end = engine.raft.log.last_index
+    with patch.object(cluster.engines["a"].admin, "_promote"):
+        _add(cluster, "b")
+        cluster.settle()
+        assert engine.raft.log.first_index > end
+        cluster.order("a", Remove("b"))
+        cluster.settle()
+    assert engine.removed
+
+
 def test_a_learner_whose_promotion_was_lost_stays_a_learner() -> None:
     """The entry that promoted it was lost with its leader. A snapshot without it is not a removal,
     and the node joins when it is added again."""
