@@ -7,6 +7,7 @@ registry finds taken names and look-alikes by comparing these keys byte for byte
 
 from __future__ import annotations
 
+import re
 import unicodedata
 from collections.abc import Callable
 from contextlib import suppress
@@ -286,8 +287,15 @@ def _check_bytes(text: str, bytes_max: int) -> None:
 
 
 def _refuse_reserved(label: str, hit: Hit) -> Refusal:
-    relation = "looks like" if hit.looks_only else "matches"
-    finding = f"{relation} the reserved word {shown(hit.word)}"
-    if label == hit.word:
+    word = hit.word
+    if hit.looks_only:
+        finding = f"looks like the reserved word {shown(word)}"
+    elif label == word:
         finding = "is a reserved word"
-    return Refusal(Reason.RESERVED_WORD, f"{shown(label)} {finding}; choose another", hit.word)
+    elif re.fullmatch(r"\*[^*?]+", word):
+        finding = f"must not end with {shown(word[1:])}"
+    elif re.fullmatch(r"[^*?]+\*", word):
+        finding = f"must not begin with {shown(word[:-1])}"
+    else:
+        finding = f"matches the reserved word {shown(word)}"
+    return Refusal(Reason.RESERVED_WORD, f"{shown(label)} {finding}; choose another", word)
