@@ -21,6 +21,7 @@ from namestore.cli.output import (
     REFUSED,
     UNAVAILABLE,
     advice,
+    exit_code,
     fields_of,
     print_warnings,
     reason,
@@ -29,7 +30,13 @@ from namestore.cli.output import (
 )
 from namestore.client.score import Score
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, NodeStatus
-from namestore.errors import InvalidRequest, Unavailable, Unreachable
+from namestore.errors import (
+    AccessDenied,
+    InvalidRequest,
+    NamestoreError,
+    Unavailable,
+    Unreachable,
+)
 from namestore.terminal import Progress, emit, table, tell
 
 if TYPE_CHECKING:
@@ -73,7 +80,8 @@ _VOTERS_MIN: Final = 3
 def status_command(session: Session, scores: bool) -> int:
     """Show the state of every node.
 
-    The exit code is 0 if at least one node reaches a majority or its database, otherwise 3.
+    The exit code is 0 if at least one node reaches a majority or its database, 1 if the nodes
+    refuse your credentials, and otherwise 3.
     """
     with session.store(timeout=STATUS_SECONDS) as store:
         answers = store.status()
@@ -90,20 +98,37 @@ def status_command(session: Session, scores: bool) -> int:
         if newest is not None and newest.oldest_claim_age is not None:
             age = timedelta(seconds=int(newest.oldest_claim_age.total_seconds()))
             emit(f"open claims: {newest.claim_count:,}; the oldest name has been pending for {age}")
-        emit(_databases(answers) or _readiness(answers))
+        if newest is not None:
+            emit(_databases(answers) or _readiness(answers))
         print_warnings(answers)
     if any(node.has_quorum for node in _nodes(answers)):
         return DONE
+    if error := _why_unknown(answers):
+        tell(f"the state of the cluster is unknown: {error.message}\n  {advice(error)}")
+        return exit_code(error)
     if _databases(answers):
         tell("no endpoint can use its database; the warnings say why")
-        return UNAVAILABLE
-    tell("no endpoint reaches a majority of the cluster")
-    if _nodes(answers):
-        hint = "start the nodes that are not running, or repair the network between them"
     else:
-        hint = advice(answers[0].error or Unreachable(""))
-    tell(f"  {hint}")
+        tell(
+            "no endpoint reaches a majority of the cluster\n"
+            "  start the nodes that are not running, or repair the network between them"
+        )
     return UNAVAILABLE
+
+
+def _why_unknown(answers: Sequence[EndpointStatus]) -> NamestoreError | None:
+    """Returns an error if no node has reported its status."""
+    if _nodes(answers):
+        return None
+    denied = (each.error for each in answers if isinstance(each.error, AccessDenied))
+    return next(denied, Unreachable("no node answers"))
+
+
+def require_answer(answers: Sequence[EndpointStatus]) -> None:
+    """Raises `AccessDenied` or `Unreachable` if no node has reported its status."""
+    if error := _why_unknown(answers):
+        print_warnings(answers)
+        raise error
 
 
 def _nodes(answers: Sequence[EndpointStatus]) -> list[NodeStatus]:
@@ -278,10 +303,9 @@ def list_members(session: Session) -> int:
     """List the members, with their addresses and how far behind they are."""
     with session.store(timeout=STATUS_SECONDS) as store:
         answers = store.status()
+    require_answer(answers)
     require_raft(answers)
-    node = leader_view(answers) or max(_nodes(answers), key=_how_far, default=None)
-    if node is None:
-        raise Unreachable("no node returned the list of members")
+    node = leader_view(answers) or max(_nodes(answers), key=_how_far)
     _print_members(session, node.members, node)
     print_warnings(answers)
     return DONE
@@ -412,7 +436,9 @@ def open_cluster(session: Session, yes: bool) -> int:
     import. Otherwise it grants them a second time.
     """
     with session.store() as store:
-        nodes = [node for node in _nodes(store.status()) if node.serving]
+        answers = store.status()
+        require_answer(answers)
+        nodes = [node for node in _nodes(answers) if node.serving]
         if not nodes:
             raise Unavailable("no node is serving; see: namestore-cli status")
         newest = max(nodes, key=_how_far)
@@ -422,7 +448,8 @@ def open_cluster(session: Session, yes: bool) -> int:
             return DONE
         tell(
             f"The cluster may lack the changes after {time_text(closure.missing_after)} (revision "
-            f"{closure.missing_after_revision}). Once it is open, it grants missing names again."
+            f"{closure.missing_after_revision}). Once it is open, others can take the names "
+            "that are missing."
         )
         if not yes and not sys.stdin.isatty():
             raise click.UsageError("there is no terminal to confirm this; to confirm, add --yes.")
@@ -486,6 +513,8 @@ def _ready(
     deadline, progress = monotonic() + wait_seconds, Progress()
     while True:
         answers = store.status()
+        if not restarted:
+            require_answer(answers)
         require_raft(answers)
         problem, leader = why_not_ready(answers), leader_view(answers)
         for node in _nodes(answers):

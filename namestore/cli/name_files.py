@@ -29,7 +29,14 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
-from namestore.cli.options import DamagedFile, Session, command, override_option, owner_option
+from namestore.cli.options import (
+    DamagedFile,
+    Session,
+    command,
+    override_option,
+    owner_option,
+    prefix_argument,
+)
 from namestore.cli.output import (
     BAD_USAGE,
     DONE,
@@ -436,7 +443,8 @@ class _Import:
             if len(examples) < _SHOWN_NAMES:
                 examples.append(shown(row.name, chars_max=40))
         if examples:
-            tell(f"  {counted(self._names, 'name')}: {', '.join(examples)} …")
+            more = " …" if self._names > len(examples) else ""
+            tell(f"  {counted(self._names, 'name')}: {', '.join(examples)}{more}")
         return line
 
     def send(self, store: NameStore, rows: Iterator[Row], lines: int) -> None:
@@ -455,10 +463,10 @@ class _Import:
                 decided = batch[-1].line
                 progress.say(f"{decided / lines:.0%}  {self._tally()}")
         except (NamestoreError, KeyboardInterrupt):
-            tell(
-                f"every line up to {decided:,} has a result; to continue, run the same command "
-                "again"
+            done = (
+                f"every line up to {decided:,} has a result" if decided else "no line has a result"
             )
+            tell(f"{done}; to continue, run the same command again")
             raise
 
     def _predict(self, store: NameStore, rows: Sequence[Row]) -> Iterator[RegisterResult]:
@@ -540,7 +548,7 @@ class _Import:
 
 
 @command("export", reads=True)
-@click.argument("prefix", default="")
+@prefix_argument
 @click.option(
     "--output",
     type=click.Path(dir_okay=False, path_type=Path),

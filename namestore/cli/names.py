@@ -12,6 +12,7 @@ import click
 
 from namestore.cli.options import (
     Session,
+    WholeNumber,
     command,
     duration,
     fence_option,
@@ -19,6 +20,7 @@ from namestore.cli.options import (
     limited,
     override_option,
     owner_option,
+    prefix_argument,
     request_id_option,
 )
 from namestore.cli.output import (
@@ -68,7 +70,7 @@ _FRESHNESS_OPTIONS = (
     ),
     click.option(
         "--min-revision",
-        type=click.IntRange(min=0),
+        type=WholeNumber(min=0),
         metavar="REVISION",
         help="Like --stale, but at least as new as this revision.",
     ),
@@ -383,7 +385,7 @@ def rename_command(
             create_revision=create_revision,
             request_id=request_id,
         )
-    line = f"renamed  {shown(from_name)}  {record_line(result.record)}" if result else ""
+    line = f"renamed  {shown(from_name)}  to {record_line(result.record)}" if result else ""
     names = {"from_name": from_name, "to_name": to_name, "renamed": result.renamed}
     return _print_result(session, result, line, names)
 
@@ -475,7 +477,7 @@ def _confirm_erasure(store: NameStore, owner: str, namespace: str) -> bool:
 )
 @click.option(
     "--attempts",
-    type=click.IntRange(min=1),
+    type=WholeNumber(min=1),
     default=16,
     show_default=True,
     help="Maximum number of slugs to try.",
@@ -518,7 +520,7 @@ def slug_command(
 
 
 @command("list", group=group, reads=True)
-@click.argument("prefix", default="")
+@prefix_argument
 @limit_option
 @_freshness_options
 @owner_option
@@ -576,17 +578,17 @@ def _holding_line(holding: Holding) -> str:
 
 
 @command("watch", group=group, reads=True)
-@click.argument("prefix", default="")
+@prefix_argument
 @click.option(
     "--from-revision",
-    type=click.IntRange(min=1),
+    type=WholeNumber(min=1),
     metavar="N",
     help="Start at revision N, the last one seen plus 1.  [default: only new changes]",
 )
 @click.option("--squash", is_flag=True, help="Skip missed changes that a later one replaced.")
 @click.option(
     "--count",
-    type=click.IntRange(min=1),
+    type=WholeNumber(min=1),
     metavar="N",
     help="Stop after N changes.  [default: continue until interrupted]",
 )

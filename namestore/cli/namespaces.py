@@ -21,7 +21,14 @@ from namestore.cli.name_files import (
     seekable,
     understand,
 )
-from namestore.cli.options import Session, command, limit_option, limited, request_id_option
+from namestore.cli.options import (
+    Session,
+    WholeNumber,
+    command,
+    limit_option,
+    limited,
+    request_id_option,
+)
 from namestore.cli.output import DONE, REFUSED, fields_of, shown
 from namestore.client.values import ConflictKind, NamespaceState, PolicyConflict, PutResult
 from namestore.core.names import counted
@@ -120,7 +127,7 @@ def policy_command(session: Session) -> int:
 @policy_option
 @click.option(
     "--expected-version",
-    type=click.IntRange(min=0),
+    type=WholeNumber(min=0),
     metavar="VERSION",
     help="Fail unless the current policy has this version; 0 means no policy.  [default: replace "
     "any]",

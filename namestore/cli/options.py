@@ -15,7 +15,8 @@ import click
 
 from namestore.cli.output import PROGRAM, advice, json_line, reason, shown
 from namestore.client.credentials import Credentials
-from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
+from namestore.core.names import normalized_name
+from namestore.errors import InvalidName, NamestoreError, OutcomeUnknown, Unavailable
 from namestore.terminal import OutputLost, PipeClosed, SafeCommand, emit, tell
 
 if TYPE_CHECKING:
@@ -224,6 +225,23 @@ def _request_id(text: str) -> bytes:
     return found
 
 
+class WholeNumber(click.IntRange):
+    """A range of integers, with a plain name in error messages."""
+
+    name = "whole number"
+
+
+def _prefix(text: str) -> str:
+    """Refuses a prefix with which no name can begin."""
+    if text:
+        try:
+            normalized_name(f"{text.partition(':')[0]}:label")
+        except InvalidName as error:
+            raise ValueError(error.message) from None
+    return text
+
+
+prefix_argument = click.argument("prefix", type=_prefix, default="")
 request_id_option = click.option(
     "--request-id",
     type=_request_id,
@@ -238,13 +256,13 @@ override_option = click.option(
 )
 fence_option = click.option(
     "--create-revision",
-    type=click.IntRange(min=0),
+    type=WholeNumber(min=0),
     default=0,
     metavar="N",
     help="Fail if the name was registered again after revision N.",
 )
 limit_option = click.option(
-    "--limit", type=click.IntRange(min=1), metavar="N", help="Print at most N.  [default: all]"
+    "--limit", type=WholeNumber(min=1), metavar="N", help="Print at most N.  [default: all]"
 )
 
 
@@ -252,7 +270,7 @@ def limited(items: Iterable[T], limit: int | None) -> Iterator[T]:
     """Yields the items that `--limit` allows, and says so if there are more."""
     for count, item in enumerate(items):
         if count == limit:
-            tell(f"there are more; --limit {limit} omits them")
+            tell("there are more results; to see all, omit --limit")
             return
         yield item
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from namestore.cli.cluster import STATUS_SECONDS, leader_view, require_raft
+from namestore.cli.cluster import STATUS_SECONDS, leader_view, require_answer, require_raft
 from namestore.cli.options import DEFAULT_TIMEOUT, Session, command, open_store
 from namestore.cli.output import DONE, REFUSED, UNAVAILABLE, fields_of, shown
 from namestore.client.values import EndpointStatus, NameRecord, record_from
@@ -44,6 +44,7 @@ def verify_command(session: Session, directory: Path | None) -> int:
     """
     with session.store(timeout=STATUS_SECONDS) as store:
         answers = store.status()
+    require_answer(answers)
     require_raft(answers)
     status = leader_view(answers)
     if status is None:
@@ -65,8 +66,9 @@ def verify_command(session: Session, directory: Path | None) -> int:
             for pair in found:
                 _print(session, where, pair)
             count += len(found)
-            names = counted(len(found), "name")
-            tell(f"{shown(where)}: differs from {shown(status.node_id)} in {names}")
+            tell(
+                f"{shown(where)}: {counted(len(found), 'difference')} from {shown(status.node_id)}"
+            )
     for node_id in missing:
         tell(f"{shown(node_id)} was not compared: it is not serving, or not among the endpoints")
     if count:

@@ -333,7 +333,7 @@ class Channel:
         except NoAnswer as failure:
             connection.close()
             if failure.silence is Silence.LOST:
-                detail = f"is not a namestore server ({failure.detail})"
+                detail = f"is not a namestore server, or requires TLS ({failure.detail})"
                 raise NoAnswer(endpoint, Silence.LOST, detail) from failure
             raise
         except BaseException:

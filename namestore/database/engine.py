@@ -261,9 +261,9 @@ class DatabaseEngine:
     def _warnings(self, *, serving: bool) -> Iterator[str]:
         node = self._node_id
         if not serving:
-            yield f"{node} cannot use the database: {self._problem or 'it does not answer'}"
+            yield f"this node cannot use the database: {self._problem or 'it does not answer'}"
         elif problem := _STUCK if self._writer.is_stuck else self._writer.problem:
-            yield f"{node} cannot write to the database: {problem}"
+            yield f"this node cannot write to the database: {problem}"
         if abs(self._clock_ahead_ms) > _CLOCK_OFFSET_MS_MAX:
             yield (
                 f"the clocks of {node} and of the database differ by more than "

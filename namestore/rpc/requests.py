@@ -55,6 +55,7 @@ from namestore.core.names import (
     are_plain_names,
     is_plain_name,
     normalized_name,
+    shown,
 )
 from namestore.core.policy import Policy
 from namestore.core.values import encode_policy
@@ -755,7 +756,8 @@ def checked_namespace(text: str, field: str) -> str:
     """Returns a valid namespace. Raises `InvalidRequest`."""
     if not NAMESPACE.fullmatch(text):
         raise InvalidRequest(
-            f"{field} must be 1 to 32 characters from a-z, 0-9 and -, beginning with a letter",
+            f"{shown(text)} is not a valid namespace: use 1 to 32 characters from a-z, 0-9 and "
+            "-, beginning with a letter",
             field=field,
         )
     return text

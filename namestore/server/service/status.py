@@ -265,9 +265,10 @@ def delay_warnings(status: EngineStatus, delay_s: float) -> list[str]:
     if delay_s <= _REPLICATION_DELAY_S_MAX or not status.meta.applied_index:
         return []
     # Without the present value, because the log reports each change of the text.
+    suspects = "its connections and its disk" if status.database is None else "its database"
     warning = (
         f"the replication delay of {status.node_id} is above {_REPLICATION_DELAY_S_MAX:g} s, so "
-        "its stale reads and feeds are out of date; check its connections and its disk"
+        f"its stale reads and feeds are out of date; check {suspects}"
     )
     return [warning]
 

@@ -262,8 +262,8 @@ class WritePath:
         if self._repairs and isinstance(command, Register | Release | Confirm | Update):
             return encode_command(Repair(command))
         raise ClusterClosed(
-            f"{closed_text(closure)}. This write was not applied; retry later. To repair names, a "
-            "caller needs the right operate"
+            f"{closed_text(closure)}. This write was not applied; retry later. Until it is open, "
+            "it accepts only repairs, such as namestore-cli import with the right operate"
         )
 
     def _replied(

@@ -126,3 +126,10 @@ def test_status_without_a_majority_is_unavailable(run: Run, store: ObservedStore
     assert result.exit_code == 3
     assert "no quorum" in result.stdout
     assert "start the nodes that are not running" in result.stderr
+
+
+@pytest.mark.parametrize("command", ("list", "export", "watch"))
+@pytest.mark.parametrize("prefix", ("User:", " user:", ":"))
+def test_a_prefix_that_no_name_can_have_is_refused(run: Run, command: str, prefix: str) -> None:
+    result = run(command, prefix)
+    assert (result.exit_code, "is not a valid namespace" in result.stderr) == (2, True)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import itertools
+import re
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
 from namestore.client.values import EndpointStatus, NodeRole, PeerState
-from namestore.errors import Unreachable
+from namestore.errors import NamestoreError, Unauthenticated, Unreachable
 from tests.support.observed_store import ObservedStore, member_of, status_of
 from tests.unit.cli.conftest import Run
 
@@ -38,6 +39,25 @@ def test_status_shows_why_a_node_does_not_answer(run: Run, store: ObservedStore)
     result = run("status")
     assert "certificate has expired" in result.stderr
     assert result.exit_code == 3
+
+
+@pytest.mark.parametrize(
+    "words", ("status", "members list", "cluster verify", "cluster open", "cluster rolling-restart")
+)
+@pytest.mark.parametrize(
+    ("error", "code", "remedy"),
+    (
+        (Unreachable("refused"), 3, "check the address"),
+        (Unauthenticated("who?"), 1, "--token-file"),
+    ),
+)
+def test_without_an_answer_nothing_is_claimed_about_the_cluster(
+    run: Run, store: ObservedStore, words: str, error: NamestoreError, code: int, remedy: str
+) -> None:
+    store.answers["status"] = lambda **_: [EndpointStatus("127.0.0.1:7101", None, error)]
+    result = run(*words.split())
+    assert (result.exit_code, result.stderr.count(remedy)) == (code, 1)
+    assert not re.search("majority|leader|restart", result.output)
 
 
 def test_status_prints_each_finding_and_each_remedy_once(run: Run, store: ObservedStore) -> None:
