@@ -91,6 +91,17 @@ def test_voters_must_spread_over_zones_and_replicas_do_not_count() -> None:
         assert selected == [VOTERS]
 
 
+def test_a_voter_is_not_ready_while_dns_caches_may_have_its_old_address() -> None:
+    """Otherwise, an update can stop the leader before the third voter has found the new pod."""
+
+    def delay_s(workload: Any) -> Any:
+        return pod_of(workload)["containers"][0]["readinessProbe"].get("initialDelaySeconds", 0)
+
+    objects = rendered(replicas={"count": 2})
+    assert delay_s(objects[VOTERS]) > 30  # the TTL of CoreDNS
+    assert delay_s(objects[REPLICAS]) == delay_s(rendered(nodes=1)[VOTERS]) == 0
+
+
 def test_with_a_database_the_chart_runs_a_deployment_without_volumes(tmp_path: Path) -> None:
     objects = rendered(nodes=4, settings="", database={"secret": "db", "failover": "lossless"})
     workload = objects["Deployment", "namestore"]

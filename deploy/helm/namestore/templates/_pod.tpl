@@ -88,6 +88,11 @@ spec:
         failureThreshold: 6
       readinessProbe:
         httpGet: {path: /readyz, port: http, scheme: HTTPS}
+        {{- if and (eq .component "voter") (gt (len .nodes) 1) }}
+        # A new pod has a new address, and DNS caches keep the old one for 30 s. The node serves once the
+        # leader has found it, but an update or a drain may stop the next voter only when all have.
+        initialDelaySeconds: 35
+        {{- end }}
         periodSeconds: 5
         timeoutSeconds: 5
       # The last lines of the log name the remedy. `kubectl describe pod` then shows them.
