@@ -19,6 +19,8 @@ _URL = re.compile(r"postgres(ql)?://([^@/]*@)?[^@]*")
 # Parameters of libpq that the URL can override.
 _DEFAULTS = {
     "application_name": "namestore",
+    # If the database has the encoding SQL_ASCII, psycopg would return text as bytes.
+    "client_encoding": "UTF8",
     "connect_timeout": 3,
     # Of several hosts, use the primary. A standby would answer with outdated names.
     "target_session_attrs": "read-write",

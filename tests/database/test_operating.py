@@ -188,6 +188,14 @@ def test_unsafe_settings_are_refused_at_the_start_and_later(server: Postgres) ->
             eventually(lambda: engine.status().serving, "the node serves again")
 
 
+def test_a_node_restarts_on_a_database_without_an_encoding(postgres: Postgres) -> None:
+    """SQL_ASCII is the default of initdb on machines without a locale."""
+    postgres.execute("CREATE DATABASE ascii ENCODING SQL_ASCII LOCALE 'C' TEMPLATE template0")
+    for _ in range(2):
+        with running_engine(postgres.url("ascii")):
+            pass
+
+
 def test_the_tables_of_another_cluster_or_version_are_refused(url: str) -> None:
     with running_engine(url):
         pass
