@@ -45,7 +45,7 @@ services:
       POSTGRES_PASSWORD: only-for-trying
       POSTGRES_DB: names
     healthcheck:
-      test: [CMD, pg_isready, --host, 127.0.0.1]
+      test: [CMD, pg_isready, --host, 127.0.0.1, --username, namestore, --dbname, names]
       interval: 2s
       retries: 30
     volumes: ["postgres:/var/lib/postgresql/data"]

@@ -90,6 +90,10 @@ def test_containers_on_postgres_run_the_nodes_of_their_configuration() -> None:
     services = yaml.safe_load((DEPLOY / "compose-postgres.yaml").read_text("utf-8"))["services"]
     url = "postgresql://{POSTGRES_USER}:{POSTGRES_PASSWORD}@postgres/{POSTGRES_DB}"
     assert config.database == DatabaseConfig()
+    # With another user or database, PostgreSQL logs an error for every check.
+    login = "--username {POSTGRES_USER} --dbname {POSTGRES_DB}"
+    check = " ".join(services["postgres"]["healthcheck"]["test"])
+    assert login.format(**services["postgres"]["environment"]) in check
     for node in config.nodes:
         service = services[node.id]
         assert service["command"] == ["--config", "/etc/namestore/postgres.toml", "--node", node.id]
