@@ -414,10 +414,11 @@ def _names_forwarded(data: bytes) -> int:
 
 def why_unavailable(raft: Raft) -> NamestoreError:
     """The error for callers when this node cannot serve them."""
-    connected = [peer for peer in raft.peers if raft.connections.is_connected(peer)]
+    others = raft.membership.voters - {raft.node_id}
+    connected = [voter for voter in others if raft.connections.is_connected(voter)]
     if not raft.membership.majority_of([*connected, raft.node_id]):
         return NoQuorum(
-            f"node {raft.node_id} reaches {len(connected)} of {len(raft.peers)} other nodes, "
+            f"node {raft.node_id} reaches {len(connected)} of {len(others)} other voters, "
             "which is not a majority; retry at this node or another one"
         )
     if raft.leader_id is None:

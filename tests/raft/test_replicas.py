@@ -10,6 +10,7 @@ from namestore.raft import admin
 from namestore.raft.admin import AddReplica, AdminRequest, Promote, Remove, Roles
 from namestore.raft.membership import Member, Membership
 from namestore.raft.messages import RequestVote, SnapshotOffer
+from namestore.raft.proposals import why_unavailable
 from namestore.raft.settings import Bounds
 from tests.raft.cluster import Cluster, add, led_by_a
 from tests.support.messages import decode
@@ -166,3 +167,10 @@ def test_replicas_fetch_a_snapshot_one_at_a_time_and_after_the_voters() -> None:
         offered = [each for each in "crs" if any(isinstance(m, SnapshotOffer) for m in sent[each])]
         assert offered == [node]
         cluster.until(lambda node=node: cluster.raft("a").lag(node) == 0, f"ab{node}")  # type: ignore[misc]
+
+
+def test_the_error_of_a_node_without_a_majority_counts_only_voters() -> None:
+    cluster = with_replicas()
+    cluster.cut("a", "b", "c")
+    cluster.turn("a")
+    assert "reaches 0 of 2 other voters" in why_unavailable(cluster.raft("a")).message
