@@ -262,7 +262,9 @@ def watching(node: ServedNode) -> Iterator[tuple[NameStore, Any]]:
 
 def register_and_read(store: NameStore, process: Any, number: int) -> None:
     store.register(f"user:{number}")
-    assert process.stdout.readline().split()[::2] == [str(number), "registered", 'owner=""']
+    line = process.stdout.readline()
+    assert line, f"the command has ended: {process.stderr.read()}"
+    assert line.split()[::2] == [str(number), "registered", 'owner=""']
 
 
 def test_the_command_prints_changes_as_they_come(watching: tuple[NameStore, Any]) -> None:

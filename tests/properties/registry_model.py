@@ -779,11 +779,11 @@ class RegistryModel:
                 self.left[name] = Left(None, left.until_ms, 0, "", 0)
         elif kind == b"h":
             name, revision = rest[:-9].decode(), int.from_bytes(rest[-8:])
-            (past,) = (each for each in self.past[name] if each.end_revision == revision)
-            if _is_erased(command, name, past.owner):
+            owners = (each.owner for each in self.past[name] if each.end_revision == revision)
+            if any(_is_erased(command, name, owner) for owner in owners):
                 self.erased_ends.add(revision)
         elif kind == b"e" and (first := int.from_bytes(rest)) >= self.oldest_revision:
-            last = min(before for before in self.entries if before >= first)
+            last = min((before for before in self.entries if before >= first), default=0)
             for revision in range(first, min(last, first + 255) + 1):
                 if revision in self.told:
                     self._erase_event(command, revision)
