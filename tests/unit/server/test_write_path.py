@@ -100,7 +100,7 @@ async def test_a_policy_refuses_with_its_reason(node: Node, fake: FakeEngine) ->
     reserved = await node.register(wish("user:Rooter"), WAIT)
     assert (reserved.registered, reserved.refusal) == (False, pb.RESERVED_WORD)
     assert reserved.in_way == "root*"
-    assert "reserved word" in reserved.message
+    assert "must not begin with 'root'" in reserved.message
     invalid = await node.register(wish("user:two words"), WAIT)
     assert (invalid.refusal, invalid.policy_reason) == (
         pb.INVALID_BY_POLICY,
