@@ -912,7 +912,7 @@ RARE = frozenset(
     {
         "LateOrdersCount",
         "LeadsBeforeSync",  # tests/raft/test_membership.py finds it
-        "MemberOnceCommitted",
+        "MemberOnceCommitted",  # tests/raft/test_membership.py finds it
         "MembersUnconfirmed",
         "RedirectsToAnybody",  # tests/unit/core/test_lifecycle.py finds it
         "StandsUntilClocksComeUp",
