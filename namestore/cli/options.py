@@ -15,8 +15,8 @@ import click
 
 from namestore.cli.output import PROGRAM, advice, json_line, reason, shown
 from namestore.client.credentials import Credentials
-from namestore.core.names import normalized_name
-from namestore.errors import InvalidName, NamestoreError, OutcomeUnknown, Unavailable
+from namestore.core.names import namespace_problem
+from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
 from namestore.terminal import OutputLost, PipeClosed, SafeCommand, emit, tell
 
 if TYPE_CHECKING:
@@ -233,11 +233,8 @@ class WholeNumber(click.IntRange):
 
 def _prefix(text: str) -> str:
     """Refuses a prefix with which no name can begin."""
-    if text:
-        try:
-            normalized_name(f"{text.partition(':')[0]}:label")
-        except InvalidName as error:
-            raise ValueError(error.message) from None
+    if text and (problem := namespace_problem(text.partition(":")[0])):
+        raise ValueError(problem)
     return text
 
 

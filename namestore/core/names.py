@@ -60,13 +60,19 @@ def normalized_name(text: str) -> str:
             f"{shown(text)} has no namespace; write <namespace>:<label>, such as user:alice",
             field="name",
         )
-    if not NAMESPACE.fullmatch(namespace):
-        raise InvalidName(
-            f"{shown(namespace)} is not a valid namespace: use 1 to 32 characters from a-z, 0-9 "
-            "and -, beginning with a letter",
-            field="name",
-        )
+    if problem := namespace_problem(namespace):
+        raise InvalidName(problem, field="name")
     return f"{namespace}:{canonical_label(label)}"
+
+
+def namespace_problem(text: str) -> str:
+    """Returns why a text is not a namespace, or "" if it is one."""
+    if NAMESPACE.fullmatch(text):
+        return ""
+    return (
+        f"{shown(text)} is not a valid namespace: use 1 to 32 characters from a-z, 0-9 and -, "
+        "beginning with a letter"
+    )
 
 
 def canonical_label(text: str) -> str:

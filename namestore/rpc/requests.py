@@ -51,11 +51,10 @@ from namestore.core.limits import (
 )
 from namestore.core.names import (
     LABEL_BYTES_MAX,
-    NAMESPACE,
     are_plain_names,
     is_plain_name,
+    namespace_problem,
     normalized_name,
-    shown,
 )
 from namestore.core.policy import Policy
 from namestore.core.values import encode_policy
@@ -754,12 +753,8 @@ def checked_name(text: str, field: str) -> str:
 
 def checked_namespace(text: str, field: str) -> str:
     """Returns a valid namespace. Raises `InvalidRequest`."""
-    if not NAMESPACE.fullmatch(text):
-        raise InvalidRequest(
-            f"{shown(text)} is not a valid namespace: use 1 to 32 characters from a-z, 0-9 and "
-            "-, beginning with a letter",
-            field=field,
-        )
+    if problem := namespace_problem(text):
+        raise InvalidRequest(problem, field=field)
     return text
 
 

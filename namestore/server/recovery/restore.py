@@ -26,14 +26,7 @@ from pathlib import Path
 from namestore.backup.archive import Moment, archives
 from namestore.backup.objects import ObjectStore
 from namestore.backup.progress import Progress
-from namestore.backup.rebuild import (
-    NEWEST,
-    RebuiltState,
-    Until,
-    choose,
-    describe,
-    rebuild,
-)
+from namestore.backup.rebuild import NEWEST, RebuiltState, Until, choose, describe, rebuild
 from namestore.config import BackupConfig, ClusterConfig, backup_key
 from namestore.core.backup import restore_command
 from namestore.core.commands import KeepEvents, decode_command, decode_entry, encode_command
