@@ -66,7 +66,7 @@ def test_while_the_database_hangs_every_call_ends_and_status_answers(
         for call in [threads.submit(call) for call in calls * 5]:
             assert isinstance(call.exception(60), errors.Unavailable)
         eventually(lambda: not names.status()[0].node.serving, "the node notices")
-        assert "cannot use the database" in names.status()[0].node.warnings[0]
+        assert "this node cannot use the database" in names.status()[0].node.warnings[0]
         answer = httpx.put(f"{node.http}/v1/names/user:bob", json={}, timeout=60).json()
         assert (answer["reason"], answer["retry"]) == ("NO_DATABASE", "safe")
         assert httpx.get(f"{node.http}/livez", timeout=60).status_code == 200

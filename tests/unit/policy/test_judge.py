@@ -112,7 +112,12 @@ def test_reserved_words_are_refused_with_the_word(label: str, word: str) -> None
     refusal = USERS.judge(label)
     assert isinstance(refusal, Refusal)
     assert (refusal.reason, refusal.word) == (Reason.RESERVED_WORD, word)
-    assert repr(word.strip("*")) in refusal.message
+    if word.startswith("*"):
+        assert f"must not end with {word[1:]!r}" in refusal.message
+    elif word.endswith("*"):
+        assert f"must not begin with {word[:-1]!r}" in refusal.message
+    else:
+        assert repr(word) in refusal.message
 
 
 def test_case_does_not_hide_a_look_alike_where_it_is_squeezed() -> None:

@@ -348,4 +348,5 @@ def test_a_damaged_identity_is_written_again(used: Path, harm: str) -> None:
     with closing(_open(used)) as held:
         _HARMS[harm](used / "identity")
         held.verify_identity()
+        assert not _verify(held.open_state())
     assert (used / "identity").read_bytes() == before
