@@ -31,7 +31,6 @@ from namestore.cli.output import (
 from namestore.client.score import Score
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, NodeStatus
 from namestore.errors import (
-    AccessDenied,
     InvalidRequest,
     NamestoreError,
     Unavailable,
@@ -120,12 +119,12 @@ def _why_unknown(answers: Sequence[EndpointStatus]) -> NamestoreError | None:
     """Returns an error if no node has reported its status."""
     if _nodes(answers):
         return None
-    denied = (each.error for each in answers if isinstance(each.error, AccessDenied))
-    return next(denied, Unreachable("no node answers"))
+    errors = (each.error for each in answers if not isinstance(each.error, Unreachable))
+    return next(errors, None) or Unreachable("no node answers")
 
 
 def require_answer(answers: Sequence[EndpointStatus]) -> None:
-    """Raises `AccessDenied` or `Unreachable` if no node has reported its status."""
+    """Raises a node's refusal, or else `Unreachable`, if no node has reported its status."""
     if error := _why_unknown(answers):
         print_warnings(answers)
         raise error

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from namestore.client.values import EndpointStatus, NodeRole, PeerState
-from namestore.errors import NamestoreError, Unauthenticated, Unreachable
+from namestore.errors import NamestoreError, Overloaded, Unauthenticated, Unreachable
 from tests.support.observed_store import ObservedStore, member_of, status_of
 from tests.unit.cli.conftest import Run
 
@@ -48,6 +48,7 @@ def test_status_shows_why_a_node_does_not_answer(run: Run, store: ObservedStore)
     ("error", "code", "remedy"),
     (
         (Unreachable("refused"), 3, "check the address"),
+        (Overloaded("busy"), 3, "wait a moment"),
         (Unauthenticated("who?"), 1, "--token-file"),
     ),
 )
