@@ -6,7 +6,8 @@ from time import monotonic
 
 from namestore.logs import get_logger
 
-_EVERY_S = 10.0
+# The first line comes early, because the next step may be long and unable to report.
+_FIRST_S, _EVERY_S = 1.0, 10.0
 
 _log = get_logger(__name__)
 
@@ -15,7 +16,7 @@ class Progress:
     """The progress of work that has one or more steps."""
 
     def __init__(self) -> None:
-        self._due_at = monotonic() + _EVERY_S
+        self._due_at = monotonic() + _FIRST_S
         self._logged = ""
 
     def note(self, step: str, **figures: int) -> None:
