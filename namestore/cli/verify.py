@@ -48,7 +48,7 @@ def verify_command(session: Session, directory: Path | None) -> int:
     require_raft(answers)
     status = leader_view(answers)
     if status is None:
-        raise NoLeader("no leader answers, so there is nothing to compare with")
+        raise NoLeader("the leader does not answer, or is not among the endpoints")
     leader = next(answer for answer in answers if answer.node is status)
     serving = {each.node.node_id: each for each in answers if each.node and each.node.serving}
     others = [member.node_id for member in status.members if member.node_id != status.node_id]
