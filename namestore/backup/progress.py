@@ -6,17 +6,18 @@ from time import monotonic
 
 from namestore.logs import get_logger
 
-# The first line comes early, because the next step may be long and unable to report.
-_FIRST_S, _EVERY_S = 1.0, 10.0
+_EVERY_S = 10.0
+# Checking this many names takes seconds, and cannot report meanwhile.
+_MANY_NAMES = 100_000
 
 _log = get_logger(__name__)
 
 
 class Progress:
-    """The progress of work that has one or more steps."""
+    """The progress of work in one or more steps. With many `names`, it logs from the start."""
 
-    def __init__(self) -> None:
-        self._due_at = monotonic() + _FIRST_S
+    def __init__(self, names: int = 0) -> None:
+        self._due_at = monotonic() + (0.0 if names >= _MANY_NAMES else _EVERY_S)
         self._logged = ""
 
     def note(self, step: str, **figures: int) -> None:

@@ -260,7 +260,7 @@ async def load(archive: Archive, moment: Moment, directory: Path) -> RebuiltStat
     """Loads the base of a moment, and checks it. See `rebuild` for arguments and errors."""
     base = await archive.read_base(moment)
     state = RebuiltState(directory / str(moment))
-    progress, loaded = Progress(), 0
+    progress, loaded = Progress(base.meta.name_count), 0
     try:
         async with aclosing(archive.rows(base)) as pieces:
             async for found in pieces:

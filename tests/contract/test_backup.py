@@ -94,10 +94,9 @@ def test_only_long_commands_show_their_progress(
     url = (tmp_path / "backups").as_uri()
     with embedded.open(tmp_path / "old") as names:
         use(names)
-    monkeypatch.setattr("namestore.backup.progress._FIRST_S", 60)  # also on a busy machine
     assert (told("old", "create"), told("old", "verify")) == ("", "")
     monkeypatch.setattr("namestore.terminal.PROGRESS_SECONDS", 0)
-    monkeypatch.setattr("namestore.backup.progress._FIRST_S", 0)
+    monkeypatch.setattr("namestore.backup.progress._MANY_NAMES", 2)
     assert "MB from the registry" in told("old", "create")
     assert "restore.checking" in told("old", "verify")
     steps = dict.fromkeys(re.findall(r"restore\.(\w+)", told("new", "restore")))

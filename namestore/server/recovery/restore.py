@@ -268,7 +268,7 @@ async def begin(config: ClusterConfig, node_id: str, state: RebuiltState) -> Non
             forget_restore(config.node(node_id).data_dir)
             raise _not_new(config.node(node_id).data_dir)
         node = Node(engine, alone, node_id)
-        progress = Progress()
+        progress = Progress(state.meta.name_count)
         for number, chunk in enumerate(state.chunks()):
             progress.note("restore.storing", chunks=number)
             command = [encode_command(restore_command(chunk))]
