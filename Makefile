@@ -23,7 +23,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help env protos check-protos lint format check test docs simulate simulate-coverage torture bench demo demo-regions clean
+.PHONY: help env protos check-protos lint format check test test-full docs simulate simulate-coverage torture bench demo demo-regions clean
 .NOTPARALLEL:
 
 help: ## List all targets
@@ -59,8 +59,11 @@ check: PROCESSES := 4
 check: lint ## lint and all fast tests
 	$(PYTEST) -m "not slow and not cluster" $(FAST_TESTS)
 
-test: lint docs ## lint, docs and all tests; some start real clusters on loopback
+test: lint docs ## lint, docs and the tests; some start real clusters on loopback
 	$(PYTEST)
+
+test-full: $(VENV)/.installed-full lint docs ## test, and the tests with further databases and packages
+	$(PYTEST) --full
 
 docs: env ## Build the documentation into build/site; fails on a warning or a broken link
 	$(PYTHON) -m tools.docs

@@ -51,6 +51,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         choices=("postgres", "pgbouncer", "cockroach"),
         help="run only the tests with the fixture `engine`, and on this one",
     )
+    parser.addoption("--full", action="store_true", help="also run the tests with the mark `full`")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -70,6 +71,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
     if config.getoption("--engine"):
         items[:] = [item for item in items if "engine" in item.fixturenames]
+    if not config.getoption("--full"):
+        heavy = [item for item in items if item.get_closest_marker("full")]
+        items[:] = [item for item in items if not item.get_closest_marker("full")]
+        config.hook.pytest_deselected(items=heavy)
 
 
 @pytest.fixture(scope="module")
