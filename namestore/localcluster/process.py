@@ -32,6 +32,9 @@ _POLL_SECONDS = 0.02
 # Below the range of ephemeral ports. Otherwise, a client could take the port of a stopped node, and
 # a node that dials a stopped peer could connect to itself.
 _FREE_PORTS = range(10_240, 32_768)
+_BLOCK_PORTS = 64  # so many ports are reserved at once
+_spare_ports: list[int] = []  # reserved by this process, and not yet handed out
+os.register_at_fork(after_in_child=_spare_ports.clear)
 
 
 class LocalClusterError(NamestoreError):
@@ -168,14 +171,53 @@ def read_if_locked(path: Path) -> str | None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Returns random ports on which no program listens. They are not reserved."""
-    draw = random.SystemRandom()
+    """Returns ports that this function returns to no other caller, until this process ends.
+
+    A port therefore stays free until its server starts, and while that server restarts.
+
+    Raises:
+        OSError: All ports are in use or reserved.
+    """
     found: list[int] = []
     while len(found) < count:
-        port = draw.choice(_FREE_PORTS)
-        if port not in found and not is_taken(port):
-            found.append(port)
+        try:
+            found.append(_spare_ports.pop())
+        except IndexError:
+            _spare_ports.extend(reversed(_free_block()))
     return found
+
+
+def _free_block() -> range:
+    """Reserves a block of ports on which no program listens."""
+    starts = list(_FREE_PORTS[::_BLOCK_PORTS])
+    random.SystemRandom().shuffle(starts)
+    for start in starts:
+        block = range(start, start + _BLOCK_PORTS)
+        # Reserve first, because a probe takes the port for a moment. A listener may be a node that
+        # has outlived the process which reserved the block.
+        if reserve_block(start) and not any(map(is_taken, block)):
+            return block
+    raise OSError(errno.EADDRINUSE, "no ports are free; stop other local clusters or tests")
+
+
+def reserve_block(port: int) -> bool:
+    """Keeps other processes from choosing a port and its neighbours, until this process ends.
+
+    The lock is a UDP socket at the block's first port. It does not hinder TCP servers, needs no
+    file, and holds for all users of the machine.
+
+    Returns:
+        False if the block is already reserved.
+    """
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as lock:
+        try:
+            lock.bind((HOST, port - port % _BLOCK_PORTS))
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            return False
+        lock.detach()  # it stays open
+    return True
 
 
 def is_taken(port: int, host: str = HOST) -> bool:

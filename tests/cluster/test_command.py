@@ -15,7 +15,7 @@ import pytest
 
 from namestore.localcluster import LocalCluster
 from namestore.localcluster.cli import main
-from namestore.localcluster.process import free_ports
+from namestore.localcluster.process import free_ports, reserve_block
 from tests.support.eventually import eventually
 from tests.support.programs import run_program
 
@@ -57,6 +57,7 @@ def test_a_local_cluster_can_be_started_stopped_and_restarted(run: Run, tmp_path
     assert "started: n1, n2, n3" in up.stdout
     assert "NAMESTORE_ENDPOINTS=127.0.0.1:" in up.stdout
     cluster = LocalCluster(place)
+    reserve_block(int(cluster.endpoints.rpartition(":")[2]))  # the command's reservation has ended
     assert _register(cluster, "account-17") == 0
     rows = _rows(run)
     assert [row["health"] for row in rows] == ["serving"] * 3
@@ -84,10 +85,10 @@ def test_a_local_cluster_can_be_started_stopped_and_restarted(run: Run, tmp_path
 def test_a_refused_up_creates_nothing(run: Run, tmp_path: Path) -> None:
     """The error names the port that is in use. The next `up` can choose other ports."""
     (base,) = free_ports(1)
-    with socket.create_server(("127.0.0.1", base + 1)):
+    with socket.create_server(("127.0.0.1", base)):
         up = run("up", "--base-port", str(base))
     assert up.returncode == 3
-    assert f"port {base + 1} (gRPC of n2) is in use" in up.stderr
+    assert f"port {base} (gRPC of n1) is in use" in up.stderr
     assert not (tmp_path / ".namestore").exists()
 
 

@@ -85,8 +85,7 @@ def plain_tcp_server(reply: bytes | None, *, slowly: bool = False) -> Iterator[s
 
 def closed_port() -> str:
     """Returns an endpoint without a listener."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+    return f"127.0.0.1:{free_ports(1)[0]}"
 
 
 def example_config(directory: Path) -> Path:

@@ -12,6 +12,7 @@ import pytest
 
 from namestore.localcluster import LocalCluster
 from namestore.localcluster.process import NodeProcess, free_ports, is_taken
+from tests.support.programs import run_python
 from tests.unit.localcluster.conftest import COMMAND, wait_ready
 
 
@@ -55,11 +56,24 @@ def test_a_process_that_reused_the_pid_is_not_signalled(n1: NodeProcess) -> None
     assert stranger.returncode == 0
 
 
-def test_free_ports_are_distinct_and_not_ephemeral() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port = server.getsockname()[1]
+def test_a_port_is_taken_while_a_program_listens() -> None:
+    (port,) = free_ports(1)
+    with socket.create_server(("127.0.0.1", port)):
         assert is_taken(port)
     assert not is_taken(port)
-    free = free_ports(12)
-    assert len(set(free)) == 12
+
+
+def test_free_ports_are_distinct_among_processes_and_not_ephemeral() -> None:
+    """The other process may choose only among this one's ports, although nothing listens there."""
+    free = free_ports(70)
+    assert len(set(free)) == 70
     assert all(1024 < port < 32_768 for port in free)
+    program = """
+        import sys
+        from namestore.localcluster import process
+
+        start = int(sys.argv[1]) // process._BLOCK_PORTS * process._BLOCK_PORTS
+        process._FREE_PORTS = range(start, start + process._BLOCK_PORTS)
+        process.free_ports(1)
+    """
+    assert "no ports are free" in run_python(program, free[0]).stderr
