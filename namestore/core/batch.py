@@ -1,7 +1,7 @@
 """Grants the names of a register command together, as far as they cannot conflict.
 
 Most names are new: the state has nothing under them or their unique keys. They need none of the
-rules in `register`, which decides only the other, doubtful names.
+rules in `conflicts`, which decide only the other, doubtful names.
 
 Invariant: granting a run of names stores the same bytes, and gives the same outcomes, as deciding
 them one by one.

@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from namestore.core.commands import AbandonPolicy, IndexNames, PutNamespace
+from namestore.core.conflicts import holder_in_way, look_alike
 from namestore.core.lifecycle import holder, index
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.policy import checks_alike
-from namestore.core.register import holder_in_way, look_alike
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     EventKind,

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from namestore import ConflictKind, NameStore, Refusal, errors
-from namestore.core.register import LOOK_ALIKES_MAX
+from namestore.core.conflicts import LOOK_ALIKES_MAX
 from namestore.policy import PRESETS, Policy
 from tests.support.served_node import registry
 

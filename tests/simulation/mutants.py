@@ -21,7 +21,17 @@ from namestore.client.connection import NoAnswer, Silence
 from namestore.client.freshness import Seen
 from namestore.client.retry import Attempts
 from namestore.client.streams import ChangeFeed
-from namestore.core import batch, claims, erasure, keys, lifecycle, queries, register, state_machine
+from namestore.core import (
+    batch,
+    claims,
+    conflicts,
+    erasure,
+    keys,
+    lifecycle,
+    queries,
+    register,
+    state_machine,
+)
 from namestore.core import commands as core
 from namestore.core import policy_rollout as rollout
 from namestore.core.keys import name_key
@@ -479,7 +489,7 @@ class RenameInTwoSteps(Planted):
 
 def _what_is_free(txn: Any, many: Any) -> Any:
     return [
-        register._conflict(txn, each, register.holder(txn, each.name), register._Claims())
+        conflicts.conflict(txn, register._wish(each), lifecycle.holder(txn, each.name))
         or register._grant(txn, each)
         for each in many
     ]
@@ -533,13 +543,13 @@ class PagesSkip(Planted):
 class HoldBackForgotten(Planted):
     """A name that is held back for its last owner is granted to another one."""
 
-    replaced = ((register, "held_back", lambda *arguments: None),)
+    replaced = ((conflicts, "held_back", lambda *arguments: None),)
 
 
 class LooksUnchecked(Planted):
     """A name is granted although it looks like an existing one."""
 
-    replaced = ((register, "look_alike", lambda *arguments, **options: None),)
+    replaced = ((conflicts, "look_alike", lambda *arguments, **options: None),)
 
 
 def _in_each_namespace(kind: int, namespace: str, key: str) -> bytes:
@@ -558,10 +568,10 @@ class GroupsKeptApart(Planted):
 class RoomForOneMore(Planted):
     """A namespace grants one name more than its policy allows."""
 
-    replaced = ((register, "is_full", lambda txn, name, more=0: _is_full(txn, name, more - 1)),)
+    replaced = ((conflicts, "is_full", lambda txn, name, more=0: _is_full(txn, name, more - 1)),)
 
 
-_is_full = register.is_full
+_is_full = lifecycle.is_full
 
 
 def _any_version(versions: Any, judgements: Any) -> Any:
@@ -571,7 +581,7 @@ def _any_version(versions: Any, judgements: Any) -> Any:
 class JudgedByAnyPolicy(Planted):
     """A name is granted although it was checked against an outdated policy."""
 
-    replaced = ((register, "checked_keys", _any_version), (batch, "checked_keys", _any_version))
+    replaced = ((conflicts, "checked_keys", _any_version), (batch, "checked_keys", _any_version))
 
 
 class SpelledByYesterday(Planted):

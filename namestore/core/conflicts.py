@@ -1,0 +1,239 @@
+"""The one rule that decides whether an owner can have a name: `conflict`.
+
+Registrations, renames and claims all ask it, and only then change the state. `batch.py` skips it
+for names that cannot conflict.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from namestore.core import keys
+from namestore.core.commands import Judgement
+from namestore.core.keys import namespace_of
+from namestore.core.lifecycle import checked_keys, holder, is_full, names_with, owner_limit_reached
+from namestore.core.policy import KeyKind
+from namestore.core.transaction import Transaction
+from namestore.core.values import NamespaceState, Outcome, Record, UniqueKey, Verdict
+
+# Exceptions cannot give one unique key to more names than this, because they are stored as a list.
+LOOK_ALIKES_MAX = 100
+
+
+class Wish(Struct, frozen=True):
+    """An owner's wish for a name.
+
+    Attributes:
+        name: The canonical name.
+        owner: The owner who wants it.
+        judgements: The name's unique keys under each policy. `is_checked` must hold for them.
+        leaving: The owner's name that the same command gives up. It equals `name` if only the
+            spelling changes.
+        override: Whether staff make an exception from the policy.
+        is_vacated: Tells whether a held name is certain to be free for this wish. Only claims
+            can know that.
+    """
+
+    name: str
+    owner: str
+    judgements: tuple[Judgement, ...]
+    leaving: str = ""
+    override: bool = False
+    is_vacated: Callable[[Record], bool] = lambda _: False
+
+
+@dataclass(slots=True)
+class Earlier:
+    """What the earlier names of an all-or-nothing request take, although they are not stored yet.
+
+    Attributes:
+        keys: The state key of each of their unique keys, with its name.
+        counts: Their number by namespace.
+        owner_counts: Their number by namespace and owner.
+    """
+
+    keys: dict[bytes, str] = field(default_factory=dict)
+    counts: Counter[str] = field(default_factory=Counter)
+    owner_counts: Counter[tuple[str, str]] = field(default_factory=Counter)
+
+
+def conflict(
+    txn: Transaction, wish: Wish, there: Record | None, earlier: Earlier | None = None
+) -> Outcome | None:
+    """The reason why a wish cannot be granted, or None.
+
+    The checks begin with the conflicts that the caller can do least about: taken, held back,
+    look-alike, limit reached.
+
+    Args:
+        txn: The transaction of the log entry.
+        wish: The wish.
+        there: The record that holds the name now; see `holder`.
+        earlier: For an all-or-nothing request, its earlier names. This name is added to them.
+    """
+    name, leaving = wish.name, wish.leaving
+    if there is not None and name != leaving and not wish.is_vacated(there):
+        return Outcome(Verdict.TAKEN, txn.revision, there)
+    space = txn.namespace_of(name)
+    if not space.versions:
+        return None
+    own_keys = keys_of(space, wish.judgements)
+    if there is not None and name == leaving:
+        # A pending name also has the keys of spellings that its row does not have.
+        new_keys = [key for key in own_keys if there.pending or key not in there.keys]
+        return _similar(txn, replace(wish, leaving=""), new_keys)
+    earlier = earlier or Earlier()
+    if wish.override:
+        _too_many(txn, wish, there, earlier)  # the later names of the request still count it
+    found = (
+        (None if wish.override else held_back(txn, name, wish.owner))
+        or _similar(txn, wish, own_keys)
+        or _similar_in_request(txn, name, own_keys, earlier)
+    )
+    if found or wish.override or (leaving and namespace_of(leaving) == namespace_of(name)):
+        return found  # a rename within a namespace adds no name to it
+    return _too_many(txn, wish, there, earlier)
+
+
+def _similar(txn: Transaction, wish: Wish, own_keys: Sequence[UniqueKey]) -> Outcome | None:
+    if wish.override:
+        return holder_in_way(txn, wish.name, own_keys, leaving=wish.leaving)
+    return look_alike(
+        txn, wish.name, wish.owner, own_keys, leaving=wish.leaving, is_vacated=wish.is_vacated
+    )
+
+
+def is_checked(space: NamespaceState, judgements: tuple[Judgement, ...]) -> bool:
+    """Whether a name was checked under every current policy of its namespace."""
+    return checked_keys(space.versions, judgements) is not None
+
+
+def keys_of(space: NamespaceState, judgements: tuple[Judgement, ...]) -> tuple[UniqueKey, ...]:
+    """The sorted unique keys of a name for which `is_checked` holds."""
+    return checked_keys(space.versions, judgements) or ()
+
+
+def held_back(txn: Transaction, name: str, owner: str) -> Outcome | None:
+    """The conflict if the name is held back for another owner, or None."""
+    left = txn.held_back(name)
+    if left is None or left.until_ms <= txn.time_ms or left.owner == owner:
+        return None
+    return Outcome(Verdict.HELD_BACK, txn.revision, None, left.until_ms)
+
+
+def look_alike(
+    txn: Transaction,
+    name: str,
+    owner: str | None,
+    own_keys: Sequence[UniqueKey],
+    *,
+    leaving: str = "",
+    is_vacated: Callable[[Record], bool] = lambda _: False,
+) -> Outcome | None:
+    """The conflict with another name that has one of these keys, or None.
+
+    A held name always conflicts. A held-back name conflicts unless this owner had it last.
+
+    Args:
+        txn: The transaction of the log entry.
+        name: The name that needs the keys.
+        owner: The owner who asks; None if there is no particular one.
+        own_keys: The unique keys of `name`.
+        leaving: A name that the same command frees.
+        is_vacated: Whether a held name is certain to be given up. This is asked only for names
+            that are older than `leaving`, or than a hold-back of this owner.
+    """
+    if conflict := _newest_look_alike(txn, name, owner, own_keys, leaving):
+        return conflict
+    # After an exception, or while claims rename names to their look-alikes, older ones are held.
+    older = _holders(txn, name, own_keys, leaving)
+    return next((each for each in older if each.record and not is_vacated(each.record)), None)
+
+
+def _newest_look_alike(
+    txn: Transaction, name: str, owner: str | None, own_keys: Sequence[UniqueKey], leaving: str
+) -> Outcome | None:
+    for key in own_keys:
+        for other in names_with(txn, namespace_of(name), key):
+            if other == leaving:
+                break
+            record = None if other == name else holder(txn, other)
+            if record is not None:
+                return Outcome(_exclusion(name, other), txn.revision, record)
+            left = txn.held_back(other)
+            if left is None or left.until_ms <= txn.time_ms or key not in left.keys:
+                continue
+            if left.owner is None:  # the name of an erased owner is not shown
+                return Outcome(Verdict.HELD_BACK, txn.revision, None, left.until_ms)
+            if other != name and left.owner != owner:
+                return Outcome(
+                    Verdict.HELD_BACK, txn.revision, None, left.until_ms, other, left.owner
+                )
+            break  # only the newest name counts, and it is held back for this owner
+    return None
+
+
+def holder_in_way(
+    txn: Transaction, name: str, own_keys: Sequence[UniqueKey], *, leaving: str = ""
+) -> Outcome | None:
+    """Like `look_alike`, but finds only the conflicts that no exception passes.
+
+    These are the holder of the same name in the exclusion group, and too many look-alikes.
+    """
+    strict = [
+        key
+        for key in own_keys
+        if key[0] == KeyKind.GROUP
+        or len(names_with(txn, namespace_of(name), key)) >= LOOK_ALIKES_MAX
+    ]
+    return next(_holders(txn, name, strict, leaving), None)
+
+
+def _holders(
+    txn: Transaction, name: str, own_keys: Sequence[UniqueKey], leaving: str
+) -> Iterator[Outcome]:
+    """Yields the conflict with each other held name that has one of these keys."""
+    for key in own_keys:
+        for other in names_with(txn, namespace_of(name), key):
+            if other not in (name, leaving) and (record := holder(txn, other)) is not None:
+                yield Outcome(_exclusion(name, other), txn.revision, record)
+
+
+def _exclusion(name: str, other: str) -> Verdict:
+    """The verdict for a name that shares a unique key with another one."""
+    alike = namespace_of(name) == namespace_of(other)
+    return Verdict.CONFUSABLE if alike else Verdict.EXCLUDED
+
+
+def _similar_in_request(
+    txn: Transaction, name: str, own_keys: tuple[UniqueKey, ...], earlier: Earlier
+) -> Outcome | None:
+    """The conflict if an earlier name of the request has one of these keys; else takes them."""
+    places = [keys.unique_key(kind, namespace_of(name), key) for kind, key in own_keys]
+    for place in places:
+        other = earlier.keys.get(place)
+        if other is not None:
+            return Outcome(_exclusion(name, other), txn.revision, in_way=other)
+    earlier.keys.update(dict.fromkeys(places, name))
+    return None
+
+
+def _too_many(
+    txn: Transaction, wish: Wish, there: Record | None, earlier: Earlier
+) -> Outcome | None:
+    """The conflict if the namespace or owner has reached its limit. Takes a place either way."""
+    name, owner, namespace = wish.name, wish.owner, namespace_of(wish.name)
+    more, more_of_owner = earlier.counts[namespace], earlier.owner_counts[namespace, owner]
+    earlier.counts[namespace] += 1
+    earlier.owner_counts[namespace, owner] += 1
+    if there is None and is_full(txn, name, more):
+        return Outcome(Verdict.NAMESPACE_FULL, txn.revision)
+    is_new = there is None or there.owner != owner
+    if is_new and owner_limit_reached(txn, name, owner, more_of_owner):
+        return Outcome(Verdict.OWNER_LIMIT, txn.revision)
+    return None
