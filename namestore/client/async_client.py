@@ -666,13 +666,14 @@ class NameStore:
         return list((await self._call(request, self._seconds(timeout))).settled)
 
     async def list_claims(
-        self, database: str = "", *, timeout: float | None = None
+        self, database: str = "", *, names: Iterable[str] = (), timeout: float | None = None
     ) -> builtins.list[OpenClaim]:
         """Returns the claims that are not settled; see `namestore.NameStore.list_claims`."""
         found: list[OpenClaim] = []
         database, token, seconds = _checked_text(database, "database"), "", self._seconds(timeout)
+        only = [_checked_name(name) for name in several(names)]
         while True:
-            request = registry.ListClaimsRequest(database=database, page_token=token)
+            request = registry.ListClaimsRequest(database=database, names=only, page_token=token)
             response = await self._call(request, seconds)
             found += map(claim_from, response.claims)
             token = response.next_page_token

@@ -773,15 +773,17 @@ class NameStore:
         )
 
     def list_claims(
-        self, database: str = "", *, timeout: float | None = None
+        self, database: str = "", *, names: Iterable[str] = (), timeout: float | None = None
     ) -> builtins.list[OpenClaim]:
         """Returns the claims of a database that are not settled, oldest first.
 
         Args:
             database: As for `claim`. Empty: all databases.
+            names: Up to 100 names, in any spelling. Lists only the claims that take or give up one
+                of them, which is fast however many others there are. Empty: all names.
             timeout: Seconds for each page of 1000 claims. None: the client's timeout.
         """
-        return _run(self._names.list_claims, database, timeout=timeout)
+        return _run(self._names.list_claims, database, names=several(names), timeout=timeout)
 
     # -- many names, and their changes --------------------------------------------------------
 

@@ -43,6 +43,7 @@ from namestore.core.values import (
     decode_holding,
     decode_namespace,
     decode_open_claim,
+    decode_pending,
     decode_record,
     encode,
 )
@@ -166,6 +167,15 @@ def open_claims(view: View, after: tuple[int, str] = (0, "")) -> Iterator[OpenCl
         start = keys.claim_time_key(*max(after, (view.meta.oldest_claim_ms, ""))) + b"\0"
         for _, data in view.scan(start, keys.CLAIM_TIME_PREFIX):
             yield decode_open_claim(data)
+
+
+def claims_on(view: View, names: Sequence[str], after: tuple[int, str]) -> list[OpenClaim]:
+    """Like `open_claims`, but only those that take or give up one of these canonical names."""
+    pending = filter(None, view.get_many([keys.pending_key(name) for name in names]))
+    ids = {m.claim_id for data in pending for m in decode_pending(data).marks if not m.committed}
+    stored = filter(None, view.get_many([keys.claim_key(each) for each in sorted(ids)]))
+    claims = {(each.time_ms, each.claim_id): each for each in map(decode_open_claim, stored)}
+    return [claims[place] for place in sorted(claims) if place > after]
 
 
 # -- events -------------------------------------------------------------------------------------

@@ -405,6 +405,13 @@ def claims_page(request: pb.ListClaimsRequest) -> tuple[str, tuple[int, str]]:
     return database, (int(time_ms), claim_id)
 
 
+def claimed_names(request: pb.ListClaimsRequest) -> list[str]:
+    """Returns the names whose claims to list, in NFC. Raises `InvalidRequest`."""
+    if len(request.names) > CANDIDATES_MAX:
+        raise InvalidRequest(f"names must have at most {CANDIDATES_MAX} entries", field="names")
+    return [checked_name(name, f"names[{place}]") for place, name in enumerate(request.names)]
+
+
 def claims_token(database: str, time_ms: int, claim_id: str) -> str:
     """Returns the token of the page after a claim."""
     return write_token(f"{time_ms} {claim_id}", f"\0{database}")

@@ -199,6 +199,22 @@ def test_claims_are_listed_by_database_across_pages(
     assert len(names.list_claims()) == 5
 
 
+def test_claims_are_listed_by_their_names_in_any_spelling(
+    names: NameStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("namestore.server.service.read_path.PAGE_SIZE_MAX", 2)
+    names.put_namespace("nick", Policy(profile=Profile.USERNAME))
+    names.claim("c1", "eu", "ann", names=["nick:Ann"])
+    names.claim("c2", "eu", "ann", names=["nick:anna"], old_name="nick:Ann")
+    names.claim("c3", "us", "ann", old_name="nick:anna")
+    names.claim("c4", "eu", "bob", names=["nick:bob"])
+    names.claim("c5", "eu", "cid", names=["nick:cid"])
+    names.settle("eu", committed=["c1"])
+    listed = names.list_claims("eu", names=["nick:ANN", "nick:anna", "nick:Cid", "nick:free"])
+    assert [claim.claim_id for claim in listed] == ["c2", "c5"]
+    assert [claim.claim_id for claim in names.list_claims(names=["nick:ANN"])] == ["c2"]
+
+
 def test_claims_survive_a_restart_and_the_status_shows_the_oldest(tmp_path: Path) -> None:
     with embedded.open(tmp_path) as names:
         names.claim("c1", "eu", "ann", names=["user:ann"])

@@ -185,7 +185,10 @@ class Calls:
     async def _read(self, operation: Operation, request: Request, node: Any, key: str) -> Call:
         message: Any = operation.method.request_type()
         known = {"timeout", *operation.in_query, *operation.parameters}
-        query = _query_of(request, known)
+        lists: dict[str, list[str]] = {
+            name: [] for name, each in operation.in_query.items() if each.default_value == []
+        }
+        query = _query_of(request, known, lists)
         seconds = _seconds(query.pop("timeout", None))
         if operation.body_bytes_max > BODY_BYTES_MAX and isinstance(node, GuardedNode):
             node.check_verb(operation.method.call)  # reading such a body is expensive
@@ -206,6 +209,8 @@ class Calls:
         for name, descriptor in operation.in_query.items():
             if name in query:
                 _fill_from_query(message, descriptor, query.pop(name))
+        for name, values in lists.items():
+            getattr(message, name).extend(values)
         timeout = time_for(operation.method, seconds, self.config.request_timeout_ms / 1000)
         return Call(request, node, message, key, timeout, query)
 
@@ -307,8 +312,13 @@ def _key_of(request: Request) -> str | None:
     return key
 
 
-def _query_of(request: Request, known: Collection[str]) -> dict[str, str]:
-    """Returns the parameters of the query. Raises `InvalidRequest` for unknown or repeated ones."""
+def _query_of(
+    request: Request, known: Collection[str], lists: dict[str, list[str]]
+) -> dict[str, str]:
+    """Returns the parameters of the query. Raises `InvalidRequest` for unknown or repeated ones.
+
+    Those in `lists` may be repeated. It appends their values there.
+    """
     try:
         text = request.scope["query_string"].decode("ascii")
         items = parse_qsl(text, keep_blank_values=True, errors="strict")
@@ -324,7 +334,10 @@ def _query_of(request: Request, known: Collection[str]) -> dict[str, str]:
             )
         if name in found:
             raise InvalidRequest(f"{name} is given twice", field=name)
-        found[name] = value
+        if name in lists:
+            lists[name].append(value)
+        else:
+            found[name] = value
     return found
 
 

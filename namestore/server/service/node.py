@@ -318,7 +318,8 @@ class Node:
         """Returns a page of the claims that are not settled."""
         with self.calls("ListClaims"):
             database, after = requests.claims_page(request)
-            read = partial(read_path.list_claims, database=database, after=after)
+            names = await normalizing(request.names, requests.claimed_names, request)
+            read = partial(read_path.list_claims, database=database, names=names, after=after)
             return await self.reads.read(read, requests.LINEARIZABLE, timeout)
 
     async def history(self, request: pb.HistoryRequest, timeout: float) -> pb.HistoryResponse:

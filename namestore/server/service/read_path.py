@@ -387,10 +387,14 @@ def list_page(view: StateView, *, page: Page) -> pb.ListResponse:
     return response
 
 
-def list_claims(view: StateView, *, database: str, after: tuple[int, str]) -> pb.ListClaimsResponse:
-    """Returns a database's claims among the next thousand. Empty `database`: all of them."""
-    response = pb.ListClaimsResponse()
-    claims = list(islice(queries.open_claims(view, after), PAGE_SIZE_MAX))
+def list_claims(
+    view: StateView, *, database: str, names: Sequence[str], after: tuple[int, str]
+) -> pb.ListClaimsResponse:
+    """Returns a database's claims among the next thousand. Empty `database` or `names`: all."""
+    response, book = pb.ListClaimsResponse(), rulebook(view, names)
+    names = [canonical_name(book, name) for name in names]
+    found = queries.claims_on(view, names, after) if names else queries.open_claims(view, after)
+    claims = list(islice(found, PAGE_SIZE_MAX))
     for claim in claims:
         if database in ("", claim.database):
             responses.fill_claim(response.claims.add(), claim)

@@ -133,7 +133,7 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
         ("", {**EU, "committed": ["c1"], "rolledBack": ["c1"]}, 400, {"field": "committed"}),
     ),
     "GET /v1/claims": (
-        ("?database=eu", None, 200, {"claims": []}),
+        ("?database=eu&names=user:a&names=user:b", None, 200, {"claims": []}),
         ("?page_token=x", None, 400, {"field": "page_token"}),
     ),
     "GET /v1/status": (("", None, 200, {"nodeId": "dev", "hasQuorum": True}),),
