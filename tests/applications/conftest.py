@@ -3,27 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from pathlib import Path
+from contextlib import ExitStack
 
 import pytest
 
+from tests.applications.databases import VENDORS, Databases
 from tests.support.cluster import running_cluster
 from tests.support.postgres import Postgres
 
 
 @pytest.fixture(scope="session")
-def postgres() -> Iterator[Postgres]:
-    with Postgres() as server:
-        yield server
+def databases(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Databases]:
+    with ExitStack() as stack:
+        yield Databases(tmp_path_factory, stack)
 
 
-@pytest.fixture(params=("sqlite", pytest.param("postgresql", marks=pytest.mark.slow)))
-def database_url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
+@pytest.fixture(scope="session")
+def postgres(databases: Databases) -> Postgres:
+    return databases.server("postgresql")
+
+
+@pytest.fixture(params=VENDORS)
+def database_url(request: pytest.FixtureRequest, databases: Databases) -> str:
     """The URL of an empty database of each kind, for SQLAlchemy."""
-    if request.param == "sqlite":
-        return f"sqlite:///{tmp_path}/application.db"
-    server: Postgres = request.getfixturevalue("postgres")
-    return server.new_database().replace("postgresql:", "postgresql+psycopg:")
+    return databases.new(request.param)
 
 
 @pytest.fixture(scope="module")

@@ -1,7 +1,7 @@
 """Faults at every step of a sign-up, a rename and a deletion, for any layer over claims.
 
-Two instances of an application have separate databases, PostgreSQL and SQLite. A worker of one
-instance makes a change, and is killed or paused at a step, loses an answer, or rolls back.
+Two instances of an application have separate databases of different kinds. A worker of the
+instance "home" makes a change, and is killed or paused at a step, loses an answer, or rolls back.
 Meanwhile, both instances sweep and compete for its names. The faults are injected below the layer,
 so a framework only provides an `Application`; see `test_sqlalchemy_faults.py`.
 """
@@ -18,20 +18,17 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import product
 from multiprocessing.connection import Connection, wait
-from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 from uuid import UUID, uuid4
 
 from namestore import NameStore, aio, claims
 from namestore.errors import OutcomeUnknown
-from tests.support.postgres import Postgres
+from tests.applications.databases import Databases
 
 # Long enough for slow machines.
 TIMEOUT_SECONDS = 60
 # For SQLite's busy timeout: a paused worker locks the whole database.
 BUSY_SECONDS = 0.02
-
-_WRITERS = "SELECT 1 FROM pg_stat_activity WHERE backend_xid IS NOT NULL"
 
 
 class Settings(NamedTuple):
@@ -58,9 +55,6 @@ class Application(Protocol):
 
 
 class Scenario(NamedTuple):
-    """`vendor` is that of the worker's database."""
-
-    vendor: str
     change: str
     fault: str
     step: str
@@ -95,10 +89,7 @@ _FAULTS = (
     ("lose settle", ""),
 )
 SCENARIOS = [
-    Scenario(vendor, change, *fault)
-    for vendor in ("postgresql", "sqlite")
-    for change in ("sign-up", "rename", "delete")
-    for fault in _FAULTS
+    Scenario(change, *fault) for change in ("sign-up", "rename", "delete") for fault in _FAULTS
 ]
 
 # Changes `namestore.claims` in every process, to drop a rule of the protocol.
@@ -112,7 +103,7 @@ class World:
         self,
         application: type[Application],
         settings: dict[str, Settings],
-        postgres: Postgres,
+        databases: Databases,
         patch: Patch | None,
         stack: ExitStack,
     ) -> None:
@@ -121,13 +112,13 @@ class World:
         self._context.set_forkserver_preload(
             ["tests.applications.django_users", "tests.applications.sqlalchemy_users", "psycopg"]
         )
-        self._starts = {vendor: (application, each, patch) for vendor, each in settings.items()}
-        self._postgres = postgres
+        self._starts = {where: (application, each, patch) for where, each in settings.items()}
+        self._databases = databases
         self._instances = {
-            vendor: stack.enter_context(ProcessPoolExecutor(1, self._context, _start, start))
-            for vendor, start in self._starts.items()
+            where: stack.enter_context(ProcessPoolExecutor(1, self._context, _start, start))
+            for where, start in self._starts.items()
         }
-        endpoints = settings["sqlite"].endpoints
+        endpoints = settings["home"].endpoints
         self._names = stack.enter_context(NameStore(endpoints, timeout=TIMEOUT_SECONDS))
         self._everywhere("create_tables")
 
@@ -138,9 +129,9 @@ class World:
         new = None if scenario.change == "delete" else f"{prefix}-new"
         contested = [name for name in (old, new) if name]
         if old:
-            assert self._sign_up(scenario.vendor, user, old)
+            assert self._sign_up("home", user, old)
         ours, theirs = self._context.Pipe()
-        arguments = (self._starts[scenario.vendor], scenario, user, new, theirs)
+        arguments = (self._starts["home"], scenario, user, new, theirs)
         worker = self._context.Process(target=_work, args=arguments)
         worker.start()
         try:
@@ -151,7 +142,7 @@ class World:
                 contested = contested[:-1] if new else contested  # it has not claimed it yet
             if scenario.fault == "delay claim":
                 contested = []  # so that the late claim finds the name free
-            self._compete(scenario.vendor, prefix, contested)
+            self._compete(prefix, contested)
             if scenario.fault == "pause and kill":
                 worker.kill()
             elif is_paused:
@@ -167,23 +158,23 @@ class World:
         assert self._rows(prefix).get(user) == (new if scenario.commits else old)
         for name in filter(None, (old, new)):
             is_free = name not in self._rows(prefix).values()
-            assert self._sign_up(scenario.vendor, uuid4(), name) == is_free
+            assert self._sign_up("home", uuid4(), name) == is_free
 
-    def _compete(self, vendor: str, prefix: str, names: list[str]) -> None:
+    def _compete(self, prefix: str, names: list[str]) -> None:
         """Both instances try to take the names, before and after they sweep."""
         for is_swept in (False, True):
             if is_swept:
                 self._everywhere("sweep")
             self._rows(prefix)
             # The worker's instance comes first, because only it can settle the worker's claim.
-            for where, name in product(sorted(self._instances, key=vendor.__ne__), names):
+            for where, name in product(self._instances, names):
                 self._sign_up(where, uuid4(), name)
                 self._rows(prefix)
 
     def _sweep_once(self, prefix: str) -> None:
         deadline = time.monotonic() + TIMEOUT_SECONDS
-        while self._postgres.execute(_WRITERS):
-            assert time.monotonic() < deadline  # for PostgreSQL to notice a killed worker
+        while self._databases.has_writers():
+            assert time.monotonic() < deadline  # for the server to notice a killed worker
             time.sleep(0.01)
         self._everywhere("sweep")
         records = self._names.list(f"user:{prefix}")
@@ -202,8 +193,8 @@ class World:
         assert len(set(rows.values())) == len(rows), "two rows have one name"
         return rows
 
-    def _sign_up(self, vendor: str, user: UUID, name: str) -> bool:
-        return self._instances[vendor].submit(_sign_up, user, name).result(TIMEOUT_SECONDS)
+    def _sign_up(self, where: str, user: UUID, name: str) -> bool:
+        return self._instances[where].submit(_sign_up, user, name).result(TIMEOUT_SECONDS)
 
     def _everywhere(self, method: str) -> list[Any]:
         calls = [instance.submit(_call, method) for instance in self._instances.values()]
@@ -213,18 +204,20 @@ class World:
 @contextmanager
 def world(
     application: type[Application],
-    postgres: Postgres,
-    folder: Path,
+    databases: Databases,
+    vendor: str,
     endpoints: str,
     patch: Patch | None = None,
 ) -> Iterator[World]:
-    """Provides two instances with new databases."""
-    server = postgres.new_database().replace("postgresql:", "postgresql+psycopg:")
-    urls = {"postgresql": server, "sqlite": f"sqlite:///{folder}/users.db"}
+    """Provides the instances "home" and "other" with new databases. `vendor` is that of "home"."""
+    vendors = {"home": vendor, "other": "postgresql" if vendor == "sqlite" else "sqlite"}
     label = uuid4().hex[:8]
-    settings = {each: Settings(url, endpoints, f"{label}-{each}") for each, url in urls.items()}
+    settings = {
+        where: Settings(databases.new(each), endpoints, f"{label}-{where}")
+        for where, each in vendors.items()
+    }
     with ExitStack() as stack:
-        yield World(application, settings, postgres, patch, stack)
+        yield World(application, settings, databases, patch, stack)
 
 
 # -- in the processes of the application ----------------------------------------------------------

@@ -6,18 +6,18 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.applications.databases import VENDORS, Databases
 from tests.applications.django_users import Users
 from tests.applications.scenarios import SCENARIOS, Scenario, World, world
-from tests.support.postgres import Postgres
 
 pytestmark = pytest.mark.cluster
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="module", params=VENDORS)
 def instances(
-    postgres: Postgres, tmp_path_factory: pytest.TempPathFactory, endpoints: str
+    request: pytest.FixtureRequest, databases: Databases, endpoints: str
 ) -> Iterator[World]:
-    with world(Users, postgres, tmp_path_factory.mktemp("users"), endpoints) as made:
+    with world(Users, databases, request.param, endpoints) as made:
         yield made
 
 

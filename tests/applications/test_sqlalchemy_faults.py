@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from tests.applications import sqlalchemy_users as users
+from tests.applications.databases import VENDORS, Databases
 from tests.applications.scenarios import SCENARIOS, Patch, Scenario, World, world
-from tests.support.postgres import Postgres
 
 pytestmark = pytest.mark.cluster
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="module", params=VENDORS)
 def instances(
-    postgres: Postgres, tmp_path_factory: pytest.TempPathFactory, endpoints: str
+    request: pytest.FixtureRequest, databases: Databases, endpoints: str
 ) -> Iterator[World]:
-    with world(users.Users, postgres, tmp_path_factory.mktemp("users"), endpoints) as made:
+    with world(users.Users, databases, request.param, endpoints) as made:
         yield made
 
 
@@ -41,14 +40,13 @@ def test_no_name_has_two_rows_and_one_sweep_repairs_the_registry(
     ),
 )
 def test_dropping_a_rule_gives_one_name_to_two_rows(
-    postgres: Postgres,
-    tmp_path: Path,
+    databases: Databases,
     endpoints: str,
     patch: Patch,
     change: str,
     fault: str,
     step: str,
 ) -> None:
-    with world(users.Users, postgres, tmp_path, endpoints, patch) as broken:
+    with world(users.Users, databases, "postgresql", endpoints, patch) as broken:
         with pytest.raises(AssertionError, match="two rows have one name"):
-            broken.run(Scenario("postgresql", change, fault, step))
+            broken.run(Scenario(change, fault, step))

@@ -80,6 +80,10 @@ class Postgres:
             cursor = connection.execute(statement)
             return cursor.fetchall() if cursor.description else []
 
+    def has_writers(self) -> bool:
+        """Returns True while a transaction that has written is open."""
+        return bool(self.execute("SELECT 1 FROM pg_stat_activity WHERE backend_xid IS NOT NULL"))
+
     def dump(self) -> str:
         """Returns the SQL that creates the content of the database `postgres`."""
         self._run("pg_dump", "--inserts", "--no-owner", "--file=dump.sql", self.url())

@@ -1,0 +1,35 @@
+"""Empty databases of each kind that claims support."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import pytest
+
+from tests.support.postgres import Postgres
+
+VENDORS = ("sqlite", pytest.param("postgresql", marks=pytest.mark.slow))
+
+
+class Databases:
+    """Starts each server when a test first needs it."""
+
+    def __init__(self, folders: pytest.TempPathFactory, stack: ExitStack) -> None:
+        self._folders, self._stack = folders, stack
+        self._servers: dict[str, Postgres] = {}
+
+    def server(self, vendor: str) -> Postgres:
+        """Returns the server that all tests share."""
+        if vendor not in self._servers:
+            self._servers[vendor] = self._stack.enter_context(Postgres())
+        return self._servers[vendor]
+
+    def new(self, vendor: str) -> str:
+        """Creates an empty database. Returns its URL for SQLAlchemy."""
+        if vendor == "sqlite":
+            return f"sqlite:///{self._folders.mktemp('sqlite')}/application.db"
+        return self.server(vendor).new_database().replace("postgresql:", "postgresql+psycopg:")
+
+    def has_writers(self) -> bool:
+        """Returns True while a transaction that has written is open on any of the servers."""
+        return any(server.has_writers() for server in self._servers.values())
