@@ -761,6 +761,8 @@ class NameStore:
 
         Raises:
             NotOwner: A claim belongs to another database. The others were settled.
+            PermissionDenied: The caller lacks `register` for the new name of a claim, or `change`
+                for its old one. No claim was settled.
 
         Retry: with the same arguments.
         """
@@ -776,6 +778,8 @@ class NameStore:
         self, database: str = "", *, names: Iterable[str] = (), timeout: float | None = None
     ) -> builtins.list[OpenClaim]:
         """Returns the claims of a database that are not settled, oldest first.
+
+        It omits the claims that the caller may not `settle`.
 
         Args:
             database: As for `claim`. Empty: all databases.

@@ -329,6 +329,27 @@ def claim_request_id(claim_id: str) -> bytes:
     return b"\0c" + claim_id.encode()
 
 
+class Reach(Part, frozen=True):
+    """The claims that a caller has the rights for. The default has all.
+
+    Attributes:
+        taken: The name that a claim takes must begin with one of these.
+        given_up: The name that it gives up must begin with one of these.
+    """
+
+    taken: tuple[str, ...] = ("",)
+    given_up: tuple[str, ...] = ("",)
+
+    def covers(self, name: str, old_name: str) -> bool:
+        """Whether it has a claim with these canonical names. One of them may be empty."""
+        return (not name or name.startswith(self.taken)) and (
+            not old_name or old_name.startswith(self.given_up)
+        )
+
+
+EVERY_CLAIM = Reach()
+
+
 class Settle(Command, frozen=True, tag=21):
     """Ends claims. It is idempotent and needs no request id.
 
@@ -336,6 +357,7 @@ class Settle(Command, frozen=True, tag=21):
         items: The id of each claim, and whether it has committed.
         database: The database of the claims.
         by: The caller that sent the request; empty if unknown.
+        reach: If one of the claims is beyond it, none is settled.
     """
 
     items: Annotated[
@@ -343,6 +365,7 @@ class Settle(Command, frozen=True, tag=21):
     ]
     database: ClaimLabel
     by: str = ""
+    reach: Reach = EVERY_CLAIM
 
 
 # -- erasing an owner ---------------------------------------------------------------------------
@@ -540,7 +563,7 @@ def decode_command(data: bytes) -> Command:
 
 
 def names_count(command: Command) -> int:
-    """The number of names in a command, at least 1: a measure of its cost."""
+    """The number of outcomes of a command, at least 1. A claim has one for all its names."""
     if type(command) is Repair:
         return names_count(command.command)
     fields = command.__struct_fields__
@@ -548,12 +571,20 @@ def names_count(command: Command) -> int:
     return max(1, len(names)) if type(names) is tuple else 1
 
 
+def weight(command: Command) -> int:
+    """The number of names that a command can make the registry decide: a measure of its cost."""
+    return max(1, len(command.candidates)) if type(command) is Claim else names_count(command)
+
+
+_CLAIM_TAG = encode(Claim.__struct_config__.tag)
 # The bytes of a `Repair` before those of its command.
 _REPAIR_START = encode((Repair.__struct_config__.tag, None))[:-1]
 
 
 def names_asked(data: bytes) -> int:
-    """Like `names_count`, but reads only the first bytes of an encoded command."""
+    """Like `weight`, for an encoded command. Of a batch, it reads only the first bytes."""
+    if data[1:2] == _CLAIM_TAG:
+        return weight(decode_command(data))
     data = data.removeprefix(_REPAIR_START)
     head = data[2] if len(data) > 2 else 0  # the first field's type, after array header and tag
     if 0x90 <= head <= 0x9F:

@@ -417,6 +417,7 @@ class Verdict(IntEnum):
     CLAIMED = 30
     SETTLED = 31
     PENDING = 32  # the name cannot change before its claims are settled
+    OUT_OF_REACH = 39  # the caller lacks the rights for a name of one of the claims
     ERASED = 40  # the erasure is complete
 
 

@@ -23,7 +23,7 @@ from namestore.core.commands import (
     decode_command,
     encode_entry,
     names_asked,
-    names_count,
+    weight,
 )
 from namestore.core.values import Decision, decode_decision, encode_decision
 from namestore.engine import ProposalDone, Step
@@ -409,7 +409,7 @@ def _names_forwarded(data: bytes) -> int:
     if isinstance(command, Restore):
         # It writes unchecked rows. Only a single node proposes it, from a verified backup.
         raise MalformedCommand("a backup cannot be restored through another node")
-    return names_count(command)
+    return weight(command)
 
 
 def why_unavailable(raft: Raft) -> NamestoreError:

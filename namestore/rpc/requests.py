@@ -23,6 +23,7 @@ from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from namestore.core.commands import (
+    EVERY_CLAIM,
     PAYLOAD_BYTES_MAX,
     PERIOD_MS_MAX,
     PERMANENT,
@@ -32,6 +33,7 @@ from namestore.core.commands import (
     Erase,
     Mode,
     PutNamespace,
+    Reach,
     Register,
     Release,
     Rename,
@@ -374,7 +376,7 @@ def claim_command(request: pb.ClaimRequest) -> Claim:
     )
 
 
-def settle_command(request: pb.SettleRequest) -> Settle:
+def settle_command(request: pb.SettleRequest, reach: Reach = EVERY_CLAIM) -> Settle:
     """Converts a Settle request to a command. Raises the errors of `register_command`."""
     check_known(request)
     count = len(request.committed) + len(request.rolled_back)
@@ -387,7 +389,7 @@ def settle_command(request: pb.SettleRequest) -> Settle:
     items |= {_checked_label(each, "rolled_back"): False for each in request.rolled_back}
     if len(items) < count:
         raise InvalidRequest("the id of a claim is given twice", field="committed")
-    return Settle(tuple(items.items()), _checked_label(request.database, "database"))
+    return Settle(tuple(items.items()), _checked_label(request.database, "database"), reach=reach)
 
 
 def claims_page(request: pb.ListClaimsRequest) -> tuple[str, tuple[int, str]]:

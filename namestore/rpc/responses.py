@@ -36,6 +36,7 @@ from namestore.errors import (
     NotOwner,
     OutcomeUnknown,
     OwnerLimit,
+    PermissionDenied,
     RequestIdReused,
     StaleFence,
     Unavailable,
@@ -369,6 +370,7 @@ def settle_response(command: Settle, results: Sequence[Result]) -> pb.SettleResp
 
     Raises:
         NotOwner: A claim belongs to another database.
+        PermissionDenied: The caller lacks the rights for a name of a claim.
         NamestoreError: The request was not decided.
     """
     response = pb.SettleResponse()
@@ -377,6 +379,11 @@ def settle_response(command: Settle, results: Sequence[Result]) -> pb.SettleResp
             raise NotOwner(
                 f"the claim {claim_id} was not made for the database {command.database}; "
                 "settle it under the name that the database had then"
+            )
+        if outcome.verdict is Verdict.OUT_OF_REACH:
+            raise PermissionDenied(
+                "the caller lacks the rights for the names of one of these claims, so none was "
+                "settled; it needs register for each new name, and change for each old one"
             )
         if outcome.verdict is Verdict.SETTLED:
             response.settled.append(claim_id)

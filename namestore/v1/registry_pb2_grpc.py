@@ -216,7 +216,8 @@ class NameRegistryServicer(object):
         with the redirect and hold-back of the policy. If it has rolled back, its new name is released
         without hold-back and its old name stays. A name with several claims changes when the last one
         is settled, in any order. Unknown claims are skipped, so retries are safe. Error: NOT_OWNER if
-        a claim belongs to another database; the other claims are settled.
+        a claim belongs to another database; the other claims are settled. PERMISSION_DENIED if the
+        caller lacks the rights for the names of a claim; no claim is settled.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

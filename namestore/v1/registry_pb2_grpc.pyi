@@ -86,7 +86,8 @@ class NameRegistryStub:
     with the redirect and hold-back of the policy. If it has rolled back, its new name is released
     without hold-back and its old name stays. A name with several claims changes when the last one
     is settled, in any order. Unknown claims are skipped, so retries are safe. Error: NOT_OWNER if
-    a claim belongs to another database; the other claims are settled.
+    a claim belongs to another database; the other claims are settled. PERMISSION_DENIED if the
+    caller lacks the rights for the names of a claim; no claim is settled.
     """
     ListClaims: _grpc.UnaryUnaryMultiCallable[_registry_pb2.ListClaimsRequest, _registry_pb2.ListClaimsResponse]
     """Lists the claims that are not settled, oldest first, page by page. The answer is linearizable."""
@@ -184,7 +185,8 @@ class NameRegistryAsyncStub(NameRegistryStub):
     with the redirect and hold-back of the policy. If it has rolled back, its new name is released
     without hold-back and its old name stays. A name with several claims changes when the last one
     is settled, in any order. Unknown claims are skipped, so retries are safe. Error: NOT_OWNER if
-    a claim belongs to another database; the other claims are settled.
+    a claim belongs to another database; the other claims are settled. PERMISSION_DENIED if the
+    caller lacks the rights for the names of a claim; no claim is settled.
     """
     ListClaims: _aio.UnaryUnaryMultiCallable[_registry_pb2.ListClaimsRequest, _registry_pb2.ListClaimsResponse]  # type: ignore[assignment]
     """Lists the claims that are not settled, oldest first, page by page. The answer is linearizable."""
@@ -345,7 +347,8 @@ class NameRegistryServicer(metaclass=_abc_1.ABCMeta):
         with the redirect and hold-back of the policy. If it has rolled back, its new name is released
         without hold-back and its old name stays. A name with several claims changes when the last one
         is settled, in any order. Unknown claims are skipped, so retries are safe. Error: NOT_OWNER if
-        a claim belongs to another database; the other claims are settled.
+        a claim belongs to another database; the other claims are settled. PERMISSION_DENIED if the
+        caller lacks the rights for the names of a claim; no claim is settled.
         """
 
     @_abc_1.abstractmethod

@@ -269,7 +269,7 @@ class RegistryModel:
             case IndexNames():
                 return [self._index(command)]
             case Settle():
-                return [self._settle(command.database, *item) for item in command.items]
+                return self._settle_all(command)
             case Register() if command.mode is not Mode.INDEPENDENT:
                 return self._register_together(list(rows(command)), command.mode)
             case Register():
@@ -635,6 +635,14 @@ class RegistryModel:
             self.pending[name] = Pending([], was_held=True)
             self._replace(self.held[name], "UPDATED")
         self.pending[name].marks.append(mark)
+
+    def _settle_all(self, command: Settle) -> list[Answer]:
+        for claim_id in self.claims.keys() & dict(command.items):
+            _, name, old_name = self.claims[claim_id]
+            needed = (name, command.reach.taken), (old_name, command.reach.given_up)
+            if not all(each.startswith(prefixes) for each, prefixes in needed if each):
+                return [self._say("OUT_OF_REACH")] * len(command.items)
+        return [self._settle(command.database, *item) for item in command.items]
 
     def _settle(self, database: str, claim_id: str, committed: bool) -> Answer:
         if claim_id not in self.claims:

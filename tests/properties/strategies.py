@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from namestore.core.commands import (
+    EVERY_CLAIM,
     PERMANENT,
     AbandonPolicy,
     Candidate,
@@ -22,6 +23,7 @@ from namestore.core.commands import (
     KeepEvents,
     Mode,
     PutNamespace,
+    Reach,
     Release,
     Rename,
     Settle,
@@ -230,13 +232,13 @@ def _claim(target: Target | None, names: list[str], owner: str, follow: bool) ->
     return make
 
 
-def _settle(outcomes: list[tuple[int, bool]], database: str) -> Make:
+def _settle(outcomes: list[tuple[int, bool]], database: str, reach: Reach = EVERY_CLAIM) -> Make:
     """`outcomes` has places among the open claims, each with whether it has committed."""
 
     def make(_: bytes, model: RegistryModel) -> Command:
         ids = [*model.claims] or ["unknown"]
         items = {ids[place % len(ids)]: committed for place, committed in outcomes}
-        return Settle(tuple(items.items()), database, _caller(model))
+        return Settle(tuple(items.items()), database, _caller(model), reach)
 
     return make
 
@@ -281,6 +283,7 @@ def _expire(right: bool) -> Make:
     return make
 
 
+_prefixes = st.sampled_from((("",), ("",), ("user:",), ("post:", "user:a"), ()))
 _spaces = st.sampled_from(("user", "user", "post"))
 _mostly = st.sampled_from((True, True, True, False))
 _targets = st.builds(
@@ -326,7 +329,7 @@ _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_claim, st.none(), st.lists(_names, min_size=1, max_size=2), _owners, _mostly),
     st.builds(_claim, _targets, st.lists(_names, max_size=2), _owners, _mostly),
     st.builds(_settle, _outcomes, st.sampled_from(("eu", "eu", "eu", "us"))),
-    st.builds(_settle, _outcomes, st.just("eu")),
+    st.builds(_settle, _outcomes, st.just("eu"), st.builds(Reach, _prefixes, _prefixes)),
     _spaces.map(_abandon),
     _mostly.map(_expire),
     _kept,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from namestore.core.commands import PERMANENT, Confirm, Mode, Release, Wanted
+from namestore.core.commands import PERMANENT, Confirm, Mode, Reach, Release, Wanted
 from namestore.core.policy import HoldBack, Policy
 from namestore.core.values import EventKind, Verdict
 from tests.properties import strategies as make
@@ -94,6 +94,7 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     make._owned(Release, held("user:n")),
     make._claim(held("user:m"), ["user:n"], "", follow=True),
     make._settle([(1, True)], "us"),
+    make._settle([(1, True)], "eu", Reach(given_up=("post:",))),
     make._settle([(1, False), (0, True)], "eu"),
     take("post:b", override=True),
     make._put("user", FEW, right=True, keep=True),

@@ -422,6 +422,12 @@ class RollbackIgnored(Planted):
     replaced = ((state_machine, "settle", _all_committed),)
 
 
+class SettlesBeyondItsRights(Planted):
+    """A caller settles claims on names for which it has no rights."""
+
+    replaced = ((claims, "_is_within_reach", lambda txn, command: True),)
+
+
 _search = erasure.search
 
 

@@ -18,7 +18,7 @@ from namestore.core import queries
 from namestore.core.commands import AbandonPolicy, Expire, IndexNames, KeepEvents, claim_request_id
 from namestore.core.policy import Profile
 from namestore.core.values import encode_policy
-from namestore.errors import ChangeUnderWay, NamestoreError
+from namestore.errors import ChangeUnderWay, NamestoreError, PermissionDenied
 from namestore.rpc.responses import name_record
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
@@ -188,8 +188,10 @@ class Judge:
                 settled=[item[0] for item, answer in pairs if answer.verdict == "SETTLED"],
                 revision=decided.answers[-1].revision,
             )
+            is_denied = decided.answers[0].verdict == "OUT_OF_REACH"
+            is_same = isinstance(heard, PermissionDenied) if is_denied else heard == expected
             is_in_time = self._committed_at[decided.index] <= each.returned
-            if getattr(decided.command, "items", ()) == items and heard == expected and is_in_time:
+            if getattr(decided.command, "items", ()) == items and is_same and is_in_time:
                 return ""
         return "no committed entry has this answer"
 

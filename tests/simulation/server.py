@@ -12,12 +12,14 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from inspect import iscoroutinefunction
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
 from namestore.config import ClusterConfig, HistoryConfig, LimitsConfig, NodeConfig
+from namestore.core.commands import Reach
 from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.engine import BarrierDone
 from namestore.errors import DiskDamaged, DiskFailed, NamestoreError
@@ -295,9 +297,17 @@ class NodeServer:
         class Alarmed:
             def __getattr__(_, name: str) -> Any:  # noqa: N805  # `self` is the server
                 found = getattr(self.node, name)
+                if name == "settle":
+                    found = partial(_settle_with_rights, found)
                 return alarmed(found) if iscoroutinefunction(found) else found
 
         return Alarmed()
+
+
+async def _settle_with_rights(settle: Any, request: Any, *more: Any) -> Any:
+    """Gives a third of the calls the rights of a caller that may not give up every name."""
+    is_narrow = len(request.committed) % 3 == 2
+    return await settle(request, *more, reach=Reach(given_up=("life:",)) if is_narrow else Reach())
 
 
 # -- calls and streams ------------------------------------------------------------------------

@@ -83,8 +83,10 @@ def _claim(claims: Mapping[str, Any], path: str) -> object:
 
 
 def _values(claim: object) -> list[str]:
-    """Returns a whole text, the texts in a list, or the keys of an object."""
-    values = claim if isinstance(claim, list | dict) else (claim,)
+    """Returns a whole text, the texts in a list, or an object's keys that are not turned off."""
+    if isinstance(claim, dict):
+        return [key for key, value in claim.items() if value not in (False, None)]
+    values = claim if isinstance(claim, list) else (claim,)
     return [each for each in values if isinstance(each, str)]
 
 

@@ -23,7 +23,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from namestore.config import VERBS, CertificateConfig, IssuerConfig, TokenConfig, unusable_right
-from namestore.core.commands import Register, register, rows, sent_by
+from namestore.core.commands import Reach, Register, register, rows, sent_by
 from namestore.core.limits import BATCH_REQUESTS_MAX, REQUEST_ID_BYTES_MAX
 from namestore.core.names import shown
 from namestore.errors import (
@@ -35,7 +35,7 @@ from namestore.errors import (
 from namestore.logs import get_logger
 from namestore.rpc.errors import call_error
 from namestore.rpc.methods import METHODS
-from namestore.rpc.requests import checked_name, checked_prefix, freshness_fields
+from namestore.rpc.requests import checked_name, checked_prefix, freshness_fields, list_page
 from namestore.server.service.node import Node
 from namestore.server.service.pacing import normalizing
 from namestore.v1 import namespaces_pb2
@@ -57,9 +57,10 @@ class Rights:
     Attributes:
         is_empty: True if the caller has no right at all.
         reads_all: True if the caller may read every name.
+        claims: The claims that the caller may see and settle: those that it could have made.
     """
 
-    __slots__ = ("_divided", "_prefixes", "is_empty", "reads_all")
+    __slots__ = ("_divided", "_prefixes", "claims", "is_empty", "reads_all")
 
     def __init__(self, rights: Iterable[str]) -> None:
         prefixes: dict[str, set[str]] = {verb: set() for verb in VERBS}
@@ -67,10 +68,13 @@ class Rights:
             if not unusable_right(right):
                 verb, _, prefix = right.partition(":")
                 for each in VERBS if verb == "*" else (verb,):
-                    prefixes[each].add(unicodedata.normalize("NFC", prefix))
+                    # The prefix of `claim` is a database, and that of `*` is a prefix of names.
+                    if each != "claim" or verb == "claim" or not prefix:
+                        prefixes[each].add(unicodedata.normalize("NFC", prefix))
         self._prefixes = {verb: tuple(found) for verb, found in prefixes.items()}
         self.is_empty = not any(prefixes.values())
         self.reads_all = self.allow(("read",), "")
+        self.claims = Reach(*(tuple(sorted(prefixes[verb])) for verb in ("register", "change")))
         self._divided: dict[tuple[str, ...], tuple[str, ...]] = {}
 
     @property
@@ -243,9 +247,12 @@ _KEEP_LOOK_ALIKES = Rule(
     ("override",),
     lambda request: (f"{request.namespace.name}:",) if request.keep_look_alikes else (),
 )
-# A database has the claims of all owners, and `follows` can name any of them.
+# A database has the claims of all owners, and `follows` can name any of them. The names of open
+# claims are not in the request: `Rights.claims` restricts them.
 _CLAIM = Rule(("claim",), _database, spans_owners=True)
 _GIVE_UP = Rule(("change",), lambda request: [*filter(None, [request.old_name])], are_names=True)
+# For a caller that is bound to an owner, and lists only the names of that owner.
+_LIST_OWN = Rule(("list", "read", "register", "change"), _prefix, is_folded=True)
 _OPERATE = Rule(("operate",), is_logged=True)
 
 # By the name of the call in `Node`. The calls of a `Session` have the rules of the unary calls.
@@ -434,18 +441,24 @@ class GuardedNode:
             request = _with_own_ids(self._caller.owner, request)
         if getattr(request, "repair", False) and not self.rights.allow(_OPERATE.verbs, ""):
             request.repair = False  # an ordinary write, which only an open cluster accepts
-        caller = (self._caller.name,) if call in _WRITES else ()
+        more: tuple[object, ...] = (self._caller.name,) if call in _WRITES else ()
+        if call == "settle":
+            more += (self.rights.claims,)
         result = "unknown"
         try:
-            answer = await getattr(self._node, call)(request, timeout, *caller)
+            answer = await getattr(self._node, call)(request, timeout, *more)
             result = "done" if getattr(answer, "accepted", True) else "refused"
         except NamestoreError as error:
             result = type(error).__name__
+            if isinstance(error, PermissionDenied):
+                self._note_refusal(self._caller.name, error.message)
             raise
         finally:
             if RULES[call].is_logged:
                 self._log_operation("caller.operated", call, request, result=result)
         self._redact(answer)
+        if self._lists_own(call, request):
+            await self._redact_position(request, answer, timeout)
         return answer
 
     async def _stream(self, call: str, request: Any, timeout: float) -> AsyncGenerator[Any, None]:
@@ -459,7 +472,7 @@ class GuardedNode:
 
     async def _check(self, call: str, request: Any, timeout: float) -> None:
         """Raises `AccessDenied` unless the caller may make this request."""
-        rule, caller = RULES[call], self._caller
+        rule, caller = _LIST_OWN if self._lists_own(call, request) else RULES[call], self._caller
         names = rule.names(request)
         if len(names) > BATCH_REQUESTS_MAX:  # before any work is done for them
             raise InvalidRequest(f"a call can have at most {BATCH_REQUESTS_MAX} names")
@@ -486,6 +499,9 @@ class GuardedNode:
             self._log_operation("caller.operates", call, request)
         elif call in _WRITES:
             _log.debug("caller.writes", caller=caller.name, call=call, names=list(names))
+
+    def _lists_own(self, call: str, request: Any) -> bool:
+        return call == "list" and request.HasField("owner") and request.owner == self._caller.owner
 
     def _log_operation(self, event: str, call: str, request: Any, **more: str) -> None:
         """Logs an administrative call, with the namespace or node that it concerns."""
@@ -541,8 +557,14 @@ class GuardedNode:
         """Removes what the caller may not read from the records in an answer.
 
         These are the records that a look-up finds, and those that conflict with a register or a
-        rename. A history loses the other names of its renames.
+        rename. A history loses the other names of its renames, and a list the claims of others.
         """
+        if isinstance(answer, pb.ListClaimsResponse):
+            covers = self.rights.claims.covers
+            kept = [each for each in answer.claims if covers(each.name, each.old_name)]
+            del answer.claims[:]
+            answer.claims.extend(kept)
+            return
         if isinstance(answer, _ABOUT_POLICIES):
             self._redact_policies(answer)
             return
@@ -557,6 +579,18 @@ class GuardedNode:
                 for field in ("record", "redirect"):
                     self._redact_record(result, field)
                 self._redact_in_way(result)
+
+    async def _redact_position(
+        self, request: pb.ListRequest, page: pb.ListResponse, timeout: float
+    ) -> None:
+        """Continues a list of own names after one of them: a token contains the name before it."""
+        if page.next_page_token and await self._beyond(RULES["list"], _prefix(request), timeout):
+            if not page.records:
+                raise self._denied(
+                    "lacks the right list, which it needs in a large namespace unless the policy "
+                    "has index_owners"
+                )
+            page.next_page_token = list_page(request).token_after(page.records[-1].name)
 
     def _redact_policies(self, answer: Any) -> None:
         """Removes the existing names that the caller may not list. Their number stays."""

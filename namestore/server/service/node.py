@@ -22,8 +22,8 @@ from typing import Any, TypeVar
 
 from namestore.config import ClusterConfig
 from namestore.core import queries
-from namestore.core.commands import Open, Register, encode_command, sent_by
-from namestore.core.limits import BATCH_REQUESTS_MAX
+from namestore.core.commands import EVERY_CLAIM, Open, Reach, Register, encode_command, sent_by
+from namestore.core.limits import BATCH_REQUESTS_MAX, CANDIDATES_MAX
 from namestore.core.values import Decision, Verdict
 from namestore.engine import Engine, EngineStatus, RaftControls, Role
 from namestore.errors import (
@@ -230,7 +230,8 @@ class Node:
     ) -> pb.ClaimResponse:
         """Makes the new and the old name of a row pending."""
         with self.calls("Claim"):
-            command = sent_by(requests.claim_command(request), by)
+            written = *request.names[:CANDIDATES_MAX], request.old_name
+            command = sent_by(await normalizing(written, requests.claim_command, request), by)
             response = responses.claim_response(await self.writes.write_one(command, timeout))
             if request.names:
                 result = pb.RegisterResponse(registered=response.claimed, refusal=response.refusal)
@@ -238,11 +239,11 @@ class Node:
             return response
 
     async def settle(
-        self, request: pb.SettleRequest, timeout: float, by: str = ""
+        self, request: pb.SettleRequest, timeout: float, by: str = "", reach: Reach = EVERY_CLAIM
     ) -> pb.SettleResponse:
-        """Confirms or releases the names of claims."""
+        """Confirms or releases the names of claims, if all of them are within `reach`."""
         with self.calls("Settle"):
-            command = sent_by(requests.settle_command(request), by)
+            command = sent_by(requests.settle_command(request, reach), by)
             (results,) = await self.writes.write([command], timeout)
             return responses.settle_response(command, results)
 

@@ -280,7 +280,8 @@ def names_in(commands: Iterable[Command]) -> list[str]:
             if isinstance(command, Rename):
                 names.append(command.to_name)
         elif isinstance(command, Claim):
-            names.append(command.any_name)
+            names += (each.name for each in command.candidates)
+            names += filter(None, (command.old_name,))
     return names
 
 
@@ -292,6 +293,9 @@ def written_names(commands: Iterable[Command]) -> list[str]:
             names.extend(wanted.display_name for wanted in rows(command))
         elif isinstance(command, Rename):
             names += command.name, command.to_written or command.to_name
+        elif isinstance(command, Claim):
+            names += (each.written or each.name for each in command.candidates)
+            names += filter(None, (command.old_name,))
         else:
             names += names_in((command,))
     return names

@@ -38,6 +38,7 @@ from namestore.core.commands import (
     picked,
     register,
     rows,
+    weight,
 )
 from namestore.core.queries import decided_before
 from namestore.core.values import Decision, Outcome, Restored, Verdict
@@ -182,7 +183,7 @@ class WritePath:
             self._start(self._write_singles(step, singles))
         result: asyncio.Future[Result] = self._callbacks.loop.create_future()
         singles.add(command, timeout, result)
-        if len(singles) == _SINGLES_MAX:
+        if singles.weight >= _SINGLES_MAX:
             del self._singles[step]
         return await result
 
@@ -308,7 +309,7 @@ class WritePath:
 
     async def _propose(self, passed: Sequence[_Passed], deadline: float) -> None:
         encoded = [each.encoded for each in passed]
-        names = sum(len(each.part.places) for each in passed)
+        names = sum(weight(each.part.command) for each in passed)
         decisions = await self.decide(encoded, names, deadline - self._clock())
         changed = Verdict.POLICY_CHANGED
         for each, decision in zip(passed, decisions, strict=True):
@@ -340,6 +341,7 @@ class _Singles:
 
     def __init__(self, timeout: float) -> None:
         self.timeout = timeout
+        self.weight = 0
         self._registers: dict[asyncio.Future[Result], Register] = {}
         self._others: dict[asyncio.Future[Result], Command] = {}
 
@@ -349,6 +351,7 @@ class _Singles:
     def add(self, command: Command, timeout: float, result: asyncio.Future[Result]) -> None:
         """Adds a command with one name."""
         self.timeout = min(self.timeout, timeout)
+        self.weight += weight(command)
         if type(command) is Register:
             self._registers[result] = command
         else:

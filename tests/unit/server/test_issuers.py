@@ -109,6 +109,9 @@ _OPERATORS = RuleConfig("groups", "On call", ("operate",))
         ({"may_at_most": ("*",)}, {"permissions": ["operate"]}, {"operate": ("",)}),
         ({"rules": (_OPERATORS,)}, {"groups": ["Staff", "On call"]}, {"operate": ("",)}),
         ({"rules": (_OPERATORS,)}, {"groups": "Not On call"}, {}),
+        ({"rules": (_OPERATORS,)}, {"groups": {"On call": True}}, {"operate": ("",)}),
+        ({"rules": (_OPERATORS,)}, {"groups": {"On call": False}}, {}),
+        ({}, {"permissions": {"read": {}, "list": False, "watch": None}}, {"read": ("",)}),
     ),
 )
 async def test_only_configured_claims_and_rules_grant_rights(
@@ -121,8 +124,10 @@ async def test_only_configured_claims_and_rules_grant_rights(
 async def test_a_token_names_an_owner_only_if_configured() -> None:
     assert (await Provider().caller()).owner is None
     assert (await Provider(owner_claim="sub").caller()).owner == "page"
-    with pytest.raises(Unauthenticated, match="no claim account"):
-        await Provider(owner_claim="account").caller()
+    unusable: dict[str, Any]
+    for unusable in ({}, {"account": ""}, {"account": 17}):
+        with pytest.raises(Unauthenticated, match="no claim account"):
+            await Provider(owner_claim="account").caller(**unusable)
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import threading
+import unicodedata
 from typing import Any
 
 import pytest
@@ -80,6 +81,39 @@ async def test_no_judge_is_built_on_the_event_loop(
     await getattr(node, call)(request, WAIT)
     assert len(made_in) == 1
     assert threading.get_ident() not in made_in
+
+
+# It is longer than the event loop may judge, but only before it is composed.
+_LONG = "user:" + unicodedata.normalize("NFD", "\uac01" * 100)
+_CLAIM: Any = {"claim_id": "1", "database": "eu"}
+
+
+@pytest.mark.parametrize(
+    ("call", "request_"),
+    (
+        ("register", pb.RegisterRequest(name=_LONG)),
+        ("register_many", pb.RegisterManyRequest(names=["user:a", _LONG])),
+        ("check", pb.CheckRequest(names=["user:a", _LONG])),
+        ("rename", pb.RenameRequest(from_name="user:a", to_name=_LONG)),
+        ("claim", pb.ClaimRequest(**_CLAIM, names=["user:a", _LONG])),
+        ("claim", pb.ClaimRequest(**_CLAIM, names=[_LONG], old_name="user:a")),
+    ),
+)
+async def test_a_call_is_weighed_by_all_of_its_names(
+    node: Node, monkeypatch: pytest.MonkeyPatch, call: str, request_: Any
+) -> None:
+    """One long name is enough to move the check of all names off the event loop."""
+    await node.register(pb.RegisterRequest(name="user:a"), WAIT)
+    threads, check_label = set(), policy_check.check_label
+
+    def noted(*arguments: Any, **options: Any) -> Any:
+        threads.add(threading.get_ident())
+        return check_label(*arguments, **options)
+
+    monkeypatch.setattr(policy_check, "check_label", noted)
+    await getattr(node, call)(request_, WAIT)
+    assert threads
+    assert threading.get_ident() not in threads
 
 
 @pytest.mark.parametrize("profile", (Profile.USERNAME, Profile.EMAIL))

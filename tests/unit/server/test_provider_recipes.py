@@ -5,11 +5,15 @@ from __future__ import annotations
 import json
 import re
 import time
+from contextlib import chdir
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+from click.testing import CliRunner
 
+from namestore import embedded
+from namestore.cli.main import cli
 from namestore.config import load
 from namestore.errors import Unauthenticated
 
@@ -200,3 +204,14 @@ async def test_a_recipe_grants_its_right_to_its_caller_only(name: str, tmp_path:
     assert (await issuers.identify(token(provider.stranger))).rights.is_empty
     with pytest.raises(Unauthenticated, match="not for this cluster"):
         await issuers.identify(token({**provider.granting, "aud": "other", "client_id": "other"}))
+
+
+def test_the_recipe_for_end_users_limits_the_names_of_each(tmp_path: Path) -> None:
+    (script,) = re.findall(r"(?ms)^### Supabase$.*?^```bash\n(.*?)^```", SECTION)
+    _, *policy, _, command = script.splitlines()
+    with chdir(tmp_path):
+        Path("user.toml").write_text("\n".join(policy))
+        done = CliRunner().invoke(cli, ["--data-dir", "names", *command.split()[1:]])
+    assert done.exit_code == 0, done.output
+    with embedded.open(tmp_path / "names", timeout=60) as names:
+        assert sum(map(bool, names.register_many(["user:ann", "user:bob"], "8f2b"))) == 1

@@ -34,6 +34,7 @@ from namestore.core.values import encode_policy
 from namestore.errors import InvalidRequest, NameNotFound, PermissionDenied, Unauthenticated
 from namestore.rpc.errors import Code
 from namestore.rpc.methods import BY_NAME
+from namestore.rpc.requests import list_page
 from namestore.server.access.callers import Callers
 from namestore.server.access.limits import CallerLimits
 from namestore.server.access.rights import Caller, GuardedNode, Rights
@@ -43,6 +44,7 @@ from namestore.server.http import monitoring
 from namestore.server.http.access import NodeAccess
 from namestore.server.http.app import application
 from namestore.server.http.operations import OPERATIONS, Operation
+from namestore.server.service import read_path
 from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
@@ -181,6 +183,13 @@ def requests(method: str, namespace: str) -> Iterator[Message]:
             yield make(name=name)
 
 
+def has_prefixes(verb: str, method: str) -> bool:
+    """Whether a right with a prefix can allow a call. `*:user:` is not for a database `user`."""
+    return method not in GLOBAL and not (
+        verb == "*" and method in ("Claim", "Settle", "ListClaims")
+    )
+
+
 @pytest.mark.parametrize("method", BY_NAME)
 async def test_every_call_needs_its_right(method: str) -> None:
     if method == "Session":
@@ -191,7 +200,7 @@ async def test_every_call_needs_its_right(method: str) -> None:
             for scope in ("",) if verb == "operate" else ("", ":user:"):
                 served = servicers(kind, verb + scope)
                 for namespace in ("user", "post"):
-                    inside = not scope or (namespace == "user" and method not in GLOBAL)
+                    inside = not scope or (namespace == "user" and has_prefixes(verb, method))
                     allowed = has_verb and (inside or not NEEDS[method])
                     expected = Code.NOT_FOUND if allowed else Code.PERMISSION_DENIED
                     for request in requests(method, namespace):
@@ -378,7 +387,7 @@ async def test_every_call_over_http_needs_the_right_of_its_rpc(operation: Operat
                 json=body.get(operation.rpc, {}) if operation.body else None,
                 headers=token,
             )
-            inside = not scope or (namespace == "user" and operation.rpc not in GLOBAL)
+            inside = not scope or (namespace == "user" and has_prefixes(verb, operation.rpc))
             allowed = not needed or (inside and (verb == "*" or verb in needed.split()))
             assert answer.status_code == (404 if allowed else 403), (verb + scope, answer.text)
 
@@ -524,6 +533,66 @@ async def test_a_caller_may_be_bound_to_one_owner(node: Node) -> None:
     ):
         with pytest.raises(PermissionDenied, match="may not act for"):
             await getattr(ann, call)(request, 5)
+
+
+async def test_a_bound_caller_lists_its_own_names_and_learns_no_other(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for label, owner in zip("abcdef", ("ann", "bob", "ann", "bob", "bob", "bob"), strict=True):
+        await node.register(pb.RegisterRequest(name=f"user:{label}", owner=owner), 5)
+    ann = guarded(node, "register:user:", owner="ann")
+    request = pb.ListRequest(prefix="user:", owner="ann", page_size=1)
+    first = await ann.list(request, 5)
+    request.page_token = first.next_page_token
+    assert list_page(request).after == "user:a"
+    records = *first.records, *(await ann.list(request, 5)).records
+    assert [(each.name, each.owner) for each in records] == [("user:a", "ann"), ("user:c", "ann")]
+    monkeypatch.setattr(read_path, "_PAGE_READS_MAX", 1)
+    with pytest.raises(PermissionDenied, match="index_owners"):
+        await ann.list(request, 5)
+    for caller, other in (
+        (ann, pb.ListRequest(prefix="user:")),
+        (ann, pb.ListRequest(prefix="user:", owner="bob")),
+        (ann, pb.ListRequest(prefix="mail:", owner="ann")),
+        (guarded(node, "register:user:"), pb.ListRequest(prefix="user:", owner="ann")),
+    ):
+        with pytest.raises(PermissionDenied, match="lacks the right list"):
+            await caller.list(other, 5)
+
+
+@pytest.mark.parametrize(
+    ("rights", "own"),
+    (
+        ("register:post: change:post:", {"post"}),
+        ("register", {"post", "sign-up"}),
+        ("register:post: change", {"post", "deletion"}),
+        ("register change:user:a", {"post", "sign-up", "rename"}),
+        ("read list", set()),
+    ),
+)
+async def test_a_caller_sees_and_settles_only_claims_that_it_could_make(
+    node: Node, rights: str, own: set[str]
+) -> None:
+    claims = {
+        "post": (["post:a"], ""),
+        "sign-up": (["user:c"], ""),
+        "rename": (["user:d"], "user:a"),
+        "deletion": ([], "user:b"),
+    }
+    await node.register_many(pb.RegisterManyRequest(names=["user:a", "user:b"]), 5)
+    for claim_id, (names, old) in claims.items():
+        await node.claim(
+            pb.ClaimRequest(claim_id=claim_id, database="eu", names=names, old_name=old), 5
+        )
+    caller = guarded(node, "claim:eu:", *rights.split())
+    listed = await caller.list_claims(pb.ListClaimsRequest(database="eu"), 5)
+    assert {each.claim_id for each in listed.claims} == own
+    for other, outcome in product(claims.keys() - own, ("committed", "rolled_back")):
+        with pytest.raises(PermissionDenied, match="none was settled"):
+            await caller.settle(pb.SettleRequest(database="eu", **{outcome: [*own, other]}), 5)
+    settled = await caller.settle(pb.SettleRequest(database="eu", committed=[*own, "unknown"]), 5)
+    assert set(settled.settled) == own
+    assert len((await node.list_claims(pb.ListClaimsRequest(), 5)).claims) == 4 - len(own)
 
 
 async def test_the_log_records_callers_and_their_actions(caplog: pytest.LogCaptureFixture) -> None:

@@ -266,6 +266,14 @@ async def test_registers_of_consecutive_turns_join_one_command(
     assert [list(map(names_asked, each)) for each in fake.calls.proposals] == [[1], [20, 1]]
 
 
+async def test_a_claim_weighs_as_much_as_its_candidates(node: Node, fake: FakeEngine) -> None:
+    """A log entry is decided in one step, so its size must count every name that may be tried."""
+    names = [f"user:{number}" for number in range(100)]
+    claims = [pb.ClaimRequest(claim_id=each, database="eu", names=names) for each in "abcd"]
+    await asyncio.gather(*(node.claim(each, WAIT) for each in claims))
+    assert [sum(map(names_asked, each)) for each in fake.calls.proposals] == [300, 100]
+
+
 async def test_a_batch_stays_one_command_whatever_its_names(node: Node, fake: FakeEngine) -> None:
     govern(fake, USERNAME)
     await node.register(wish("user:taken"), WAIT)
