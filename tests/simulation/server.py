@@ -19,7 +19,7 @@ from types import SimpleNamespace
 from typing import Any, NoReturn
 
 from namestore.config import ClusterConfig, HistoryConfig, LimitsConfig, NodeConfig
-from namestore.core.commands import Reach
+from namestore.core.commands import EVERY_CLAIM, Reach
 from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.engine import BarrierDone
 from namestore.errors import DiskDamaged, DiskFailed, NamestoreError
@@ -304,10 +304,13 @@ class NodeServer:
         return Alarmed()
 
 
-async def _settle_with_rights(settle: Any, request: Any, *more: Any) -> Any:
+async def _settle_with_rights(
+    settle: Any, request: Any, timeout: float, by: str = "", reach: Reach = EVERY_CLAIM
+) -> Any:
     """Gives a third of the calls the rights of a caller that may not give up every name."""
-    is_narrow = len(request.committed) % 3 == 2
-    return await settle(request, *more, reach=Reach(given_up=("life:",)) if is_narrow else Reach())
+    if len(request.committed) % 3 == 1:
+        reach = Reach(given_up=("life:",))
+    return await settle(request, timeout, by, reach)
 
 
 # -- calls and streams ------------------------------------------------------------------------
