@@ -1,7 +1,4 @@
-"""The tables of one instance.
-
-Usernames and slugs have no unique index, on purpose. It would hold only within this database.
-"""
+"""The tables of one instance. Their unique indexes hold only within this database."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ class User(Base):
     __tablename__ = "users"
 
     id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
-    username: Mapped[str] = unique_name("user", String(30), index=True)
+    username: Mapped[str] = unique_name("user", String(30))
     posts: Mapped[list[Post]] = relationship(cascade="all, delete")
 
 
@@ -29,7 +26,7 @@ class Post(Base):
     __tablename__ = "posts"
 
     id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
-    slug: Mapped[str] = unique_slug("post", String(50), populate_from="title", index=True)
+    slug: Mapped[str] = unique_slug("post", String(50), populate_from="title")
     title: Mapped[str]
     body: Mapped[str]
     author_id: Mapped[UUID | None] = mapped_column(ForeignKey(User.id))

@@ -13,31 +13,39 @@ import asyncio
 import logging
 import os
 import re
+import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, overload
+from typing import TYPE_CHECKING, Any, overload
 from uuid import UUID
+from weakref import WeakSet
 
 import sqlalchemy as sa
 from sqlalchemy import event, orm
-from sqlalchemy.ext.asyncio import AsyncEngine
+from sqlalchemy.sql import visitors
 from sqlalchemy.util import await_only
 
 from namestore import aio
 from namestore.claims import TABLE, Claims, Swept, check_vendor, lock_sqlite
 from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, slug_candidates
 from namestore.client.sync_client import NameStore
+from namestore.contrib.rows import check_written, scope_prefix, shared_owner_warning, spelled
 from namestore.core.names import NAMESPACE
 from namestore.errors import ConfigError, InvalidName, NameTaken
 from namestore.reconcile import Report, reconcile
 from namestore.rpc.refusals import Refusal, sentence
 
+if TYPE_CHECKING:  # it needs greenlet
+    from sqlalchemy.ext.asyncio import AsyncEngine
+
 __all__ = ["AsyncDatabase", "Database", "NameRefused", "attach", "unique_name", "unique_slug"]
 
 # The key in the `info` of columns, tables, sessions and connections, and in execution options.
 _KEY = "namestore"
+# Spares most queries the search for writes inside them.
+_WRITES = re.compile("INSERT|UPDATE|DELETE")
 
 _log = logging.getLogger("namestore.claims")
 
@@ -78,10 +86,11 @@ def unique_name(
             change. None: the primary key.
         scope: An attribute, such as "author_id". Names are then unique only for each of its values,
             and are registered as `<namespace>:<scope>/<name>`.
-        **options: For `mapped_column`, such as `index=True`.
+        **options: For `mapped_column`. Without a scope, `unique` is True by default.
 
     Raises:
-        ConfigError: The namespace is invalid. Other mistakes are raised when the class is mapped.
+        ConfigError: The namespace is invalid. Other mistakes are raised when the class is mapped,
+            or by its first flush.
     """
     return _column(_Options(namespace, owner, scope), args, options)
 
@@ -108,11 +117,14 @@ class _Options:
     owner: str | None
     scope: str | None
     populate_from: str | None = None  # None: not a slug
+    table: sa.Table | None = None  # where the column was mapped; a copy of the column keeps this
 
 
 def _column(own: _Options, args: Sequence[Any], options: dict[str, Any]) -> orm.MappedColumn[Any]:
     if not NAMESPACE.fullmatch(own.namespace):
         raise ConfigError(f"{own.namespace!r} is not a namespace; use a name such as 'user'")
+    if own.scope is None and not options.get("primary_key"):
+        options.setdefault("unique", True)
     return orm.mapped_column(*args, info={**options.pop("info", {}), _KEY: own}, **options)
 
 
@@ -151,6 +163,26 @@ class _Field:
                 raise ConfigError(
                     f"{self.title}: remove ON DELETE {key.ondelete}; it would change names"
                 )
+            if (key.onupdate or "").upper().startswith(("SET", "CASCADE")):
+                raise ConfigError(
+                    f"{self.title}: remove ON UPDATE {key.onupdate}; it would change names"
+                )
+        self._is_checked = False
+
+    def check_once(self) -> None:
+        """Checks the owner and the scope. It needs other tables, and indexes outside the class."""
+        if self._is_checked:
+            return
+        for key, column in zip(self.keys[1:], self.columns[1:], strict=True):
+            if _is_automatic(column):
+                raise ConfigError(
+                    f"{self.title}: each database chooses its own numbers for {key}; use a column "
+                    "that means the same in all databases, such as a UUID"
+                )
+        owner = self.columns[1]
+        if self.options.owner is not None and not (owner.foreign_keys or _is_unique(owner)):
+            warnings.warn(f"{self.title}: {shared_owner_warning(self.keys[1])}", stacklevel=1)
+        self._is_checked = True
 
     def _column_of(self, key: str) -> Any:
         if key not in self.mapper.columns:
@@ -163,15 +195,14 @@ class _Field:
         if len(columns) > 1 or columns[0] is columns[0].table.autoincrement_column:
             raise ConfigError(
                 f"{self.title}: the owner must be one column that is unique across databases; add "
-                "uid: Mapped[UUID] = mapped_column(default=uuid4), and pass owner='uid'"
+                "uid: Mapped[UUID] = mapped_column(default=uuid4, unique=True), and pass "
+                "owner='uid'"
             )
         return columns[0]
 
     def label(self, value: str, scope: Sequence[object]) -> str:
         """Returns the label in the registry. `scope` has the value of the scope, or is empty."""
-        if any(each is None or "/" in str(each) for each in scope):
-            raise ValueError(f"{self.title}: {self.keys[2]} must be set, and contain no slash")
-        return "/".join([*map(str, scope), value])
+        return "".join(map(scope_prefix, scope)) + value
 
     def name(self, value: str, scope: Sequence[object]) -> str:
         """Like `label`, with the namespace."""
@@ -203,6 +234,36 @@ class _Field:
         """Returns the query for `columns`."""
         return sa.select(*self.columns).select_from(self.mapper.persist_selectable)
 
+    def stored(
+        self, connection: sa.Connection, identity: Sequence[Any], *, lock: bool = False
+    ) -> Sequence[Any] | None:
+        """Reads `columns` of the row with a primary key. Returns None if there is none."""
+        key = zip(self.mapper.primary_key, identity, strict=True)
+        query = self.select().where(*(column == value for column, value in key))
+        found: Sequence[Any] | None = connection.execute(
+            query.with_for_update(key_share=True) if lock else query
+        ).first()
+        return found
+
+
+def _names(columns: Any) -> set[str]:
+    return {column.name for column in columns}
+
+
+def _is_automatic(column: Any, seen: frozenset[Any] = frozenset()) -> bool:
+    """Returns True if a column is an autoincrementing number, or refers to one."""
+    targets = {key.column for key in column.foreign_keys} - seen
+    return column is column.table.autoincrement_column or any(
+        _is_automatic(target, seen | targets) for target in targets
+    )
+
+
+def _is_unique(column: Any) -> bool:
+    kinds = sa.UniqueConstraint | sa.PrimaryKeyConstraint
+    groups = [each for each in column.table.constraints if isinstance(each, kinds)]
+    groups += [each for each in column.table.indexes if each.unique]
+    return any(_names(group.columns) == {column.name} for group in groups)
+
 
 def _as_stored(kind: Any, value: Any) -> Any:
     if isinstance(value, str) and isinstance(kind, sa.Uuid):
@@ -210,15 +271,58 @@ def _as_stored(kind: Any, value: Any) -> Any:
     return int(value) if isinstance(value, str) and isinstance(kind, sa.Integer) else value
 
 
+# The fields that have a column in a table, by the table's name in lower case.
+_fields: dict[str, WeakSet[_Field]] = {}
+
+
 @event.listens_for(orm.Mapper, "after_mapper_constructed")
-def _prepare(mapper: Any, _class: type) -> None:
-    """Makes flushes claim the unique columns of a class, and defines the table of claims."""
-    for column in mapper.columns:
-        if not isinstance(column, sa.Column) or _KEY not in column.info:
+def _prepare_class(mapper: Any, class_: type) -> None:
+    _refuse_dropped_columns(class_)
+    _prepare(mapper, mapper.columns)
+
+
+@event.listens_for(object, "attribute_instrument")
+def _prepare_attribute(class_: Any, _key: str, attribute: Any) -> None:
+    """Finds the columns that were added to a finished class."""
+    mapper: Any = sa.inspect(class_, raiseerr=False)
+    if mapper is not None:
+        _prepare(mapper, getattr(attribute.property, "columns", ()))
+
+
+def _refuse_dropped_columns(class_: type) -> None:
+    """SQLModel takes only a `Column`. It replaces a `mapped_column` without a word."""
+    for key, given in getattr(class_, "model_fields", {}).items():
+        parts = (getattr(each, "sa_column", None) for each in (given, *given.metadata))
+        for each in (given.default, *parts):
+            if isinstance(each, orm.MappedColumn) and _KEY in each.column.info:
+                raise ConfigError(
+                    f"{class_.__name__}.{key}: SQLModel would ignore this column; write "
+                    "Field(sa_column=unique_name(...).column)"
+                )
+
+
+def _is_version(column: Any) -> bool:
+    """Returns True for a copy of a column in a table that keeps the versions of the rows.
+
+    A row has several versions, so their table needs another primary key.
+    """
+    original = column.info[_KEY].table
+    return original is not None and _names(original.primary_key) != _names(column.table.primary_key)
+
+
+def _prepare(mapper: Any, columns: Any) -> None:
+    """Makes flushes claim the unique columns among these, and defines the table of claims."""
+    for column in columns:
+        if not isinstance(column, sa.Column) or _KEY not in column.info or _is_version(column):
             continue
+        known = list(_fields.get(column.table.name.lower(), ()))
+        if any(each.mapper is mapper and each.columns[0] is column for each in known):
+            continue
+        column.info[_KEY] = replace(column.info[_KEY], table=column.table)
         own = _Field(mapper, column)
         for each in own.columns:
             each.table.info.setdefault(_KEY, {}).setdefault(column, own)
+            _fields.setdefault(each.table.name.lower(), WeakSet()).add(own)
         if TABLE not in column.table.metadata.tables:
             key = sa.Column("id", sa.String(64), primary_key=True)
             sa.Table(TABLE, column.table.metadata, key, schema=sa.BLANK_SCHEMA)
@@ -227,6 +331,12 @@ def _prepare(mapper: Any, _class: type) -> None:
         event.listen(mapper, "after_insert", partial(_after_write, own))
         event.listen(mapper, "after_update", partial(_after_write, own))
         event.listen(mapper, "before_delete", partial(_before_delete, own))
+        event.listen(mapper, "after_delete", partial(_after_delete, own))
+        if not event.contains(base := mapper.base_mapper, "before_insert", _allow_writes):
+            for moment in ("before_insert", "before_delete"):  # also of classes that share a table
+                event.listen(base, moment, _allow_writes, propagate=True)
+            for moment in ("after_insert", "after_update", "after_delete"):
+                event.listen(base, moment, _end_writes, propagate=True, insert=True)
 
 
 # -- flushing -----------------------------------------------------------------------------------
@@ -234,10 +344,25 @@ def _prepare(mapper: Any, _class: type) -> None:
 
 @dataclass(slots=True)
 class _Work:
-    """The ids of the claims in a session's transaction, and whether it is flushing such rows."""
+    """The ids of the claims in a session's transaction.
+
+    Attributes:
+        writing: The base mapper whose rows the flush has claimed, and is about to write.
+    """
 
     claim_ids: dict[sa.Connection, list[str]] = field(default_factory=dict)
-    is_flushing: bool = False
+    writing: orm.Mapper[Any] | None = None
+
+
+def _allow_writes(mapper: Any, connection: sa.Connection, target: Any) -> None:
+    work = connection.info[_KEY] = sa.inspect(target).session.info.setdefault(_KEY, _Work())
+    work.writing = mapper.base_mapper
+
+
+def _end_writes(_mapper: Any, connection: sa.Connection, _target: Any) -> None:
+    """A flush writes a batch of rows before it calls the first listener for any of them."""
+    if work := connection.info.get(_KEY):
+        work.writing = None
 
 
 def _before_insert(own: _Field, mapper: Any, connection: sa.Connection, target: Any) -> None:
@@ -252,36 +377,48 @@ def _before_insert(own: _Field, mapper: Any, connection: sa.Connection, target: 
     replaced = session.identity_map.get(mapper.identity_key_from_instance(target))
     is_replacing = replaced is not None and replaced in session.deleted
     stored = _begin(own, connection, target, replaced if is_replacing else None)
-    _change(own, connection, target, stored, [getattr(target, key) for key in own.keys])
-    sa.inspect(target).info[own] = own.assigned(target)
+    claimed = _change(own, connection, target, stored, [getattr(target, key) for key in own.keys])
+    sa.inspect(target).info[own] = own.assigned(target), claimed
 
 
 def _before_update(own: _Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
     histories = [sa.inspect(target).attrs[key].history for key in own.keys]
     is_changed = any(history.has_changes() for history in histories)
+    claimed = None
     # If the row is gone, the UPDATE raises StaleDataError.
     if is_changed and (stored := _begin(own, connection, target, target)) is not None:
         values = [
             next(iter(history.added), None) if history.has_changes() else value
             for history, value in zip(histories, stored, strict=True)
         ]
-        _change(own, connection, target, stored, values)
-    sa.inspect(target).info[own] = own.assigned(target)
+        claimed = _change(own, connection, target, stored, values)
+    sa.inspect(target).info[own] = own.assigned(target), claimed
 
 
-def _after_write(own: _Field, _mapper: Any, _connection: sa.Connection, target: Any) -> None:
+def _after_write(own: _Field, mapper: Any, connection: sa.Connection, target: Any) -> None:
     """Fails the flush if the row differs from its claim. The application's listeners run later."""
-    if sa.inspect(target).info.pop(own) != own.assigned(target):
+    assigned, claimed = sa.inspect(target).info.pop(own)
+    if assigned != own.assigned(target):
         raise sa.exc.InvalidRequestError(
             f"a listener changed {' or '.join(own.keys)} after {own.title} was claimed; change it "
             "in @validates or in the session's event before_flush"
         )
+    if claimed is not None:
+        identity = mapper.primary_key_from_instance(target)
+        check_written(own.title, claimed, own.stored(connection, identity))
 
 
 def _before_delete(own: _Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
-    stored = _begin(own, connection, target, target)
-    if stored is not None and stored[0] is not None:
-        _claim(connection, target, str(stored[1]), own.name(stored[0], stored[2:]), [])
+    sa.inspect(target).info[own] = _begin(own, connection, target, target)
+
+
+def _after_delete(own: _Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
+    """Gives up the name if the row is gone. A trigger can keep it."""
+    state, column = sa.inspect(target), own.columns[0]
+    stored = state.info.pop(own)
+    first: _Field = column.table.info[_KEY][column]  # its query joins no table of a subclass
+    if stored and stored[0] is not None and first.stored(connection, state.identity) is None:
+        _claim(connection, target, spelled(stored[1]), own.name(stored[0], stored[2:]), [])
 
 
 def _begin(own: _Field, connection: sa.Connection, target: Any, row: Any) -> Sequence[Any] | None:
@@ -298,14 +435,9 @@ def _begin(own: _Field, connection: sa.Connection, target: Any, row: Any) -> Seq
         is_autocommit = connection.dialect.detect_autocommit_setting(raw.dbapi_connection)
     if is_autocommit:
         raise ConfigError(f"{own.title} needs a transaction; do not use AUTOCOMMIT")
-    work = connection.info[_KEY] = sa.inspect(target).session.info.setdefault(_KEY, _Work())
-    work.is_flushing = True
-    if row is None:
-        return None
-    identity = zip(own.mapper.primary_key, sa.inspect(row).identity, strict=True)
-    query = own.select().where(*(column == value for column, value in identity))
-    found: Sequence[Any] | None = connection.execute(query.with_for_update(key_share=True)).first()
-    return found
+    own.check_once()
+    _allow_writes(own.mapper, connection, target)
+    return None if row is None else own.stored(connection, sa.inspect(row).identity, lock=True)
 
 
 def _change(
@@ -314,27 +446,33 @@ def _change(
     target: Any,
     stored: Sequence[Any] | None,
     values: Sequence[Any],
-) -> None:
-    """Claims the change of a row from `stored` to `values`, and sets the granted name."""
+) -> Sequence[Any]:
+    """Claims the change of a row from `stored` to `values`, and sets the granted name.
+
+    Returns:
+        The values that the row must have after the flush.
+    """
     value, owner, *scope = own.as_stored(values)
     if owner is None or any(isinstance(each, sa.ClauseElement) for each in values):
         raise ValueError(
             f"{own.title}: {', '.join(own.keys)} must be Python values before the flush, and "
             f"{own.keys[1]} must be set"
         )
-    if stored is not None and str(stored[1]) != str(owner):
+    if stored is not None and spelled(stored[1]) != spelled(owner):
         raise ValueError(f"{own.title}: {own.keys[1]} is the owner of the name and cannot change")
     old = None if stored is None or stored[0] is None else own.name(stored[0], stored[2:])
     is_kept = stored is not None and stored[0] == value
     new = {own.name(each, scope): each for each in own.candidates(target, value, is_kept=is_kept)}
     if list(new) == ([] if old is None else [old]):
-        return
+        return [value, owner, *scope]
     try:
-        granted = _claim(connection, target, str(owner), old, list(new))
+        granted = _claim(connection, target, spelled(owner), old, list(new))
     except (NameTaken, InvalidName) as error:
         raise NameRefused(own.keys[0], error) from error
     if granted is not None and new[granted] != value:
-        setattr(target, own.keys[0], new[granted])
+        value = new[granted]
+        setattr(target, own.keys[0], value)
+    return [value, owner, *scope]
 
 
 def _claim(
@@ -353,7 +491,7 @@ def _finish(session: orm.Session, transaction: orm.SessionTransaction) -> None:
     work: _Work | None = session.info.get(_KEY)
     if work is None:
         return
-    work.is_flushing = False
+    work.writing = None
     if transaction.parent is not None:
         return
     del session.info[_KEY]
@@ -372,22 +510,44 @@ def _refuse_bulk(
     connection: sa.Connection, _cursor: Any, sql: str, _values: Any, context: Any, _many: bool
 ) -> None:
     """Refuses a statement that would change a unique column outside a flush."""
-    statement = getattr(context.compiled, "statement", None)
-    statement = getattr(statement, "element", statement)  # of `select().from_statement()`
-    if not isinstance(statement, sa.UpdateBase):
+    root = getattr(context.compiled, "statement", None)
+    if root is None or not _WRITES.search(sql):
         return
     work: _Work | None = connection.info.get(_KEY)
-    if work is not None and work.is_flushing:
-        return
-    quote = connection.dialect.identifier_preparer.quote
-    table = getattr(statement.table, "element", statement.table)  # of an alias
-    for own in getattr(table, "info", {}).get(_KEY, {}).values():
-        assigned = "|".join(re.escape(quote(column.name)) for column in own.columns)
-        if not statement.is_update or re.search(rf"(SET|,) ({assigned})=", sql):
-            raise sa.exc.InvalidRequestError(
-                f"this statement would change {own.title} without the registry; use "
-                "session.add_all() and session.delete(), or assign to the attribute"
-            )
+    for statement, table in _written_tables(root):
+        named = list(_fields.get(table.name.lower(), ()))
+        declared = [own for own in named if table in {each.table for each in own.columns}]
+        if work is not None and any(own.mapper.base_mapper is work.writing for own in declared):
+            continue
+        for own in declared or (own for own in named if _can_stand_for(table, own)):
+            columns = "|".join(re.escape(column.name) for column in own.columns)
+            if not statement.is_update or re.search(
+                rf"(?i)(SET|,) (\S+\.)?\W?({columns})\W?=", sql
+            ):
+                raise sa.exc.InvalidRequestError(
+                    f"this statement would change {own.title} without the registry; use "
+                    "session.add_all() and session.delete(), or assign to the attribute"
+                )
+
+
+def _written_tables(root: Any) -> Iterator[tuple[Any, Any]]:
+    """Yields each INSERT, UPDATE and DELETE with its table, also inside lambdas and CTEs."""
+    for statement in visitors.iterate(root):
+        if isinstance(statement, sa.UpdateBase):
+            for table in visitors.iterate(statement.table):  # of an alias or a join
+                if isinstance(table, sa.TableClause):
+                    yield statement, table
+
+
+def _can_stand_for(table: Any, own: _Field) -> bool:
+    """Returns True if a `table()` or another `Table` with the same name may be that of a field."""
+    key = _names(table.primary_key)
+    mine = next(each for each in own.columns if each.table.name.lower() == table.name.lower())
+    # Only a complete description, as from reflection, can show that the table is another one.
+    is_alike = not key or (key == _names(mine.table.primary_key) and mine.name in _names(table.c))
+    return is_alike and (
+        table.schema == mine.table.schema or None in (table.schema, mine.table.schema)
+    )
 
 
 class _Connection:
@@ -502,7 +662,7 @@ def _by_namespace(metadata: sa.MetaData) -> dict[str, list[_Field]]:
 
 def _rows(connection: sa.Connection, fields: Sequence[_Field]) -> list[tuple[str, str]]:
     return [
-        (own.label(value, scope), str(owner))
+        (own.label(value, scope), spelled(owner))
         for own in fields
         for value, owner, *scope in connection.execute(own.select())
         if value is not None
@@ -536,7 +696,7 @@ def attach(
     """
     check_vendor(engine.dialect.name)
     attached: Database | AsyncDatabase
-    if isinstance(engine, AsyncEngine) and isinstance(names, aio.NameStore):
+    if not isinstance(engine, sa.Engine) and isinstance(names, aio.NameStore):
         claims = Claims(names, database, wait=await_only)
         attached, engine = AsyncDatabase(engine, names, claims), engine.sync_engine
     elif isinstance(engine, sa.Engine) and isinstance(names, NameStore):

@@ -21,7 +21,7 @@ class Base(DeclarativeBase):
 class User(Base):
     __tablename__ = "users"
     id: Mapped[UUID] = mapped_column(primary_key=True)
-    username: Mapped[str] = unique_name("user")
+    username: Mapped[str] = unique_name("user", unique=False)  # only the registry protects it
 
 
 class Users:

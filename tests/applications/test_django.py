@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import re
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -391,8 +392,8 @@ def test_a_slug_changes_only_if_its_author_changes_it(names: MemoryStore) -> Non
 def test_each_author_has_the_same_scope_in_all_databases(names: MemoryStore) -> None:
     alice, bobby = sign_up("alice"), sign_up("bobby")
     with bypass():  # a copy, with another automatic number
-        copy = User.objects.using("other").create(pk=bobby.pk, uid=alice.uid, username="alice")
-    notes = [author.note_set.create(title="Hello") for author in (alice, bobby, copy)]
+        twin = User.objects.using("other").create(pk=bobby.pk, uid=alice.uid, username="alice")
+    notes = [author.note_set.create(title="Hello") for author in (alice, bobby, twin)]
     assert [note.slug for note in notes] == ["hello", "hello", "hello-2"]
     assert f"note:{alice.uid}/hello" in names
     notes[1].author = alice
@@ -436,8 +437,15 @@ def test_reconciling_releases_only_names_of_this_project(names: MemoryStore) -> 
     assert "exit" not in command("namestore_reconcile", "--shared")
 
 
-def test_reconciling_refuses_one_owner_for_all_rows(names: MemoryStore) -> None:
-    uid = uuid4()
+def test_reconciling_refuses_one_owner_for_all_rows(
+    names: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    uid, column = uuid4(), User._meta.get_field("uid")
+    unique = copy.copy(column)
+    for attribute in ("unique", "_unique"):
+        monkeypatch.setattr(column, attribute, False)
+    with connections["default"].schema_editor() as editor:
+        editor.alter_field(User, unique, column)
     with bypass():
         User.objects.bulk_create([User(username=each, uid=uid) for each in ("alice", "bobby")])
     assert "exit 2: several rows have the same" in command("namestore_reconcile", "--fix")

@@ -91,9 +91,9 @@ def test_invalid_fields_are_reported(arguments: dict[str, Any], number: int) -> 
                 app_label = "django_site"
 
         class Page(models.Model):
-            uid = models.UUIDField(default=uuid4)
+            uid = models.UUIDField(default=uuid4, unique=True)
             day = models.DateField(auto_now_add=True)
-            optional = models.UUIDField(null=True)
+            optional = models.UUIDField(null=True, unique=True)
             plain = models.ForeignKey(Plain, models.CASCADE)
             parent = models.ForeignKey(Parent, models.PROTECT)
             forgetful = models.ForeignKey(Parent, models.SET_NULL, null=True)

@@ -44,7 +44,7 @@ class Admin(User):
 class Post(Base):
     __tablename__ = "posts"
     id: Mapped[int] = mapped_column(primary_key=True)
-    uid: Mapped[UUID] = mapped_column(default=uuid4)
+    uid: Mapped[UUID] = mapped_column(default=uuid4, unique=True)
     author_id: Mapped[UUID] = mapped_column(sa.ForeignKey(User.id))
     title: Mapped[str]
     slug: Mapped[str] = unique_slug("post", populate_from="title", owner="uid", scope="author_id")

@@ -16,7 +16,7 @@ from typing import Any, cast
 from weakref import WeakKeyDictionary
 
 from django.conf import settings
-from django.core import checks, mail
+from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -142,8 +142,16 @@ def client() -> NameStore:
 
 def _is_test() -> bool:
     """Returns True while Django has set up both its test environment and a test database."""
-    return hasattr(mail, "outbox") and any(
-        connections[alias].settings_dict["NAME"] != name for alias, name in _real_databases.items()
+    # Not `mail.outbox`, which the mail backend `locmem` also creates outside tests.
+    utils = sys.modules.get("django.test.utils")
+    if utils is None or not hasattr(utils._TestState, "saved_data"):
+        return False
+    databases = (
+        (connections[alias].settings_dict, name) for alias, name in _real_databases.items()
+    )
+    return any(
+        now["NAME"] != name or (name and str(name) == str(now["TEST"]["NAME"]))
+        for now, name in databases
     )
 
 

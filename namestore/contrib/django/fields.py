@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import copy
 import os
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, ClassVar, NamedTuple
-from urllib.parse import quote
+from weakref import WeakSet
 
 from django.apps import apps
 from django.core import checks
@@ -18,9 +20,10 @@ from django.dispatch import receiver
 from django.utils.translation import gettext_lazy
 
 from namestore.client.slugs import slug_candidates
-from namestore.contrib.django import writes
+from namestore.contrib.django import copies, writes
 from namestore.contrib.django.connections import Database
 from namestore.contrib.django.errors import NameRefused, RegistryUnavailable
+from namestore.contrib.rows import check_written, scope_prefix, shared_owner_warning, spelled
 from namestore.core.names import NAMESPACE
 from namestore.errors import InvalidName, NameTaken, OutcomeUnknown, Unavailable
 from namestore.rpc.refusals import Refusal, sentence
@@ -29,6 +32,8 @@ __all__ = ["UniqueNameField", "UniqueSlugField"]
 
 _SLUG_CHARS_MIN = 16
 _ROWS_AT_ONCE = 5000
+
+_prepared: WeakSet[type[models.Model]] = WeakSet()
 
 
 class Row(NamedTuple):
@@ -56,6 +61,7 @@ class UniqueNameField(models.CharField):
     default_error_messages: ClassVar[dict[str, Any]] = {
         "unavailable": gettext_lazy("This name cannot be checked now. Please try again later.")
     }
+    copied_from: type[models.Model] | None = None  # the concrete model of a copy's original
 
     def __init__(
         self,
@@ -69,10 +75,25 @@ class UniqueNameField(models.CharField):
         kwargs.setdefault("unique", scope is None)
         super().__init__(*args, **kwargs)
 
-    def contribute_to_class(self, *args: Any, **kwargs: Any) -> None:
+    def contribute_to_class(self, cls: type[models.Model], *args: Any, **kwargs: Any) -> None:
         """Adds the validator. A field from an abstract model is a copy, which needs its own."""
-        super().contribute_to_class(*args, **kwargs)
+        earlier = getattr(self, "model", cls)
+        if earlier is not cls and not earlier._meta.abstract:
+            self.copied_from = earlier
+        super().contribute_to_class(cls, *args, **kwargs)
         self.validators = [*self._plain_validators(), self._validate_without_instance]
+        if _is_prepared(cls):  # a package adds the field to a finished class
+            _connect(cls)
+            if original := copies.replaced_by(self):
+                self.translated_field = copy.copy(original)  # describes this field in migrations
+                original._become_plain()
+
+    def _become_plain(self) -> None:
+        """Turns this into the `CharField` or `SlugField` that it extends."""
+        self.validators = self._plain_validators()
+        kinds = (kind for kind in type(self).__mro__ if not issubclass(kind, UniqueNameField))
+        plain: Any = next(kind for kind in kinds if issubclass(kind, models.CharField))
+        self.__class__ = plain
 
     def deconstruct(self) -> Any:
         """Returns the arguments for migrations."""
@@ -111,7 +132,7 @@ class UniqueNameField(models.CharField):
         key = getattr(instance, self.model._meta.pk.attname)
         if key is None or hasattr(key, "resolve_expression"):  # the database will choose it
             return None
-        rows = self.model._base_manager.using(using).filter(pk=key).order_by()
+        rows = _all_rows(self.model, using).filter(pk=key)
         if lock:  # the lock of an UPDATE, which does not block rows that refer to this one
             rows = rows.select_for_update(no_key=True)
         found = list(rows.values_list(*(column.attname for column in self.columns)))
@@ -123,7 +144,7 @@ class UniqueNameField(models.CharField):
         rows = self.model._base_manager.using(using).order_by("pk").values_list(*paths)
         for label, owner, *scope in rows.iterator(_ROWS_AT_ONCE):
             if label:
-                yield "".join(map(_scope_prefix, scope)) + label, str(owner)
+                yield "".join(map(scope_prefix, scope)) + label, spelled(owner)
 
     def _wanted(
         self, instance: models.Model, old: Row | None, update_fields: Collection[str] | None
@@ -146,14 +167,13 @@ class UniqueNameField(models.CharField):
         """Returns what precedes the row's label in its name."""
         if self.scope is None:
             return f"{self.namespace}:"
-        return f"{self.namespace}:{_scope_prefix(_identity(self.columns[2], row.scope, using))}"
+        return f"{self.namespace}:{scope_prefix(_identity(self.columns[2], row.scope, using))}"
 
     def _name(self, row: Row | None, using: str) -> str | None:
         return self._prefix(row, using) + row.label if row is not None and row.label else None
 
     def _owner(self, row: Row, using: str) -> str:
-        owner = _identity(self.columns[1], row.owner, using)
-        return "" if owner is None else str(owner)
+        return spelled(_identity(self.columns[1], row.owner, using))
 
     # -- writing ------------------------------------------------------------------------------
 
@@ -171,39 +191,69 @@ class UniqueNameField(models.CharField):
         update_fields: Collection[str] | None,
         *,
         generates: bool,
-    ) -> None:
-        """Claims the instance's name, if it differs from that of its locked row `old`."""
+    ) -> Row:
+        """Claims the instance's name, if it differs from that of its locked row `old`.
+
+        Returns:
+            The values that the row must have after the save.
+        """
         new = self._wanted(instance, old, update_fields)
         if old is not None and old.owner != new.owner:  # also without a name: it can be a scope
             raise NotSupportedError(
                 f"{self.columns[1]} is the owner of the name in {self}, so it cannot change."
             )
         if new.label and new == old:
-            return
+            return new
         labels: Sequence[str] = [new.label] if new.label else []
         if generates and _is_among(self, update_fields):
             labels = self._candidates(instance, new.label)
         old_name = self._name(old, using)
         if not labels and old_name is None:
-            return
+            return new
         prefix = self._prefix(new, using)
         with self._translated_errors(prefix):
             names = [prefix + label for label in labels]
             granted = database.change(self._owner(new, using), old_name, names)
         if granted is not None and _is_among(self, update_fields):
-            setattr(instance, self.attname, granted.removeprefix(prefix))
+            new = new._replace(label=granted.removeprefix(prefix))
+            setattr(instance, self.attname, new.label)
+        return new
 
-    def release(self, database: Database, old: Row | None, using: str) -> None:
-        """Gives up the name of a locked row that is about to be deleted."""
-        if old is not None and old.label:
-            # A row whose scope or owner is gone has no name that could be found.
-            with self._translated_errors(""), suppress(ObjectDoesNotExist):
-                database.change(self._owner(old, using), self._name(old, using), ())
+    def check_written(self, instance: models.Model, claimed: Row, using: str) -> None:
+        """Raises `ConfigError` unless the instance's row has the values that `claim` returned."""
+        check_written(str(self), claimed, self.stored(instance, using))
+
+    def holding(self, row: Row | None, using: str) -> tuple[str, str] | None:
+        """Returns the owner and the name of a row. None: it has no name that could be found."""
+        with suppress(ObjectDoesNotExist):  # its scope or its owner is gone
+            if row is not None and (name := self._name(row, using)):
+                return self._owner(row, using), name
+        return None
+
+    def release(self, database: Database, owner: str, name: str) -> None:
+        """Gives up the name of a row that the transaction has deleted."""
+        with self._translated_errors(""):
+            database.change(owner, name, ())
 
     def pre_save(self, model_instance: models.Model, add: bool) -> Any:
         """Refuses `bulk_create`, which calls this method without `save`."""
         writes.refuse_unless_bypassed(self, "bulk_create()")
         return super().pre_save(model_instance, add)
+
+    def get_db_prep_save(self, value: Any, connection: Any) -> Any:
+        """Refuses packages that build their own SQL, such as django-pgbulk."""
+        # Django also calls this for a default in a migration, and for a foreign key to this field.
+        if value and self.model.__module__ != "__fake__" and not self._is_referenced():
+            writes.refuse_unless_bypassed(self, "A bulk operation")
+        return super().get_db_prep_save(value, connection)
+
+    def _is_referenced(self) -> bool:
+        return any(
+            self in getattr(other.field, "foreign_related_fields", ())
+            for model in (self.model, *writes.subclasses(self.model))
+            for other in model._meta.get_fields(include_hidden=True)
+            if isinstance(other, models.ForeignObjectRel)
+        )
 
     @contextmanager
     def _translated_errors(self, prefix: str) -> Iterator[None]:
@@ -266,7 +316,7 @@ class UniqueNameField(models.CharField):
         libraries check the column's uniqueness themselves.
         """
         using = router.db_for_write(self.model)
-        rows = self.model._base_manager.using(using).filter(**{self.attname: value})
+        rows = _all_rows(self.model, using).filter(**{self.attname: value})
         # PostgreSQL cannot compare a text with NUL.
         if value and self.scope is None and ("\0" in value or not rows.exists()):
             self._validate(None, Row(value, None), None, using)
@@ -305,6 +355,10 @@ class UniqueNameField(models.CharField):
             if getattr(action, "__name__", "") == "DB_CASCADE":
                 text = f"DB_CASCADE of {other} would not release names. Use CASCADE."
                 found.append(self._error(7, text))
+        owner = self._own_fields.get(self.owner_field)
+        if owner is not None and not (owner.is_relation or _is_unique(owner)):
+            text = sentence(shared_owner_warning(self.owner_field))
+            found.append(checks.Warning(text, obj=self, id="namestore.W001"))
         return found
 
     def _check_columns(self) -> list[checks.CheckMessage]:
@@ -316,6 +370,8 @@ class UniqueNameField(models.CharField):
             if column is None or not column.concrete:
                 text = f"{argument} must be a field in this model's table; {name!r} is not."
                 found.append(self._error(4, text))
+            elif not writes.refuses_updates(column):
+                found.append(self._error(4, f"Add {name!r} to the model before this field."))
             elif not _identity_path(column):
                 text = (
                     f"{argument} {name!r} gets its value only when the row is written, so it does "
@@ -392,8 +448,28 @@ def name_fields(model: type[models.Model]) -> list[UniqueNameField]:
 @receiver(class_prepared)
 def _connect(sender: type[models.Model], **_: Any) -> None:
     """Runs for every model class, including proxies and the historical models of migrations."""
-    if fields := name_fields(sender):
-        writes.connect(sender, fields)
+    _prepared.add(sender)
+    for field in filter(copies.is_version, name_fields(sender)):
+        field._become_plain()
+    if name_fields(sender):
+        writes.connect(sender, partial(name_fields, sender))
+
+
+def _is_prepared(model: type[models.Model]) -> bool:
+    """Returns True if `class_prepared` has come, also before this module was imported."""
+    meta = model._meta
+    return model in _prepared or model in meta.apps.all_models[meta.app_label].values()
+
+
+def _all_rows(model: type[models.Model], using: str) -> models.QuerySet[Any]:
+    """Returns the rows of a table. Even a base manager can hide rows, or read other columns."""
+    return models.QuerySet(model, using=using).order_by()
+
+
+def _is_unique(column: Any) -> bool:
+    meta = column.model._meta
+    groups = [*meta.unique_together, *(each.fields for each in meta.total_unique_constraints)]
+    return bool(column.unique) or (column.name,) in map(tuple, groups)
 
 
 def _is_among(column: Any, update_fields: Collection[str] | None) -> bool:
@@ -431,14 +507,9 @@ def _identity(column: Any, value: Any, using: str) -> Any:
     _, is_related, path = _identity_path(column).partition("__")
     if not is_related or value is None:
         return value
-    rows = column.related_model._base_manager.using(using)
+    rows = _all_rows(column.related_model, using)
     for identity in rows.filter(**{column.target_field.attname: value}).values_list(
         path, flat=True
     ):
         return identity
     raise ObjectDoesNotExist(f"{column} refers to the missing row {value!r}; save that row first.")
-
-
-def _scope_prefix(scope: object) -> str:
-    """Returns the part of a label for a scope, as policies with `scoped` expect it."""
-    return quote(str(scope), safe="") + "/"

@@ -1,19 +1,20 @@
 """Connects the writes of a model to the registry, and refuses those that would bypass it.
 
 Invariants: a claim and the write of its row share one savepoint. The old name is read from the row
-under its lock, because an instance can be out of date.
+under its lock, because an instance can be out of date. The row is read again after the write: a
+name changes only if the row did.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
-from django.db import NotSupportedError
+from django.db import NotSupportedError, connections
 from django.db.models import Field, Model
-from django.db.models.signals import pre_delete
+from django.db.models.signals import post_delete, pre_delete
 from django.db.models.sql import UpdateQuery
 
 from namestore.claims import lock_sqlite
@@ -21,6 +22,12 @@ from namestore.contrib.django.connections import Database
 
 if TYPE_CHECKING:
     from namestore.contrib.django.fields import Row, UniqueNameField
+
+# Returns the fields with names in a model's own table. Packages can add some at any time.
+Fields = Callable[[], Sequence["UniqueNameField"]]
+
+# The attribute of an instance's `_state` with the names that its row had before a deletion.
+_HELD = "namestore_held"
 
 _is_bypassed = ContextVar("namestore_is_bypassed", default=False)
 # The model whose row `save()` is writing, after it has claimed the names.
@@ -50,24 +57,54 @@ def refuse_unless_bypassed(field: Field[Any, Any], operation: str) -> None:
         )
 
 
-def connect(model: type[Model], fields: Sequence[UniqueNameField]) -> None:
-    """Makes a model's writes go through the registry. `fields` are those in its own table."""
+def subclasses(model: type[Model]) -> Iterator[type[Model]]:
+    """Yields the proxies and the children of a model, at any depth."""
+    for each in model.__subclasses__():
+        yield each
+        yield from subclasses(each)
 
-    def delete(instance: Model, using: str, **_: Any) -> None:
-        if not _is_bypassed.get():  # Django sends the signal inside its transaction
-            database = Database(using)
-            for field, old in zip(fields, _locked_rows(instance, fields, using), strict=True):
-                field.release(database, old, using)
+
+def connect(model: type[Model], fields: Fields) -> None:
+    """Makes a model's writes go through the registry. Call it again after adding a field."""
+    for sender in (model, *subclasses(model)):
+        if sender._meta.concrete_model is model._meta.concrete_model:
+            _watch_deletions(sender, fields)
+    if not model._meta.proxy:
+        if not hasattr(vars(model).get("_save_table"), "claims_names"):
+            _wrap_save(model, fields)
+        for field in fields():
+            for column in field.columns:
+                _refuse_updates(column)
+
+
+def _watch_deletions(model: type[Model], fields: Fields) -> None:
+    """Reads the names of a row before its deletion, and gives them up if the row is gone then.
+
+    The signals prove nothing: packages send them for rows that stay, and a trigger can keep a row.
+    Django itself sends them inside its transaction.
+    """
+
+    def is_deletion(using: str | None) -> bool:
+        return using is not None and connections[using].in_atomic_block and not _is_bypassed.get()
+
+    def before(instance: Model, using: Any = None, **_: Any) -> None:
+        if is_deletion(using):
+            rows = zip(fields(), _locked_rows(instance, fields(), using), strict=True)
+            held = {field.name: field.holding(row, using) for field, row in rows}
+            vars(instance._state)[_HELD] = held
+
+    def after(instance: Model, using: Any = None, **_: Any) -> None:
+        held = vars(instance._state).pop(_HELD, {})
+        for field in fields() if is_deletion(using) else ():
+            if held.get(field.name) and field.stored(instance, using) is None:
+                field.release(Database(using), *held[field.name])
 
     # With a receiver, Django also loads the rows of cascades and of `QuerySet.delete`.
-    pre_delete.connect(delete, sender=model, weak=False)
-    if not model._meta.proxy:
-        _wrap_save(model, fields)
-        for column in {column for field in fields for column in field.columns}:
-            _refuse_updates(column)
+    pre_delete.connect(before, sender=model, weak=False, dispatch_uid=_HELD)
+    post_delete.connect(after, sender=model, weak=False, dispatch_uid=_HELD)
 
 
-def _wrap_save(model: type[Model], fields: Sequence[UniqueNameField]) -> None:
+def _wrap_save(model: type[Model], fields: Fields) -> None:
     """Wraps `Model._save_table`, the only method that every save passes, including `loaddata`.
 
     It runs between the signals `pre_save` and `post_save`, once for each table of the instance.
@@ -85,7 +122,7 @@ def _wrap_save(model: type[Model], fields: Sequence[UniqueNameField]) -> None:
     ) -> Any:
         inherited: Any = super(model, self)
         write = own.__get__(self) if own else inherited._save_table
-        changing = [field for field in fields if field.is_written(update_fields)]
+        changing = [field for field in fields() if field.is_written(update_fields)]
         if cls is not model or not changing or _is_bypassed.get():
             return write(raw, cls, force_insert, force_update, using, update_fields)
         for field in changing:
@@ -100,21 +137,27 @@ def _wrap_save(model: type[Model], fields: Sequence[UniqueNameField]) -> None:
                 rows = (
                     [None] * len(changing) if force_insert else _locked_rows(self, changing, using)
                 )
-                for field, old in zip(changing, rows, strict=True):
+                claimed = [
                     field.claim(database, self, old, using, update_fields, generates=not raw)
+                    for field, old in zip(changing, rows, strict=True)
+                ]
                 # If another transaction creates the row meanwhile, do not overwrite its name.
                 inserts = rows[0] is None and not (force_update or update_fields)
                 token = _claimed.set(model)
                 try:
-                    return write(raw, cls, inserts, force_update, using, update_fields)
+                    updated = write(raw, cls, inserts, force_update, using, update_fields)
                 finally:
                     _claimed.reset(token)
+                for field, row in zip(changing, claimed, strict=True):
+                    field.check_written(self, row, using)
+                return updated
         except Exception:
             for field, value in before.items():  # a generated slug was not the author's choice
                 setattr(self, field.attname, value)
             database.finish_if_ended()
             raise
 
+    _save_table.claims_names = True  # type: ignore[attr-defined]
     model._save_table = _save_table  # type: ignore[attr-defined]
 
 
@@ -126,14 +169,26 @@ def _locked_rows(
     return [field.stored(instance, using, lock=True) for field in fields]
 
 
+def refuses_updates(column: Any) -> bool:
+    """Returns True if `connect` has seen the column. A copy of such a column does not count."""
+    return getattr(column, "namestore_guards", None) is column
+
+
 def _refuse_updates(column: Any) -> None:
     """Refuses an UPDATE of a column from any manager, at the moment when Django compiles it."""
+    if refuses_updates(column):
+        return
+    column.namestore_guards = column
 
     def guarded(hook: str, default: Any) -> None:
         original = getattr(column, hook, default)
 
         def placeholder(value: Any, compiler: Any, connection: Any) -> Any:
-            if isinstance(compiler.query, UpdateQuery):
+            # A copy of the column has this function, too.
+            query = compiler.query
+            if isinstance(query, UpdateQuery) and any(
+                field is column for field, *_ in vars(query)["values"]
+            ):
                 refuse_unless_bypassed(column, "update() or bulk_update()")
             return original(value, compiler, connection)
 

@@ -10,7 +10,7 @@ from namestore.contrib.django.fields import UniqueNameField, UniqueSlugField
 
 
 class Named(models.Model):
-    uid = models.UUIDField(default=uuid4)
+    uid = models.UUIDField(default=uuid4, unique=True)
     username = UniqueNameField(namespace="user", owner_field="uid", max_length=40)
 
     class Meta:

@@ -1,0 +1,32 @@
+"""Finds the fields that only repeat the names of other columns, because a package copied them.
+
+Such a field becomes a plain one, also in migrations. Any other copy stays registered: a needless
+claim fails loudly, but a missing one would go unnoticed.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+
+def is_version(field: Any) -> bool:
+    """Returns True if the field is in a table that keeps the versions of another one's rows."""
+    model, original = field.model, field.copied_from
+    if hasattr(model, "pgh_tracked_model"):  # django-pghistory builds new fields, with no trace
+        return True
+    # A row has several versions, so their table needs another primary key.
+    return original is not None and original._meta.pk.name != model._meta.pk.name
+
+
+def replaced_by(field: Any) -> Any:
+    """Returns the field that django-modeltranslation has replaced by adding this one, or None.
+
+    The original column gets the name of whichever language is active. The package copies its class
+    for each language, so it must stay as it is until the last one.
+    """
+    original = getattr(field, "translated_field", None)
+    settings = sys.modules.get("modeltranslation.settings")
+    if original is None or settings is None:
+        return None
+    return original if field.language == settings.AVAILABLE_LANGUAGES[-1] else None
