@@ -205,30 +205,11 @@ class NameStore:
             _checked_payload(payload),
             _checked_request_id(request_id),
             PERMANENT if ttl is None else _milliseconds(ttl),
+            bool(override),
         )
         channel, seconds = self._channel(), self._seconds(timeout)
-        if override:
-            return await self._register_as_exception(request, seconds)
         result: RegisterResult = await channel.call(methods.REGISTER, request, seconds)
         return result
-
-    async def _register_as_exception(self, wanted: Register, seconds: float) -> RegisterResult:
-        """Sends a batch of one name, because the columns of a session have no `override`."""
-        request = registry.RegisterManyRequest()
-        one = request.requests.add(
-            name=wanted.name,
-            owner=wanted.owner,
-            payload=wanted.payload,
-            request_id=wanted.request_id,
-            override=True,
-        )
-        if wanted.ttl_ms != PERMANENT:
-            one.ttl.FromMilliseconds(wanted.ttl_ms)
-        try:
-            return _batch_results(request, await self._call(request, seconds))[0]
-        except OutcomeUnknown as error:
-            error.metadata |= {"name": wanted.name, "request_id": wanted.request_id.hex()}
-            raise
 
     async def register_many(
         self,

@@ -1,8 +1,9 @@
-"""Sends concurrent calls to an endpoint in batches, over one `Session` stream.
+"""Sends concurrent small calls to an endpoint in batches, over one `Session` stream.
 
 A single call is sent at once. While batches are in progress, new calls wait briefly for the next
 batch, so batches grow with the load. Writes, linearizable reads and stale reads have separate
-queues, because stale reads may be answered even without a majority.
+queues, because stale reads may be answered even without a majority. Batches are measured in names,
+like the window of the session.
 
 Invariant: every call ends exactly once: with its answer, at its deadline, or with the stream. If it
 was not sent, the failure says so (`Silence.UNSENT`).
@@ -15,6 +16,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from contextvars import Context
 from copy import copy
+from dataclasses import asdict
 from itertools import chain, repeat
 from math import inf
 from typing import Any
@@ -28,7 +30,7 @@ from namestore.client.connection import (
     NoAnswer,
     Silence,
 )
-from namestore.client.freshness import Seen
+from namestore.client.freshness import Seen, bounds_of, follows_seen, is_stale, with_min_revision
 from namestore.client.values import (
     LookupResult,
     NameRecord,
@@ -40,15 +42,15 @@ from namestore.client.values import (
 )
 from namestore.errors import AccessDenied, Overloaded
 from namestore.rpc.errors import error_from_call_error
-from namestore.rpc.methods import METHODS, SESSION
+from namestore.rpc.methods import SESSION, Method
 from namestore.v1 import registry_pb2 as pb
 
-_BATCH_CALLS_MAX = 500
+_BATCH_NAMES_MAX = 500
 _BATCHES_UNDER_WAY_MAX = 4
-_HALF_CALLS_MIN = 128
+_HALF_NAMES_MIN = 128
 # A batch costs as much as many calls. A batch that is much smaller than those in progress therefore
 # waits for more calls.
-_UNDER_WAY_PER_CALL_MAX = 4
+_UNDER_WAY_PER_NAME_MAX = 4
 # On a long link, the limits above would make calls wait for a part of the round trip. So if batches
 # take long although all calls would fit into one, the next batch follows after a short time.
 _LONG_SECONDS, _OVERLAP_SECONDS = 0.04, 0.01
@@ -84,6 +86,21 @@ class Register:
     payload: bytes
     request_id: bytes
     ttl_ms: int
+    override: bool = False
+
+    @property
+    def fits_columns(self) -> bool:
+        """True if the columns of a session have all fields that are set."""
+        return not self.override
+
+    def message(self) -> pb.RegisterRequest:
+        """Returns the registration with all its fields, for an item of a session."""
+        fields = asdict(self)
+        ttl_ms = fields.pop("ttl_ms")
+        request = pb.RegisterRequest(**fields)
+        if ttl_ms != PERMANENT:
+            request.ttl.FromMilliseconds(ttl_ms)
+        return request
 
 
 @value
@@ -110,40 +127,51 @@ class _Queue:
 
     Attributes:
         waiting: The calls that were not sent yet.
+        waiting_names: The number of names in them.
         batches: The number of batches in progress.
-        owed: The number of unanswered calls in them.
+        owed: The number of names in their unanswered calls.
         sent_at: When the last batch was sent.
         took: Seconds that the last answered batch took.
     """
 
-    __slots__ = ("batches", "owed", "sent_at", "took", "waiting")
+    __slots__ = ("batches", "owed", "sent_at", "took", "waiting", "waiting_names")
 
     def __init__(self) -> None:
         self.waiting: deque[_Entry] = deque()
-        self.batches = self.owed = 0
+        self.waiting_names = self.batches = self.owed = 0
         self.sent_at, self.took = -inf, 0.0
+
+    def take(self, names_max: int) -> list[_Entry]:
+        """Removes the first calls, with at most this many names. Returns those not cancelled."""
+        waiting, entries, names = self.waiting, [], 0
+        while waiting and names + waiting[0].names <= names_max:
+            entry = waiting.popleft()
+            names += entry.names
+            if not entry.future.done():
+                entries.append(entry)
+        self.waiting_names -= names
+        return entries
 
     @property
     def may_send(self) -> bool:
         """True if a batch can be sent now."""
-        waiting = len(self.waiting)
+        waiting = self.waiting_names
         return waiting > 0 and (
             not self.batches
             or (
                 self.batches < _BATCHES_UNDER_WAY_MAX
-                and self.owed <= _UNDER_WAY_PER_CALL_MAX * waiting
+                and self.owed <= _UNDER_WAY_PER_NAME_MAX * waiting
             )
         )
 
     @property
     def may_overlap(self) -> bool:
         """True if calls wait because of distance rather than load."""
-        waiting = len(self.waiting)
-        return self.took > _LONG_SECONDS and 0 < waiting <= _BATCH_CALLS_MAX - self.owed
+        return self.took > _LONG_SECONDS and 0 < self.waiting_names <= _BATCH_NAMES_MAX - self.owed
 
 
 class _Batch:
-    """Calls that were sent together. `owed` is the number of unanswered ones."""
+    """Calls that were sent together. `owed` is the number of names in the unanswered ones."""
 
     __slots__ = ("owed", "queue", "sent_at")
 
@@ -152,12 +180,15 @@ class _Batch:
 
 
 class _Entry:
-    """A call: its request, the future for its answer, and its deadline."""
+    """A call: its request, the future for its answer, its deadline, and its number of names."""
 
-    __slots__ = ("batch", "deadline", "future", "request")
+    __slots__ = ("batch", "deadline", "future", "method", "names", "request")
 
-    def __init__(self, request: Request, future: asyncio.Future[Any], deadline: float) -> None:
-        self.request, self.future, self.deadline = request, future, deadline
+    def __init__(
+        self, method: Method, request: Request, future: asyncio.Future[Any], deadline: float
+    ) -> None:
+        self.method, self.request, self.future, self.deadline = method, request, future, deadline
+        self.names = method.names_in(request)
         self.batch: _Batch
 
 
@@ -203,37 +234,36 @@ class Batcher:
         self._timer_at = inf
 
     def submit(
-        self, request: Request, deadline: float, traceparent: str = ""
+        self, method: Method, request: Request, deadline: float, traceparent: str = ""
     ) -> asyncio.Future[Any]:
         """Makes a call and returns a future for its answer.
 
         The future fails with a `NamestoreError` from the server, or with a `NoAnswer`.
 
         Args:
-            request: The request.
+            method: A method that a session can carry.
+            request: Its request, with at most `SMALL_CALL_NAMES_MAX` names.
             deadline: When the call fails without an answer, by the loop's clock.
             traceparent: The call's span, if it is traced; see `SessionRequest`.
 
         Raises:
             Overloaded: Too many calls are waiting.
         """
-        if type(request) is Lookup:
-            queue = self._stale_queue(request) if request.stale else self._reads
-        else:
-            queue = self._writes
+        queue = self._writes if method.writes else self._read_queue(request)
         if len(queue.waiting) >= _WAITING_CALLS_MAX:
             raise Overloaded(
                 f"{_WAITING_CALLS_MAX} calls of this client are waiting for {self._endpoint}, "
                 "which is the maximum; back off and retry"
             )
         future = self._loop.create_future()
-        entry = _Entry(request, future, deadline)
+        entry = _Entry(method, request, future, deadline)
         if deadline < self._timer_at:
             self._expire_at(deadline)
-        if traceparent and self._traced.owed < _TRACED_CALLS_MAX:
+        if traceparent and self._traced.batches < _TRACED_CALLS_MAX:
             self._send_entries([entry], queue, traceparent)
             return future
         queue.waiting.append(entry)
+        queue.waiting_names += entry.names
         if not self._flushes:
             if queue.batches:
                 self._flush_soon()
@@ -289,16 +319,19 @@ class Batcher:
                 _fail(entry, NoAnswer(self._endpoint, silence, detail))
         for queue in self._queues:
             waiting, queue.waiting = queue.waiting, deque()
-            queue.batches = queue.owed = 0
+            queue.waiting_names = queue.batches = queue.owed = 0
             for entry in waiting:
                 _fail(entry, NoAnswer(self._endpoint, Silence.UNSENT, detail))
 
     # -- sending ------------------------------------------------------------------------------
 
-    def _stale_queue(self, request: Lookup) -> _Queue:
-        if request.max_staleness is not None or request.min_revision:
+    def _read_queue(self, request: Request) -> _Queue:
+        if not is_stale(request):
+            return self._reads
+        max_staleness, min_revision = bounds_of(request)
+        if max_staleness is not None or min_revision:
             return self._bounded_reads
-        return self._stale_reads if request.min_revision is None else self._any_reads
+        return self._stale_reads if min_revision is None else self._any_reads
 
     def _flush_soon(self) -> None:
         if not self._flushes:
@@ -329,15 +362,14 @@ class Batcher:
 
     def _send(self, queue: _Queue) -> None:
         """Sends one batch."""
-        waiting, calls_max = queue.waiting, _BATCH_CALLS_MAX
+        names_max = _BATCH_NAMES_MAX
         if queue is not self._writes:
             # Reads are sent in halves: while the server answers one half, the callers of the other
             # half send their next calls. For writes this does not pay, because each batch is a log
             # entry.
-            half = (len(waiting) + queue.owed + 1) // 2
-            calls_max = min(calls_max, max(_HALF_CALLS_MIN, half))
-        entries = [waiting.popleft() for _ in range(min(len(waiting), calls_max))]
-        entries = [entry for entry in entries if not entry.future.done()]  # cancelled
+            half = (queue.waiting_names + queue.owed + 1) // 2
+            names_max = min(names_max, max(_HALF_NAMES_MIN, half))
+        entries = queue.take(names_max)
         if queue is self._bounded_reads:
             for alike in _by_bounds(entries):
                 self._send_entries(alike, queue)
@@ -359,9 +391,9 @@ class Batcher:
         # Traced calls are counted separately, so that others do not wait for them.
         counted = self._traced if traceparent else queue
         now = counted.sent_at = self._loop.time()
-        batch = _Batch(counted, len(entries), now)
+        batch = _Batch(counted, sum([entry.names for entry in entries]), now)
         counted.batches += 1
-        counted.owed += len(entries)
+        counted.owed += batch.owed
         first = self._number + 1
         self._number += len(entries)
         self._sent.update(zip(range(first, self._number + 1), entries, strict=True))
@@ -370,10 +402,7 @@ class Batcher:
         self._silent_since = min(self._silent_since, now)
         left = max(entry.deadline for entry in entries) - now
         timeout_ms = max(1, int(left * 1000) + 1)  # 0 would mean the server's default
-        if queue is self._writes:
-            message = _writes(entries, first, timeout_ms)
-        else:
-            message = _lookups(entries, first, timeout_ms, self._seen.revision)
+        message = _message(entries, first, timeout_ms, self._seen.revision)
         if traceparent:
             message.traceparent = traceparent
         self._stream.send(message)
@@ -386,8 +415,8 @@ class Batcher:
         if entry is None:
             return None
         batch = entry.batch
-        batch.owed -= 1
-        batch.queue.owed -= 1
+        batch.owed -= entry.names
+        batch.queue.owed -= entry.names
         if not batch.owed:
             batch.queue.batches -= 1
             batch.queue.took = self._heard_at - batch.sent_at
@@ -405,7 +434,7 @@ class Batcher:
             entry.future.set_result(result)
         elif kind == "lookup" and isinstance(request, Lookup):
             entry.future.set_result(lookup_result_from(request.name, answer.lookup))
-        elif isinstance(request, Message) and kind == METHODS[type(request)].call:
+        elif isinstance(request, Message) and kind == entry.method.call:
             entry.future.set_result(getattr(answer, kind))
         else:
             self._fail_unfit(entry)
@@ -498,57 +527,69 @@ def _fail(entry: _Entry, failure: Failure) -> None:
         entry.future.set_exception(failure)
 
 
-def _writes(entries: Sequence[_Entry], first: int, timeout_ms: int) -> pb.SessionRequest:
-    """Builds a message with registrations in columns and the other writes as items."""
-    message = pb.SessionRequest()
-    numbers: list[int] = []
-    registers: list[Register] = []
-    for number, entry in enumerate(entries, first):
-        request = entry.request
-        if type(request) is Register:
-            numbers.append(number)
-            registers.append(request)
-        else:
-            field = METHODS[type(request)].call  # type: ignore[index]
-            message.items.add(id=number, timeout_ms=timeout_ms, **{field: request})
-    if registers:
-        columns = message.registers
-        columns.ids.extend(numbers)
-        columns.timeout_ms = timeout_ms
-        columns.names.extend([each.name for each in registers])
-        columns.owners.extend([each.owner for each in registers])
-        columns.request_ids.extend([each.request_id for each in registers])
-        payloads = [each.payload for each in registers]
-        if any(payloads):
-            columns.payloads.extend(payloads)
-        ttls_ms = [each.ttl_ms for each in registers]
-        if max(ttls_ms) != PERMANENT:
-            columns.ttls_ms.extend(ttls_ms)
-    return message
-
-
 def _by_bounds(entries: Iterable[_Entry]) -> Iterable[list[_Entry]]:
-    """Groups look-ups that can share a message."""
+    """Groups stale reads that can share a message."""
     groups: dict[object, list[_Entry]] = {}
     for entry in entries:
-        request: Any = entry.request
-        groups.setdefault((request.max_staleness, request.min_revision), []).append(entry)
+        groups.setdefault(bounds_of(entry.request), []).append(entry)
     return groups.values()
 
 
-def _lookups(
+def _message(
     entries: Sequence[_Entry], first: int, timeout_ms: int, seen_revision: int
 ) -> pb.SessionRequest:
-    """Builds a message with look-ups that differ only in their names."""
+    """Builds a message. Look-ups and usual registrations are in columns, other calls are items."""
     message = pb.SessionRequest()
-    columns = message.lookups
-    columns.ids.extend(range(first, first + len(entries)))
-    columns.timeout_ms = timeout_ms
-    columns.names.extend([entry.request.name for entry in entries])  # type: ignore[union-attr]
-    like: Any = entries[0].request
+    registers: dict[int, Register] = {}
+    lookups: dict[int, Lookup] = {}
+    for number, entry in enumerate(entries, first):
+        request = entry.request
+        if type(request) is Lookup:
+            lookups[number] = request
+        elif type(request) is Register and request.fits_columns:
+            registers[number] = request
+        else:
+            item: Any = {entry.method.call: _item(request, seen_revision)}
+            message.items.add(id=number, timeout_ms=timeout_ms, **item)
+    if registers:
+        message.registers.timeout_ms = timeout_ms
+        _fill_registers(message.registers, registers)
+    if lookups:
+        message.lookups.timeout_ms = timeout_ms
+        _fill_lookups(message.lookups, lookups, seen_revision)
+    return message
+
+
+def _item(request: Request, seen_revision: int) -> Any:
+    """Returns the message that a unary call would send for a request."""
+    if isinstance(request, Register):
+        return request.message()
+    return with_min_revision(request, seen_revision) if follows_seen(request) else request
+
+
+def _fill_registers(columns: pb.SessionRequest.Registers, by_id: dict[int, Register]) -> None:
+    registers = by_id.values()
+    columns.ids.extend(by_id)
+    columns.names.extend([each.name for each in registers])
+    columns.owners.extend([each.owner for each in registers])
+    columns.request_ids.extend([each.request_id for each in registers])
+    payloads = [each.payload for each in registers]
+    if any(payloads):
+        columns.payloads.extend(payloads)
+    ttls_ms = [each.ttl_ms for each in registers]
+    if max(ttls_ms) != PERMANENT:
+        columns.ttls_ms.extend(ttls_ms)
+
+
+def _fill_lookups(
+    columns: pb.SessionRequest.Lookups, by_id: dict[int, Lookup], seen_revision: int
+) -> None:
+    """Fills in look-ups that differ only in their names."""
+    columns.ids.extend(by_id)
+    columns.names.extend([each.name for each in by_id.values()])
+    like = next(iter(by_id.values()))
     if like.stale:
         columns.consistency = pb.STALE
         columns.min_revision = seen_revision if like.min_revision is None else like.min_revision
         if like.max_staleness is not None:
             columns.max_staleness.FromNanoseconds(int(like.max_staleness * 1e9))
-    return message

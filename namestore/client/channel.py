@@ -31,6 +31,7 @@ from namestore.client.endpoints import Endpoints
 from namestore.client.freshness import Seen, follows_seen, revision_of, with_min_revision
 from namestore.client.retry import Attempts, blames_endpoint
 from namestore.client.score import Score
+from namestore.core.limits import SMALL_CALL_NAMES_MAX
 from namestore.errors import (
     ClientMisuse,
     ConfigError,
@@ -156,8 +157,9 @@ class Channel:
                 was_sent, floor = True, self.seen.revision if follows else 0
                 if opened is not None:
                     answer = await opened(link.connection, endpoint, method, request, patience)
-                elif method.batched:
-                    answer = await link.batcher.submit(request, began + patience, traceparent)
+                elif method.batched and method.names_in(request) <= SMALL_CALL_NAMES_MAX:
+                    due = began + patience
+                    answer = await link.batcher.submit(method, request, due, traceparent)
                 else:
                     sent = with_min_revision(request, floor) if follows else request
                     answer = await unary(link.connection, endpoint, method, sent, patience)

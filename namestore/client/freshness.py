@@ -66,9 +66,17 @@ def is_stale(request: Any) -> bool:
 
 def follows_seen(request: Any) -> bool:
     """True for a stale read whose caller has left `min_revision` to the client."""
+    return is_stale(request) and bounds_of(request)[1] is None
+
+
+def bounds_of(request: Any) -> tuple[float | None, int | None]:
+    """Returns `max_staleness` of a stale read in seconds, and `min_revision`. None: not given."""
     if hasattr(request, "stale"):
-        return bool(request.stale) and request.min_revision is None
-    return is_stale(request) and not request.HasField("min_revision")
+        return request.max_staleness, request.min_revision
+    return (
+        request.max_staleness.ToNanoseconds() / 1e9 if request.HasField("max_staleness") else None,
+        request.min_revision if request.HasField("min_revision") else None,
+    )
 
 
 def with_min_revision(request: Any, revision: int) -> Any:

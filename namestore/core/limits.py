@@ -11,6 +11,8 @@ import re
 OWNER_BYTES_MAX = 256
 REQUEST_ID_BYTES_MAX = 64
 BATCH_REQUESTS_MAX = 1000
+# A call with at most this many names is small. It shares a message and a proposal with others.
+SMALL_CALL_NAMES_MAX = 32
 PAGE_SIZE_MAX = 1000
 CANDIDATES_MAX = 100
 # The form of a claim's id, and of the name of a database.

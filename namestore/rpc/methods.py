@@ -7,6 +7,7 @@ are in `server/access/rights.py`, and its HTTP path is in `server/http/operation
 from __future__ import annotations
 
 import re
+from collections.abc import MutableSequence
 from dataclasses import dataclass
 
 from google.protobuf.descriptor import MethodDescriptor
@@ -37,7 +38,8 @@ class Method:
             `idempotency_level = NO_SIDE_EFFECTS` in the proto.
         records_caller: True if the caller's name is stored with the change.
         streams: True if it has any number of answers.
-        batched: True if a `Session` stream can carry it. The client then always uses one.
+        batched: True if a `Session` stream can carry it. The client uses one for small calls.
+        lists: The repeated fields of its request.
         patient: True if it can take longer than `request_timeout_ms`. The server allows the
             caller's whole deadline, and the client does not try another endpoint meanwhile.
         small_answer: True if its answer is always small, so that the server can send it without
@@ -56,10 +58,24 @@ class Method:
     records_caller: bool
     streams: bool
     batched: bool
+    lists: tuple[str, ...]
     patient: bool
     small_answer: bool
     needs_cluster: bool
     retry_advice: str
+
+    def names_in(self, request: object) -> int:
+        """Returns the size of a request: the names or ids in its lists, and at least 1."""
+        count = 0
+        for field in self.lists:
+            count += len(getattr(request, field))
+        return count or 1
+
+
+def _lists_of(request: Message) -> tuple[str, ...]:
+    # No attribute of a descriptor says this in all supported versions of protobuf.
+    fields = request.DESCRIPTOR.fields_by_name
+    return tuple(name for name in fields if isinstance(getattr(request, name), MutableSequence))
 
 
 def _method(rpc: MethodDescriptor) -> Method:
@@ -79,6 +95,7 @@ def _method(rpc: MethodDescriptor) -> Method:
         records_caller=writes and not is_of_cluster,
         streams=rpc.server_streaming,
         batched=call in registry_pb2.SessionResponse.Answer.DESCRIPTOR.fields_by_name,
+        lists=_lists_of(GetMessageClass(rpc.input_type)()),
         patient=rpc.name in _PATIENT,
         small_answer=rpc.name in _SMALL_ANSWER,
         needs_cluster=rpc.name in _NEEDS_CLUSTER,

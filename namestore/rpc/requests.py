@@ -62,6 +62,7 @@ from namestore.core.policy import Policy
 from namestore.core.values import encode_policy
 from namestore.errors import InvalidName, InvalidRequest, NotImplementedYet
 from namestore.rpc.columns import without
+from namestore.rpc.methods import METHODS
 from namestore.rpc.policies import policy_of
 from namestore.rpc.request_ids import draw_request_id
 from namestore.v1 import namespaces_pb2
@@ -614,6 +615,13 @@ class SingleCall(NamedTuple):
     timeout_ms: int
     kind: str
     request: Any
+
+    @property
+    def names(self) -> int:
+        """How much of its session's window the call takes. A larger call is refused as invalid."""
+        if not self.kind:
+            return 1
+        return min(METHODS[type(self.request)].names_in(self.request), BATCH_REQUESTS_MAX)
 
 
 def single_calls(request: pb.SessionRequest) -> list[SingleCall]:

@@ -1888,6 +1888,12 @@ class SessionRequest(_message.Message):
         UPDATE_FIELD_NUMBER: _builtins.int
         CONFIRM_FIELD_NUMBER: _builtins.int
         RENAME_FIELD_NUMBER: _builtins.int
+        REGISTER_FIELD_NUMBER: _builtins.int
+        REGISTER_MANY_FIELD_NUMBER: _builtins.int
+        CLAIM_FIELD_NUMBER: _builtins.int
+        SETTLE_FIELD_NUMBER: _builtins.int
+        CHECK_FIELD_NUMBER: _builtins.int
+        LOOKUP_MANY_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """Chosen by the caller and repeated in the answer. Must differ from other unanswered items of
         the stream.
@@ -1902,6 +1908,18 @@ class SessionRequest(_message.Message):
         def confirm(self) -> Global___ConfirmRequest: ...
         @_builtins.property
         def rename(self) -> Global___RenameRequest: ...
+        @_builtins.property
+        def register(self) -> Global___RegisterRequest: ...
+        @_builtins.property
+        def register_many(self) -> Global___RegisterManyRequest: ...
+        @_builtins.property
+        def claim(self) -> Global___ClaimRequest: ...
+        @_builtins.property
+        def settle(self) -> Global___SettleRequest: ...
+        @_builtins.property
+        def check(self) -> Global___CheckRequest: ...
+        @_builtins.property
+        def lookup_many(self) -> Global___LookupManyRequest: ...
         def __init__(
             self,
             *,
@@ -1911,18 +1929,26 @@ class SessionRequest(_message.Message):
             update: Global___UpdateRequest | None = ...,
             confirm: Global___ConfirmRequest | None = ...,
             rename: Global___RenameRequest | None = ...,
+            register: Global___RegisterRequest | None = ...,
+            register_many: Global___RegisterManyRequest | None = ...,
+            claim: Global___ClaimRequest | None = ...,
+            settle: Global___SettleRequest | None = ...,
+            check: Global___CheckRequest | None = ...,
+            lookup_many: Global___LookupManyRequest | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "confirm", b"confirm", "release", b"release", "rename", b"rename", "update", b"update"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "check", b"check", "claim", b"claim", "confirm", b"confirm", "lookup_many", b"lookup_many", "register", b"register", "register_many", b"register_many", "release", b"release", "rename", b"rename", "settle", b"settle", "update", b"update"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "confirm", b"confirm", "id", b"id", "release", b"release", "rename", b"rename", "timeout_ms", b"timeout_ms", "update", b"update"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "check", b"check", "claim", b"claim", "confirm", b"confirm", "id", b"id", "lookup_many", b"lookup_many", "register", b"register", "register_many", b"register_many", "release", b"release", "rename", b"rename", "settle", b"settle", "timeout_ms", b"timeout_ms", "update", b"update"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        _WhichOneofReturnType_call: _TypeAlias = _typing.Literal["release", "update", "confirm", "rename"]  # noqa: Y015
+        _WhichOneofReturnType_call: _TypeAlias = _typing.Literal["release", "update", "confirm", "rename", "register", "register_many", "claim", "settle", "check", "lookup_many"]  # noqa: Y015
         _WhichOneofArgType_call: _TypeAlias = _typing.Literal["call", b"call"]  # noqa: Y015
         def WhichOneof(self, oneof_group: _WhichOneofArgType_call) -> _WhichOneofReturnType_call | None: ...
 
     @_typing.final
     class Registers(_message.Message):
-        """Registrations in columns: the first value of each column belongs to the first call, and so on."""
+        """Registrations in columns: the first value of each column belongs to the first call, and so on.
+        They cost less than items. Use an item for a registration that needs another field.
+        """
 
         DESCRIPTOR: _descriptor.Descriptor
 
@@ -2020,8 +2046,9 @@ class SessionRequest(_message.Message):
     """
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___SessionRequest.Item]:
-        """A stream can have 4096 unanswered calls. Further ones are refused with OVERLOADED. A node stops
-        reading from a caller that does not read its answers.
+        """The unanswered calls of a stream can have 4096 names together. A call counts with the entries
+        of its lists, such as `names`, and at least as one. Further calls are refused with OVERLOADED.
+        A node stops reading from a caller that does not read its answers.
         """
 
     @_builtins.property
@@ -2062,6 +2089,11 @@ class SessionResponse(_message.Message):
         UPDATE_FIELD_NUMBER: _builtins.int
         CONFIRM_FIELD_NUMBER: _builtins.int
         RENAME_FIELD_NUMBER: _builtins.int
+        REGISTER_MANY_FIELD_NUMBER: _builtins.int
+        CLAIM_FIELD_NUMBER: _builtins.int
+        SETTLE_FIELD_NUMBER: _builtins.int
+        CHECK_FIELD_NUMBER: _builtins.int
+        LOOKUP_MANY_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """The id of the call."""
         @_builtins.property
@@ -2080,6 +2112,16 @@ class SessionResponse(_message.Message):
         def confirm(self) -> Global___ConfirmResponse: ...
         @_builtins.property
         def rename(self) -> Global___RenameResponse: ...
+        @_builtins.property
+        def register_many(self) -> Global___RegisterManyResponse: ...
+        @_builtins.property
+        def claim(self) -> Global___ClaimResponse: ...
+        @_builtins.property
+        def settle(self) -> Global___SettleResponse: ...
+        @_builtins.property
+        def check(self) -> Global___CheckResponse: ...
+        @_builtins.property
+        def lookup_many(self) -> Global___LookupManyResponse: ...
         def __init__(
             self,
             *,
@@ -2091,12 +2133,17 @@ class SessionResponse(_message.Message):
             update: Global___UpdateResponse | None = ...,
             confirm: Global___ConfirmResponse | None = ...,
             rename: Global___RenameResponse | None = ...,
+            register_many: Global___RegisterManyResponse | None = ...,
+            claim: Global___ClaimResponse | None = ...,
+            settle: Global___SettleResponse | None = ...,
+            check: Global___CheckResponse | None = ...,
+            lookup_many: Global___LookupManyResponse | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "confirm", b"confirm", "error", b"error", "lookup", b"lookup", "register", b"register", "release", b"release", "rename", b"rename", "update", b"update"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "check", b"check", "claim", b"claim", "confirm", b"confirm", "error", b"error", "lookup", b"lookup", "lookup_many", b"lookup_many", "register", b"register", "register_many", b"register_many", "release", b"release", "rename", b"rename", "settle", b"settle", "update", b"update"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "confirm", b"confirm", "error", b"error", "id", b"id", "lookup", b"lookup", "register", b"register", "release", b"release", "rename", b"rename", "update", b"update"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "check", b"check", "claim", b"claim", "confirm", b"confirm", "error", b"error", "id", b"id", "lookup", b"lookup", "lookup_many", b"lookup_many", "register", b"register", "register_many", b"register_many", "release", b"release", "rename", b"rename", "settle", b"settle", "update", b"update"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        _WhichOneofReturnType_answer: _TypeAlias = _typing.Literal["error", "register", "lookup", "release", "update", "confirm", "rename"]  # noqa: Y015
+        _WhichOneofReturnType_answer: _TypeAlias = _typing.Literal["error", "register", "lookup", "release", "update", "confirm", "rename", "register_many", "claim", "settle", "check", "lookup_many"]  # noqa: Y015
         _WhichOneofArgType_answer: _TypeAlias = _typing.Literal["answer", b"answer"]  # noqa: Y015
         def WhichOneof(self, oneof_group: _WhichOneofArgType_answer) -> _WhichOneofReturnType_answer | None: ...
 

@@ -147,7 +147,8 @@ async def called(names: NameStore, method: Method, request: Any, seconds: float)
     if method is REGISTER:
         ttl_ms = milliseconds(request.ttl) if request.HasField("ttl") else PERMANENT
         asked = request.name, request.owner, request.payload, request.request_id, ttl_ms
-        return register_response(await channel.call(REGISTER, Register(*asked), seconds))
+        wanted = Register(*asked, request.override)
+        return register_response(await channel.call(REGISTER, wanted, seconds))
     if method is LOOKUP:
         lookup = Lookup(
             request.name,
@@ -472,8 +473,10 @@ class Wishes:
         kind = rng.choice(["register", "register", "release", "rename", "list", "list", "erase"])
         request: Any
         if kind == "register":
-            request = pb.RegisterManyRequest(requests=[self._wanted(self._name(), 0.2)])
-            request.requests[0].override = True
+            request = self._wanted(self._name(), 0.2)
+            request.override = True
+            if rng.random() < 0.5:
+                request = pb.RegisterManyRequest(requests=[request])
         elif kind == "release":
             request = self._release().request
             request.skip_hold_back = True

@@ -171,14 +171,6 @@ def shown(message: Any) -> str:
 # through a proxy that retries.
 
 _RESENT_MIN_S = 0.2
-# The writes of a session as single calls, with the same request_ids.
-_SINGLY = {
-    "register": methods.REGISTER,
-    "release": methods.METHODS[pb.ReleaseRequest],
-    "update": methods.METHODS[pb.UpdateRequest],
-    "confirm": methods.METHODS[pb.ConfirmRequest],
-    "rename": methods.METHODS[pb.RenameRequest],
-}
 
 
 class SimNetwork:
@@ -372,8 +364,8 @@ class SimCall:
         node_id = self._connection.host.node_id
         if isinstance(message, pb.SessionRequest):
             for call in single_calls(message):
-                if call.kind in _SINGLY and world.chance(lines.faults.late_chance):
-                    method = _SINGLY[call.kind]
+                method = methods.METHODS[type(call.request)]
+                if method.writes and world.chance(lines.faults.late_chance):
                     lines.repeat(node_id, method, call.request, call.timeout_ms / 1000)
         elif self._method.writes and world.chance(lines.faults.late_chance):
             lines.repeat(node_id, self._method, message, self._timeout or 1.0)

@@ -479,11 +479,11 @@ class HeirsRefused(Planted):
 async def _rename_in_two(node: Any, request: Any, timeout: float, by: str) -> pb.RenameResponse:
     with node.calls("Rename"):
         wanted = core.Wanted(request.to_name, request.request_id, request.owner)
-        ((outcome,),) = await node.writes.write([core.register([wanted])], timeout)
+        (outcome,) = await node.writes.write(core.register([wanted]), timeout)
         if not isinstance(outcome, Outcome) or outcome.verdict is not Verdict.GRANTED:
             return responses.rename_response(outcome)
         release = core.Release(request.request_id + b"2", request.from_name, request.owner)
-        await node.writes.write([release], timeout)
+        await node.writes.write(release, timeout)
         return pb.RenameResponse(renamed=True, record=responses.name_record(outcome.record))
 
 

@@ -12,7 +12,7 @@ from namestore import errors
 from namestore.client.async_client import NameStore
 from namestore.client.connection import NoAnswer, Receiver, Silence
 from namestore.rpc.errors import call_error
-from namestore.rpc.methods import SESSION, STATUS, Method
+from namestore.rpc.methods import METHODS, SESSION, STATUS, Method
 from namestore.rpc.requests import single_calls
 from namestore.v1 import cluster_pb2 as cluster
 from namestore.v1 import registry_pb2 as pb
@@ -54,11 +54,11 @@ class ScriptedNode:
         self.is_silent = False
         self.deaf_sessions = 0
         self.connections: list[_Connection] = []
-        self._scene = scene
+        self.scene = scene
 
     def answer(self, method: str, request: Any) -> Any:
         """Returns a message, an error or a silence."""
-        self._scene.seen.append((self.node_id, method, request, self._scene.passed))
+        self.scene.seen.append((self.node_id, method, request, self.scene.passed))
         step = self.script.pop(0) if self.script else self.always
         return step(request) if callable(step) else step
 
@@ -70,6 +70,7 @@ class Scene:
         names: The client.
         nodes: Nodes by endpoint.
         seen: Node, method, request and time of all calls, except status calls.
+        messages: The messages of all sessions.
         passed: Seconds since the start.
     """
 
@@ -77,6 +78,7 @@ class Scene:
         self._world = World(1)
         self._loop = SimulatedLoop(self._world, lambda: self._world.now, lambda: 0.0, 0.0)
         self.seen: list[tuple[str, str, Any, float]] = []
+        self.messages: list[pb.SessionRequest] = []
         endpoints = [f"{letter}:1" for letter in "abcde"[:nodes]]
         self.nodes = {at: ScriptedNode(n, self) for n, at in enumerate(endpoints, 1)}
         self.names = NameStore._over(_Network(self), endpoints, timeout, FirstOf())
@@ -213,9 +215,10 @@ class _Call:
         if self._method is STATUS:
             self._answer(node.status)
         elif self._method is SESSION:
+            node.scene.messages.append(message)
             for call in single_calls(message):
                 kind = call.kind
-                answer = node.answer(kind.capitalize(), call.request)
+                answer = node.answer(METHODS[type(call.request)].name, call.request)
                 if isinstance(answer, errors.NamestoreError):
                     kind, answer = "error", call_error(answer)
                 if self._is_answered(answer):

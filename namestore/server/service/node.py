@@ -162,7 +162,7 @@ class Node:
             command = sent_by(
                 await normalizing(written, requests.register_many_command, request), by
             )
-            (results,) = await self._writes(request.repair).write([command], timeout)
+            results = await self._writes(request.repair).write(command, timeout)
             response = responses.register_many_response(request, results)
             others = response.places if request.short_answer else range(len(results))
             self.metrics.granted(without(command.names, others))
@@ -182,7 +182,7 @@ class Node:
         """
         with self.calls("Register", len(ids)):
             response = pb.SessionResponse()
-            (results,) = await self.writes.write([command], timeout)
+            results = await self.writes.write(command, timeout)
             others = responses.fill_registered(response, ids, results)
             self.metrics.granted(without(command.names, others))
             for place, answer in zip(others, response.answers, strict=True):
@@ -244,7 +244,7 @@ class Node:
         """Confirms or releases the names of claims, if all of them are within `reach`."""
         with self.calls("Settle"):
             command = sent_by(requests.settle_command(request, reach), by)
-            (results,) = await self.writes.write([command], timeout)
+            results = await self.writes.write(command, timeout)
             return responses.settle_response(command, results)
 
     async def open_cluster(

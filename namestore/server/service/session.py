@@ -1,10 +1,10 @@
 """The `Session` rpc: many concurrent calls on one stream, answered in any order.
 
-Registers and look-ups come in columns, and each column is one call of the node. All other items,
-invalid values and traced calls are single calls of the node.
+Registers and look-ups come in columns, and each column is one call of the node. Items, invalid
+values and traced calls are single calls: each goes to the method that also answers its unary rpc.
 
 Invariants: each call is answered exactly once, within its timeout, and its error affects no other
-call. The number of unanswered calls is bounded: the session refuses calls beyond the window at
+call. The names of unanswered calls are bounded: the session refuses calls beyond the window at
 once, and stops reading while the caller does not read. The calls of a session take only a part of
 each turn of the event loop.
 """
@@ -13,9 +13,11 @@ from __future__ import annotations
 
 import asyncio
 import time
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextvars import Context
+from itertools import accumulate
 from typing import Any, Protocol
 
 from google.protobuf.message import Message
@@ -27,21 +29,22 @@ from namestore.rpc import requests
 from namestore.rpc.columns import without
 from namestore.rpc.decoding import decode_request
 from namestore.rpc.errors import Code, call_error
+from namestore.rpc.methods import LOOKUP, METHODS, REGISTER, Method
 from namestore.rpc.requests import SingleCall
 from namestore.server.service.node import stated_error
 from namestore.server.service.pacing import Pacer, normalizing
 from namestore.server.service.wait import Wait
 from namestore.v1 import registry_pb2 as pb
 
-# Maximum number of calls in a message, and of unanswered calls of a stream. A call counts until its
-# answer is sent.
-WINDOW_CALLS = 4096
+# Maximum number of names in the unanswered calls of a stream, and so of calls in a message. A call
+# counts until its answer is sent.
+WINDOW_NAMES = 4096
 # Answers that are ready at the same time are merged into messages of up to this size.
 _JOINED_BYTES_MAX = 512 * 1024
 # Single calls that start in one turn of the event loop.
 _STARTED_PER_TURN = 256
 
-_SERVICE = pb.DESCRIPTOR.services_by_name["NameRegistry"].full_name
+_Work = Coroutine[Any, Any, pb.SessionResponse]
 
 
 class Stream(Protocol):
@@ -102,9 +105,9 @@ class Session:
         self.wait = Wait()
         self._pacer = Pacer(clock)
         self._tasks: set[asyncio.Task[None]] = set()
-        # Calls that were read and whose answers were not sent yet.
+        # The names of the calls that were read and whose answers were not sent yet.
         self._unanswered = 0
-        # Encoded answers, each with the number of calls that it answers. Concatenating encoded
+        # Encoded answers, each with the number of names that it answers. Concatenating encoded
         # protobuf messages merges them.
         self._answers: deque[tuple[bytes, int]] = deque()
         self._has_answers = asyncio.Event()
@@ -136,7 +139,7 @@ class Session:
             await self._begin(await decode_request(pb.SessionRequest, data))
             await asyncio.sleep(0)  # the new tasks start first: waiting for a message takes time
             # Twice the window, because the refusals of calls beyond it need room as well.
-            await self._at_most(2 * WINDOW_CALLS)
+            await self._at_most(2 * WINDOW_NAMES)
         await self._at_most(0)
 
     async def _at_most(self, unanswered: int) -> None:
@@ -146,30 +149,36 @@ class Session:
 
     async def _begin(self, request: pb.SessionRequest) -> None:
         count = requests.calls_in(request)
-        if count > WINDOW_CALLS:
+        if count > WINDOW_NAMES:
             raise InvalidRequest(
-                f"the message has {count} calls; the maximum is {WINDOW_CALLS}",
+                f"the message has {count} calls; the maximum is {WINDOW_NAMES}",
                 field="items",
             )
         requests.check_columns(request)
-        room = max(0, WINDOW_CALLS - self._unanswered)
         if count and not self._unanswered:
             self.wait.end()
-        self._unanswered += count
-        if count > room:
-            calls = requests.single_calls(request)
-            refused = _refusal((call.its_id for call in calls[room:]), _window_exceeded())
-            self._answer(refused, count - room)
-        elif request.traceparent:
-            calls = requests.single_calls(request)
+        calls = requests.item_calls(request)
+        names = count - len(calls) + sum(call.names for call in calls)
+        if self._unanswered + names > WINDOW_NAMES or request.traceparent:
+            calls = self._admit_singly(requests.single_calls(request))
         else:
-            calls = requests.item_calls(request)
+            self._unanswered += names
             calls += await self._begin_registers(request.registers)
             calls += await self._begin_lookups(request.lookups)
-        for number, call in enumerate(calls[:room], 1):
-            self._start((call.its_id,), self._call(call, request.traceparent), call.kind)
+        for number, call in enumerate(calls, 1):
+            self._begin_single(call, request.traceparent)
             if number % _STARTED_PER_TURN == 0:
                 await asyncio.sleep(0)
+
+    def _admit_singly(self, calls: Sequence[SingleCall]) -> list[SingleCall]:
+        """Returns the first calls, for which the window has room. Refuses the others."""
+        totals = list(accumulate((call.names for call in calls), initial=self._unanswered))
+        fitting = bisect_right(totals[1:], WINDOW_NAMES)
+        refused = [call.its_id for call in calls[fitting:]]
+        self._unanswered = totals[fitting] + len(refused)
+        if refused:
+            self._answer(_refusal(refused, _window_exceeded()), len(refused))
+        return list(calls[:fitting])
 
     async def _begin_registers(self, registers: pb.SessionRequest.Registers) -> list[SingleCall]:
         """Starts the valid registers as one call of the node. Returns the others."""
@@ -178,7 +187,7 @@ class Session:
         command, others = await normalizing(registers.names, requests.register_columns, registers)
         if command is not None:
             ids, timeout = without(list(registers.ids), others), self._timeout(registers.timeout_ms)
-            self._start(ids, self._node.register_columns(ids, command, timeout), "register")
+            self._start(REGISTER, ids, len(ids), self._node.register_columns(ids, command, timeout))
         return requests.register_calls(registers, others)
 
     async def _begin_lookups(self, lookups: pb.SessionRequest.Lookups) -> list[SingleCall]:
@@ -191,58 +200,56 @@ class Session:
             del lookups.ids[place], lookups.names[place]
         if names:
             work = self._node.lookup_columns(lookups, names, self._timeout(lookups.timeout_ms))
-            self._start(list(lookups.ids), work, "lookup")
+            self._start(LOOKUP, list(lookups.ids), len(names), work)
         return calls
 
-    async def _call(self, call: SingleCall, traceparent: str) -> pb.SessionResponse:
-        if not call.kind:
-            raise InvalidRequest(
-                "the item contains no call that this version of namestore supports", field="call"
-            )
-        serve: Callable[..., Coroutine[Any, Any, Message]] = getattr(self._node, call.kind)
-        with tracing.serving(f"{_SERVICE}/{call.kind.capitalize()}", {tracing.HEADER: traceparent}):
+    def _begin_single(self, call: SingleCall, traceparent: str) -> None:
+        if call.kind:
+            method = METHODS[type(call.request)]
+            self._start(method, (call.its_id,), call.names, self._call(method, call, traceparent))
+        else:
+            self._answer(_refusal((call.its_id,), _unknown_call()), call.names)
+
+    async def _call(self, method: Method, call: SingleCall, traceparent: str) -> pb.SessionResponse:
+        serve: Callable[..., Coroutine[Any, Any, Message]] = getattr(self._node, method.call)
+        with tracing.serving(method.path[1:], {tracing.HEADER: traceparent}):
             answer = await serve(call.request, self._timeout(call.timeout_ms))
         response = pb.SessionResponse()
-        getattr(response.answers.add(id=call.its_id), call.kind).CopyFrom(answer)
+        getattr(response.answers.add(id=call.its_id), method.call).CopyFrom(answer)
         return response
 
-    def _start(
-        self, ids: Sequence[int], work: Coroutine[Any, Any, pb.SessionResponse], kind: str
-    ) -> None:
-        task = asyncio.create_task(self._pacer.run(self._run(ids, work, kind)))
+    def _start(self, method: Method, ids: Sequence[int], names: int, work: _Work) -> None:
+        task = asyncio.create_task(self._pacer.run(self._run(method, ids, names, work)))
         self._tasks.add(task)  # the event loop only keeps weak references
         task.add_done_callback(self._tasks.discard)
 
-    async def _run(
-        self, ids: Sequence[int], work: Coroutine[Any, Any, pb.SessionResponse], kind: str
-    ) -> None:
+    async def _run(self, method: Method, ids: Sequence[int], names: int, work: _Work) -> None:
         try:
             response = await work
         except Exception as error:  # noqa: BLE001  # every caller gets an answer
-            response = _refusal(
-                ids, *stated_error(error, f"Session/{kind}", writes=kind != "lookup")
-            )
-        self._answer(response, len(ids))
+            stated = stated_error(error, f"Session/{method.name}", writes=method.writes)
+            response = _refusal(ids, *stated)
+        self._answer(response, names)
 
     # -- answers ----------------------------------------------------------------------------------
 
-    def _answer(self, response: pb.SessionResponse, calls: int) -> None:
-        self._answers.append((response.SerializeToString(), calls))
+    def _answer(self, response: pb.SessionResponse, names: int) -> None:
+        self._answers.append((response.SerializeToString(), names))
         self._has_answers.set()
 
     async def _write(self) -> None:
         while True:
             await self._has_answers.wait()
-            message, calls = self._answers.popleft()
+            message, names = self._answers.popleft()
             while self._answers and len(message) + len(self._answers[0][0]) < _JOINED_BYTES_MAX:
                 more, count = self._answers.popleft()
                 message += more
-                calls += count
+                names += count
             self.wait.begin()
             await self._stream.write(message)
             if not self._answers:
                 self._has_answers.clear()
-            self._unanswered -= calls
+            self._unanswered -= names
             if self._unanswered:
                 self.wait.end()
             self._has_room.set()
@@ -257,8 +264,14 @@ def _refusal(
     return response
 
 
+def _unknown_call() -> InvalidRequest:
+    return InvalidRequest(
+        "the item contains no call that this version of namestore supports", field="call"
+    )
+
+
 def _window_exceeded() -> Overloaded:
     return Overloaded(
-        f"{WINDOW_CALLS} calls of this stream are waiting, which is the maximum; send more after "
+        f"the waiting calls of this stream can have at most {WINDOW_NAMES} names; send more after "
         "the next answer"
     )

@@ -17,10 +17,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from copy import copy
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain, repeat
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from itertools import chain, islice, repeat
+from math import inf
+from typing import Any, NamedTuple, Protocol, TypeGuard, TypeVar, cast
 
 from namestore import tracing
 from namestore.core.closing import needs_open_registry
@@ -40,6 +42,7 @@ from namestore.core.commands import (
     rows,
     weight,
 )
+from namestore.core.limits import SMALL_CALL_NAMES_MAX
 from namestore.core.queries import decided_before
 from namestore.core.values import Decision, Outcome, Restored, Verdict
 from namestore.engine import Engine, Step
@@ -72,10 +75,10 @@ _PROPOSAL_BYTES_MAX = 2 * 1024 * 1024
 # deadlines when it wakes, at least every 50 ms; the margin covers that.
 _ENGINE_SHARE, _ENGINE_MARGIN_S = 0.9, 0.1
 
-# Single writes whose timeouts differ by less than this share a proposal, up to a maximum. The
+# Small writes whose timeouts differ by less than this share a proposal, up to a maximum. The
 # maximum is small enough that a proposal is refused as a whole only if the node has almost no room.
 _TIMEOUT_STEP_S = 0.1
-_SINGLES_MAX = 250
+_GROUP_WEIGHT_MAX = 250
 # gRPC accepts only one call in each turn of the event loop, and starts it some turns later. With
 # 3 turns, unary calls cost half as much again. An idle turn takes a few microseconds.
 _QUIET_TURNS = 12
@@ -136,72 +139,71 @@ class WritePath:
         self._callbacks = callbacks
         self._clock = clock
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._singles: dict[int, _Singles] = {}
+        self._groups: dict[int, _Group] = {}
 
     @property
     def waiting(self) -> int:
         """The number of names whose changes are not decided yet."""
         return self._admission.waiting[0]
 
-    async def write(self, commands: Sequence[Command], timeout: float) -> Sequence[Results]:
-        """Checks and proposes commands. Returns the results of each, in order.
+    async def write(self, command: Command, timeout: float) -> Results:
+        """Checks and proposes a command. Returns a result for each of its names.
+
+        Small commands that wait together share a proposal. Traced commands do not, because each has
+        its own span.
 
         Args:
-            commands: 1 to 1000 commands. Their names are in NFC, and not checked against policies.
+            command: Its names are in NFC, and not checked against policies.
             timeout: Seconds.
 
         Raises:
             NamestoreError: No name was decided.
         """
         deadline = self._clock() + timeout
+        if names_count(command) > SMALL_CALL_NAMES_MAX or tracing.is_sampled():
+            results = await self._write_all([command], deadline)
+        else:
+            results = await self._join(command, deadline, round(timeout / _TIMEOUT_STEP_S))
+        if all(isinstance(result, NamestoreError) for result in results):
+            raise copy(cast("NamestoreError", results[0]))  # each caller raises its own
+        return results
+
+    async def write_one(self, command: Command, timeout: float) -> Result:
+        """Like `write`, for a command with one result."""
+        (result,) = await self.write(command, timeout)
+        return result
+
+    def _join(self, command: Command, deadline: float, step: int) -> asyncio.Future[Results]:
+        """Adds a command to the open group of its `step` of timeouts."""
+        group = self._groups.get(step)
+        if group is None:
+            group = self._groups[step] = _Group()
+            self._start(self._write_group(step, group))
+        results: asyncio.Future[Results] = self._callbacks.loop.create_future()
+        group.add(command, deadline, results)
+        if group.weight >= _GROUP_WEIGHT_MAX:
+            del self._groups[step]
+        return results
+
+    async def _write_group(self, step: int, group: _Group) -> None:
+        await group.gather()
+        if self._groups.get(step) is group:
+            del self._groups[step]
+        try:
+            group.answer(await self._write_all(group.commands(), group.deadline))
+        except Exception:  # noqa: BLE001  # every caller gets an answer
+            _log.exception("write.failed")
+            group.answer(repeat(OutcomeUnknown("internal error; see the log of the node")))
+
+    async def _write_all(self, commands: Sequence[Command], deadline: float) -> Results:
+        """Returns the results for the names of all commands, in order. An error is a result."""
         whole = list(map(_Part.whole, commands))
         try:
             await self._decide_in_rounds(whole, deadline)
         except NamestoreError as error:
-            parts = _undecided(whole)
-            if not any(any(part.results) for part in whole):
-                raise
-            for part in parts:
+            for part in _undecided(whole):
                 part.record(repeat(error, len(part.places)))
-        return cast("list[Results]", [part.results for part in whole])
-
-    async def write_one(self, command: Command, timeout: float) -> Result:
-        """Like `write`, for a command with one name. Commands that wait together share a proposal.
-
-        Traced commands do not share one, because each has its own span.
-
-        Raises:
-            NamestoreError: The command was not decided.
-        """
-        if tracing.is_sampled():
-            ((alone,),) = await self.write([command], timeout)
-            return alone
-        step = int(timeout / _TIMEOUT_STEP_S)
-        singles = self._singles.get(step)
-        if singles is None:
-            singles = self._singles[step] = _Singles(timeout)
-            self._start(self._write_singles(step, singles))
-        result: asyncio.Future[Result] = self._callbacks.loop.create_future()
-        singles.add(command, timeout, result)
-        if singles.weight >= _SINGLES_MAX:
-            del self._singles[step]
-        return await result
-
-    async def _write_singles(self, step: int, singles: _Singles) -> None:
-        """Gives each caller its result, or all callers the same error."""
-        await singles.gather()
-        if self._singles.get(step) is singles:
-            del self._singles[step]
-        results: Iterable[Result]
-        try:
-            results = chain.from_iterable(await self.write(singles.commands(), singles.timeout))
-        except NamestoreError as error:
-            results = repeat(error)
-        except Exception:  # noqa: BLE001  # every caller gets an answer
-            _log.exception("write.failed")
-            results = repeat(OutcomeUnknown("internal error; see the log of the node"))
-        for future, result in zip(singles.futures(), results, strict=False):
-            set_result(future, result)
+        return cast("Results", list(chain.from_iterable(part.results for part in whole)))
 
     def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = self._callbacks.loop.create_task(work)
@@ -300,9 +302,10 @@ class WritePath:
         self, parts: Sequence[_Part], deadline: float, *, is_current: bool
     ) -> _Checked:
         """Checks parts against this node's state. `is_current`: a read barrier has passed."""
-        if not is_current and not self._engine.meta.namespace_count:
+        may_have_policies = is_current or self._engine.meta.namespace_count
+        commands = [part.command for part in parts] if may_have_policies else []
+        if not (names := policy_check.written_names(commands)):  # a Settle has no names to check
             return _Checked([each for part in parts for each in _encoded(part, part.command)])
-        names = policy_check.written_names(part.command for part in parts)
         check = partial(_check, parts=parts, is_current=is_current)
         with self._checking(names):
             return await self._reads.look(check, deadline, names=names, is_hint=not is_current)
@@ -336,43 +339,50 @@ class WritePath:
             self._checks.release(ticket)
 
 
-class _Singles:
-    """Commands of several callers that share a proposal, and the futures for their results."""
+class _Group:
+    """Small commands of several callers that share a proposal, and the futures for their results.
 
-    def __init__(self, timeout: float) -> None:
-        self.timeout = timeout
+    Attributes:
+        deadline: The earliest deadline of the callers.
+        weight: The sum of their commands' weights.
+    """
+
+    def __init__(self) -> None:
+        self.deadline = inf
         self.weight = 0
-        self._registers: dict[asyncio.Future[Result], Register] = {}
-        self._others: dict[asyncio.Future[Result], Command] = {}
+        # Registers of independent names, which can become one command.
+        self._registers: dict[asyncio.Future[Results], Register] = {}
+        self._others: dict[asyncio.Future[Results], Command] = {}
 
-    def __len__(self) -> int:
-        return len(self._registers) + len(self._others)
-
-    def add(self, command: Command, timeout: float, result: asyncio.Future[Result]) -> None:
-        """Adds a command with one name."""
-        self.timeout = min(self.timeout, timeout)
+    def add(self, command: Command, deadline: float, results: asyncio.Future[Results]) -> None:
+        """Adds a caller's command."""
+        self.deadline = min(self.deadline, deadline)
         self.weight += weight(command)
-        if type(command) is Register:
-            self._registers[result] = command
+        if _is_divisible(command):
+            self._registers[results] = command
         else:
-            self._others[result] = command
+            self._others[results] = command
 
     async def gather(self) -> None:
         """Waits until a few turns of the event loop have brought no new command."""
         count = 0
-        while count < len(self):
-            count = len(self)
+        while count < self.weight:
+            count = self.weight
             for _ in range(_QUIET_TURNS):
                 await asyncio.sleep(0)
 
     def commands(self) -> list[Command]:
-        """Returns the commands, with all registers joined into the first."""
-        wanted = [row for command in self._registers.values() for row in rows(command)]
-        return [*([register(wanted)] if wanted else []), *self._others.values()]
+        """Returns the commands. The first contains the names of all independent registers."""
+        registers = list(self._registers.values())
+        if len(registers) > 1:
+            registers = [register(chain.from_iterable(map(rows, registers)))]
+        return [*registers, *self._others.values()]
 
-    def futures(self) -> Iterable[asyncio.Future[Result]]:
-        """Returns the future for each name of `commands`, in order."""
-        return chain(self._registers, self._others)
+    def answer(self, results: Iterable[Result]) -> None:
+        """Gives each caller its share of the results for `commands`."""
+        left = iter(results)
+        for future, command in chain(self._registers.items(), self._others.items()):
+            set_result(future, list(islice(left, names_count(command))))
 
 
 class _Part(NamedTuple):
@@ -393,11 +403,6 @@ class _Part(NamedTuple):
         """Returns all names of a command, without results."""
         count = names_count(command)
         return cls(command, range(count), [None] * count)
-
-    @property
-    def is_divisible(self) -> bool:
-        """Whether the names can be decided at different times."""
-        return type(self.command) is Register and self.command.mode is Mode.INDEPENDENT
 
     def only(self, numbers: Sequence[int]) -> _Part:
         """Returns some of the names. `numbers` are their positions in this part."""
@@ -461,7 +466,7 @@ def _check(view: StateView, *, parts: Sequence[_Part], is_current: bool) -> _Che
             continue
         numbers = range(len(part.places))
         # Names that depend on each other share the fate of a refused one.
-        affected = list(refused) if part.is_divisible else numbers
+        affected = list(refused) if _is_divisible(part.command) else numbers
         if not is_current:
             found.needs_barrier = True
             answered: Collection[int] = set(affected)
@@ -478,6 +483,11 @@ def _check(view: StateView, *, parts: Sequence[_Part], is_current: bool) -> _Che
     return found
 
 
+def _is_divisible(command: Command) -> TypeGuard[Register]:
+    """Whether the names of a command can be decided at different times."""
+    return type(command) is Register and command.mode is Mode.INDEPENDENT
+
+
 def _picked(command: Command, places: Sequence[int]) -> Command:
     return picked(command, places) if isinstance(command, Register) else command
 
@@ -485,7 +495,7 @@ def _picked(command: Command, places: Sequence[int]) -> Command:
 def _encoded(part: _Part, checked: Command) -> list[_Passed]:
     """Encodes the checked command of a part; in halves if it is too large for one proposal."""
     encoded, count = encode_command(checked), len(part.places)
-    if len(encoded) <= _PROPOSAL_BYTES_MAX or count == 1 or not part.is_divisible:
+    if len(encoded) <= _PROPOSAL_BYTES_MAX or count == 1 or not _is_divisible(part.command):
         return [_Passed(part, encoded)]
     halves = range(count // 2), range(count // 2, count)
     return [each for half in halves for each in _encoded(part.only(half), _picked(checked, half))]
@@ -511,7 +521,7 @@ def _undecided(parts: Iterable[_Part]) -> list[_Part]:
     for part in parts:
         if all(part.results):
             continue
-        if not part.is_divisible:
+        if not _is_divisible(part.command):
             part.record([None] * len(part.places))
         numbers = [at for at, place in enumerate(part.places) if part.results[place] is None]
         left.append(part.only(numbers))

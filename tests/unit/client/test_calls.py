@@ -12,6 +12,8 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from namestore import errors
 from namestore.client.connection import Silence
 from namestore.client.values import Refusal
+from namestore.core.limits import SMALL_CALL_NAMES_MAX
+from namestore.server.service.session import WINDOW_NAMES
 from namestore.v1 import registry_pb2 as pb
 from tests.support.scripted_nodes import Scene, answer_plainly, simulated, taken
 
@@ -344,6 +346,48 @@ async def test_concurrent_calls_share_a_message_and_get_separate_answers(scene: 
     assert isinstance(results.pop(4), asyncio.CancelledError)
     assert isinstance(results.pop(3), errors.InvalidName)
     assert all(result.record.owner == f"o{result.name[5:]}" for result in results)
+
+
+@simulated
+async def test_small_calls_travel_on_the_session_and_large_ones_alone(scene: Scene) -> None:
+    scene.always(errors.InvalidRequest("any answer will do"))
+    names = scene.names
+    for count in (SMALL_CALL_NAMES_MAX, SMALL_CALL_NAMES_MAX + 1):
+        many = [f"user:{number}" for number in range(count)]
+        await asyncio.gather(
+            names.claim("c", "eu", names=many),
+            names.settle("eu", committed=many[:1], rolled_back=many[1:]),
+            names.check_many(many),
+            names.lookup_many(many),
+            names.register_first(many),
+            return_exceptions=True,
+        )
+    kinds = [item.WhichOneof("call") for message in scene.messages for item in message.items]
+    assert sorted(kinds) == ["check", "claim", "lookup_many", "register_many", "settle"]
+    assert len(scene.seen) == 10
+
+
+@simulated
+async def test_the_client_keeps_within_the_window_of_names(scene: Scene) -> None:
+    """Also on a long link, where messages do not wait for answers."""
+    for node in scene.nodes.values():
+        node.delay_s = 0.2
+    many = [f"user:{number}" for number in range(SMALL_CALL_NAMES_MAX)]
+    await scene.names.register("user:a")
+    await asyncio.gather(*(scene.names.register_many(many) for _ in range(200)))
+    times = [at for *_, at in scene.seen[1:]]
+    assert sum(at < times[0] + 0.19 for at in times) * len(many) <= WINDOW_NAMES
+
+
+@pytest.mark.parametrize("override", (False, True))
+def test_every_field_of_a_registration_arrives(scene: Scene, override: bool) -> None:
+    """In columns, or as an item. A new field of the request belongs in this call."""
+    wanted = {"name": "user:a", "owner": "ann", "payload": b"p", "request_id": b"r"}
+    scene.run(scene.names.register(**wanted, ttl=1.5, override=override))
+    (request,) = scene.asked("Register")
+    ttl = {"seconds": 1, "nanos": 500_000_000}
+    assert request == pb.RegisterRequest(**wanted, ttl=ttl, override=override)
+    assert {*wanted, "ttl", "override"} == set(request.DESCRIPTOR.fields_by_name)
 
 
 def test_status_reports_every_endpoint_without_raising(scene: Scene) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from namestore.errors import InvalidRequest
 from namestore.rpc.decoding import decode_request
-from namestore.server.service.session import WINDOW_CALLS
+from namestore.server.service.session import WINDOW_NAMES
 from namestore.v1 import registry_pb2 as pb
 
 _UNKNOWN = b"\xf8\x7f\x00"
@@ -45,5 +45,5 @@ async def test_the_largest_valid_request_is_decoded() -> None:
     texts = {"name": "user:a", "owner": "o", "new_owner": "n"}
     call = pb.UpdateRequest(request_id=b"r", payload=b"p" * 300, create_revision=1, **texts)
     item = pb.SessionRequest.Item(id=2**63, timeout_ms=5000, update=call)
-    request = pb.SessionRequest(items=[item] * WINDOW_CALLS)
+    request = pb.SessionRequest(items=[item] * WINDOW_NAMES)
     assert await decode_request(pb.SessionRequest, request.SerializeToString()) == request

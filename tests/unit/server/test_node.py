@@ -168,7 +168,7 @@ async def test_admission_limits_waiting_names(fake: FakeEngine) -> None:
     await turns()
     with pytest.raises(errors.Overloaded, match="3 names are waiting"):
         await node.register(wish("user:d"), WAIT)
-    assert len(fake.calls.proposals) == 2
+    assert len(fake.calls.proposals) == 1
     fake.let_go()
     await stays
     assert (await node.register(wish("user:d"), WAIT)).registered

@@ -298,34 +298,32 @@ async def test_every_rpc_is_a_method_of_the_node(node: Node) -> None:
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("verb", VERBS)
 async def test_every_call_of_a_session_needs_its_right(kind: str, verb: str) -> None:
-    message, needs = pb.SessionRequest(), {}
-    kinds = [field.name for field in pb.SessionRequest.Item.DESCRIPTOR.oneofs[0].fields]
-    for number, call in enumerate([*kinds, "register", "lookup"]):
-        for its_id, namespace in ((2 * number, "user"), (2 * number + 1, "post")):
-            name = f"{namespace}:a"
-            needs[its_id] = NEEDS[call.capitalize()], namespace
-            if call == "register":
-                columns = message.registers
-                columns.owners.append("ann")
-                columns.request_ids.append(b"%d" % its_id)
-            elif call == "lookup":
-                columns = message.lookups  # type: ignore[assignment]
-            else:
-                fields = ("from_name", "to_name") if call == "rename" else ("name",)
-                request = getattr(message.items.add(id=its_id), call)
-                for field in fields:
-                    setattr(request, field, name)
-                continue
-            columns.ids.append(its_id)
-            columns.names.append(name)
+    """Each item ends like its unary call, whose rights the test above checks. So do the columns."""
+    served = servicers(kind, verb if verb == "operate" else f"{verb}:user:")
+    message, expected = pb.SessionRequest(), list[Code]()
+    for method in BY_NAME.values():
+        if method.call not in pb.SessionRequest.Item.DESCRIPTOR.fields_by_name:
+            continue
+        asked = [*requests(method.name, "user"), *requests(method.name, "post")]
+        asked += [request for call, request in _EXCEPTIONS if call == method.call]
+        for request in asked:
+            message.items.add(id=len(expected), **{method.call: request})
+            expected.append(await outcome(served, kind, method.name, request))
+    for name in ("user:a", "post:a"):
+        columns = {"ids": [len(expected)], "names": [name]}
+        message.MergeFrom(
+            pb.SessionRequest(
+                registers=columns | {"owners": ["ann"], "request_ids": [name.encode()]},
+                lookups=columns | {"ids": [len(expected) + 1]},
+            )
+        )
+        for call in ("Register", "Lookup"):
+            expected.append(
+                await outcome(served, kind, call, BY_NAME[call].request_type(name=name))
+            )
     context = Context(kind, message)
-    await servicers(kind, verb if verb == "operate" else f"{verb}:user:")._session(context)
-    assert context.answers == {
-        its_id: Code.NOT_FOUND
-        if namespace == "user" and (verb == "*" or verb in verbs.split())
-        else Code.PERMISSION_DENIED
-        for its_id, (verbs, namespace) in needs.items()
-    }
+    await served._session(context)
+    assert context.answers == dict(enumerate(expected))
 
 
 @pytest.mark.parametrize("method", BY_NAME)

@@ -16,7 +16,8 @@ from namestore.core.commands import PutNamespace
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import encode_policy
 from namestore.rpc.errors import error_from_call_error
-from namestore.server.service.session import WINDOW_CALLS, Session
+from namestore.server.service.node import Node
+from namestore.server.service.session import WINDOW_NAMES, Session
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import until
 from tests.support.fake_engine import FakeEngine
@@ -37,8 +38,8 @@ class Caller:
         reads: It reads what is sent.
     """
 
-    def __init__(self, fake: FakeEngine) -> None:
-        self.node = node_with(fake)
+    def __init__(self, node: Node) -> None:
+        self.node = node
         self.answers: dict[int, pb.SessionResponse.Answer] = {}
         self.granted: dict[int, int] = {}
         self.records: dict[int, NameRecord] = {}
@@ -100,7 +101,7 @@ class Caller:
 
 @pytest.fixture
 async def caller(fake: FakeEngine) -> Caller:
-    return Caller(fake)
+    return Caller(node_with(fake))
 
 
 def registers(names: dict[int, str], owner: str = "ann", **fields: Any) -> Registers:
@@ -204,17 +205,57 @@ async def test_calls_beyond_the_window_are_refused_at_once(
     caller: Caller, fake: FakeEngine
 ) -> None:
     fake.switches.hold = True
-    for start in range(0, WINDOW_CALLS - 96, 1000):
+    for start in range(0, WINDOW_NAMES - 96, 1000):
         caller.say(registers=registers({n: f"user:{n}" for n in range(start, start + 1000)}))
     caller.say(registers=registers({n: f"user:{n}" for n in range(10_000, 10_100)}))
     beyond = range(10_096, 10_100)
     await caller.heard(*beyond)
     assert {type(caller.error(its_id)) for its_id in beyond} == {errors.Overloaded}
     fake.let_go()
-    await until(lambda: len(caller.granted) + len(caller.answers) == WINDOW_CALLS + 4)
+    await until(lambda: len(caller.granted) + len(caller.answers) == WINDOW_NAMES + 4)
     caller.say(registers=registers({20_000: "user:more"}))
     await caller.heard(20_000)
     await caller.end()
+
+
+async def test_the_window_counts_the_names_of_a_call(caller: Caller, fake: FakeEngine) -> None:
+    """Answered calls give all their names back."""
+    claims = [f"c{number}" for number in range(1000)]
+    settle = pb.SettleRequest(database="eu", committed=claims)
+    for first in (0, 10):
+        fake.switches.hold = True
+        caller.say(*(Item(id=first + n, settle=settle) for n in range(3)))
+        caller.say(*(Item(id=first + n, settle=settle) for n in (3, 4)))
+        await caller.heard(first + 4)
+        assert isinstance(caller.error(first + 4), errors.Overloaded)
+        fake.let_go()
+        await caller.heard(*range(first, first + 4))
+        assert all(caller.answers[first + n].HasField("settle") for n in range(4))
+    too_many = pb.CheckRequest(names=["user:a"] * (WINDOW_NAMES + 1))
+    caller.say(Item(id=20, check=too_many))
+    await caller.end()
+    assert isinstance(caller.error(20), errors.InvalidRequest)  # a retry cannot help
+
+
+async def test_small_writes_of_all_sessions_share_a_proposal(fake: FakeEngine) -> None:
+    """Each caller gets its own results. Names that depend on each other keep their command."""
+    node = node_with(fake)
+    one, two, three = (Caller(node) for _ in range(3))
+    both = {"names": ["user:x", "user:a"], "mode": pb.RegisterManyRequest.ALL_OR_NOTHING}
+    claim = pb.ClaimRequest(claim_id="c", database="eu", owner="ann", names=["user:d"])
+    one.say(
+        Item(id=1, settle=pb.SettleRequest(database="eu", committed=["old", "older"])),
+        registers=registers({2: "user:a"}),
+    )
+    two.say(Item(id=3, register_many=both), registers=registers({4: "user:b", 5: "user:c"}))
+    three.say(Item(id=6, claim=claim))
+    await asyncio.gather(one.end(), two.end(), three.end())
+    assert len(fake.calls.proposals) == 1
+    assert one.answers[1].HasField("settle")
+    assert one.granted | two.granted == {2: 1, 4: 2, 5: 3}
+    assert [each.refusal for each in two.answers[3].register_many.results] == [0, pb.TAKEN]
+    assert three.answers[6].claim.record.name == "user:d"
+    assert fake.registry.names() == {"user:a", "user:b", "user:c", "user:d"}
 
 
 async def test_nothing_is_read_from_a_caller_that_does_not_read(caller: Caller) -> None:
@@ -234,7 +275,7 @@ async def test_nothing_is_read_from_a_caller_that_does_not_read(caller: Caller) 
     ("request_", "words"),
     (
         (pb.SessionRequest(registers=Registers(ids=[1])), "different lengths"),
-        (pb.SessionRequest(items=[Item(id=1)] * (WINDOW_CALLS + 1)), "4097 calls"),
+        (pb.SessionRequest(items=[Item(id=1)] * (WINDOW_NAMES + 1)), "4097 calls"),
     ),
 )
 async def test_an_invalid_message_ends_the_stream(

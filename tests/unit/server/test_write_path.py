@@ -21,6 +21,7 @@ from namestore.core.commands import (
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import Verdict, encode_policy
 from namestore.server.service.node import Node
+from namestore.server.service.read_path import ReadPath
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import until
 from tests.support.fake_engine import FakeEngine
@@ -272,6 +273,14 @@ async def test_a_claim_weighs_as_much_as_its_candidates(node: Node, fake: FakeEn
     claims = [pb.ClaimRequest(claim_id=each, database="eu", names=names) for each in "abcd"]
     await asyncio.gather(*(node.claim(each, WAIT) for each in claims))
     assert [sum(map(names_asked, each)) for each in fake.calls.proposals] == [300, 100]
+
+
+async def test_a_settle_needs_no_thread_under_a_policy(
+    node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    govern(fake, USERNAME)
+    monkeypatch.delattr(ReadPath, "read_in_thread")
+    await node.settle(pb.SettleRequest(database="eu", committed=["c"]), WAIT)
 
 
 async def test_a_batch_stays_one_command_whatever_its_names(node: Node, fake: FakeEngine) -> None:
