@@ -130,6 +130,8 @@ class EngineStatus:
             For a replica, a connection to the leader is enough. With a database: whether this node
             can use it.
         removed: The ids of former members.
+        vacant: The ids of former voters whose seats wait for a voter.
+        predecessors: The ids of the clusters that this one was restored or recovered from.
         heartbeat_age_ms: The time since the last message from the leader; 0 on the leader; None if
             there was none.
         disk_is_slow: Whether every sync of the log takes longer than a heartbeat. Another node
@@ -158,6 +160,8 @@ class EngineStatus:
     peers: tuple[PeerInfo, ...] = ()
     members: tuple[MemberInfo, ...] = ()
     removed: tuple[str, ...] = ()
+    vacant: tuple[str, ...] = ()
+    predecessors: tuple[str, ...] = ()
     disk_is_slow: bool = False
     is_damaged: bool = False
     syncs: Durations = field(default_factory=Durations)
@@ -342,10 +346,12 @@ class RaftControls(Protocol):
         done: MembersDone,
         if_members: Sequence[MemberInfo] = (),
         if_silent_ms: int = 0,
+        keep_seat: bool = False,
     ) -> None:
         """Removes a node, which stops once it learns of it. `done` is as in `add_member`.
 
         The leader answers `InvalidRequest` if `if_members` is given and differs from the members in
-        an id or a role, or if the node has answered it within the last `if_silent_ms`.
+        an id or a role, or if the node has answered it within the last `if_silent_ms`. For
+        `keep_seat`, see `RemoveMemberRequest`.
         """
         ...

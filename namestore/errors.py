@@ -279,7 +279,10 @@ class DiskDamaged(StorageError):
 
 
 class StateDiverged(StorageError):
-    """This node's state differs from that of the majority. It stops, and keeps its files."""
+    """This node's state differs from that of the majority, or a new cluster has replaced its own.
+
+    It stops, and keeps its files.
+    """
 
 
 class DiskFailed(StorageError):

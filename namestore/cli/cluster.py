@@ -356,7 +356,7 @@ def remove_member(session: Session, node_id: str) -> int:
         leader = leader_view(store.status(timeout=STATUS_SECONDS))
         members = store.remove_member(node_id, timeout=session.timeout)
     _print_members(session, members)
-    if leader is not None and node_id not in {member.node_id for member in leader.members}:
+    if leader and node_id not in {*leader.vacant_seats, *(m.node_id for m in leader.members)}:
         tell(f"{shown(node_id)} was not a member; nothing was changed.")
         return REFUSED
     tell(

@@ -840,11 +840,14 @@ class NameStore:
         *,
         if_silent_for: float = 0.0,
         if_members: Iterable[MemberState] = (),
+        keep_seat: bool = False,
         timeout: float | None = None,
     ) -> tuple[MemberState, ...]:
         """Removes a node from the cluster; see `namestore.NameStore.remove_member`."""
         request = cluster.RemoveMemberRequest(
-            node_id=_checked_text(node_id, "node_id"), if_members=_roles(if_members)
+            node_id=_checked_text(node_id, "node_id"),
+            if_members=_roles(if_members),
+            keep_seat=bool(keep_seat),
         )
         if type(if_silent_for) not in (int, float) or not 0 <= if_silent_for < 1e9:
             raise InvalidRequest("if_silent_for must be a number of seconds", field="if_silent_for")

@@ -53,6 +53,8 @@ _PATIENCE_ANSWERS = 3.0
 _PERIOD_SECONDS = 5.0
 # How long to wait for a node to identify itself.
 _HANDSHAKE_SECONDS = 10.0
+# How long the first write waits for endpoints that may belong to another cluster.
+_COMPARE_SECONDS = 0.5
 
 # Starts a streaming call: connection, endpoint, method, request, timeout in seconds.
 Opened = Callable[[Connection, str, Method, Any, float], Coroutine[Any, Any, Any]]
@@ -93,6 +95,9 @@ class Channel:
         # The latest search for a node that serves. Calls wait for it until `_has_started` is set.
         self._search: asyncio.Task[None] | None = None
         self._has_started = len(endpoints.addresses) == 1
+        # Whether writes must wait for `_compare`, and its task once it has begun.
+        self._compares = False
+        self._comparison: asyncio.Task[None] | None = None
         self._closed = False
         # The longest response times in this period and in the previous one.
         self._slowest = self._slowest_before = self._period_ends = 0.0
@@ -154,6 +159,10 @@ class Channel:
                     patience = min(patience, max(deadline - began, 0.001))
                 elif searches:
                     self._skip_unless_serving(link.status, method, request, attempts)
+                if self._compares and method.writes:
+                    await self._compare(link.status, deadline - began)
+                    began = loop.time()
+                    patience = min(patience, max(deadline - began, 0.001))
                 was_sent, floor = True, self.seen.revision if follows else 0
                 if opened is not None:
                     answer = await opened(link.connection, endpoint, method, request, patience)
@@ -177,9 +186,8 @@ class Channel:
                     was_reset, began = True, loop.time()
                     continue
                 self._note_failure(endpoint, failure, was_sent=was_sent)
-                if attempts is None:
-                    count = len(endpoints.addresses)
-                    attempts = Attempts(method, request, timeout, count, self.random)
+                count = len(endpoints.addresses)
+                attempts = attempts or Attempts(method, request, timeout, count, self.random)
                 left = deadline - loop.time()
                 wait = attempts.failed(endpoint, failure, was_sent=was_sent, left=left)
                 if wait:
@@ -246,12 +254,14 @@ class Channel:
             raise NoLeader(f"{status.node_id} reports that it cannot answer now")
 
     def _note_status(self, endpoint: str, status: StatusResponse) -> None:
-        connected = [name for name, link in self._links.items() if not link.connection.is_closed]
-        self.endpoints.note_status(endpoint, status, connected)
+        self.endpoints.note_status(endpoint, status, self._open_links())
         if not status.not_serving:
             self.seen.note_cluster(status.cluster_id)
         for dropped in [name for name in self._links if name not in self.endpoints]:
             self._links.pop(dropped).connection.close()
+
+    def _open_links(self) -> list[str]:
+        return [name for name, link in self._links.items() if not link.connection.is_closed]
 
     def _note_revision(self, endpoint: str, revision: int, floor: int) -> None:
         """Records the revision of an answer. Raises `NoAnswer` if it is older than requested."""
@@ -322,6 +332,9 @@ class Channel:
         del self._connecting[endpoint]
         if task.cancelled() or task.exception() is not None:
             return
+        # While the client had no connection, a new cluster may have replaced the old one.
+        if len(self.endpoints.addresses) > 1 and not self._open_links():
+            self._compares, self._comparison = True, None
         if endpoint in self._links:
             self._links[endpoint].batcher.finish()
         self._links[endpoint] = task.result()
@@ -374,6 +387,30 @@ class Channel:
             ended, probes = await asyncio.wait(probes, return_when=asyncio.FIRST_COMPLETED)
             if any(not probe.cancelled() and probe.result() for probe in ended):
                 return
+
+    async def _compare(self, status: StatusResponse, left: float) -> None:
+        """Gives the other endpoints a moment to disagree with a node about the cluster.
+
+        It does not wait for those to which that node is connected, so usually not at all.
+        Concurrent callers share the wait. Half of the time that is `left` remains for the call.
+
+        Raises:
+            ConfigError: The endpoints belong to two clusters.
+        """
+        if self._comparison is None:
+            if set(self.endpoints.addresses).difference(self._probes, self._open_links()):
+                self._probe_all(self.loop.time())
+            waiting = self._until_compared(status)
+            self._comparison = self.loop.create_task(waiting, context=Context())
+        await self._wait_for(self._comparison, left / 2)
+        self.endpoints.check_one_cluster()
+
+    async def _until_compared(self, status: StatusResponse) -> None:
+        unconfirmed = self.endpoints.unconfirmed(status)
+        if probes := [self._probes[each] for each in unconfirmed if each in self._probes]:
+            await asyncio.wait(probes, timeout=_COMPARE_SECONDS)
+        if self._comparison is asyncio.current_task():
+            self._compares = False
 
     def _probe_all(self, now: float) -> list[asyncio.Task[bool]]:
         """Probes the endpoints in the background. Returns the probes."""

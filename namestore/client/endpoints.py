@@ -5,7 +5,8 @@ leader by asking each endpoint for its node id, and uses the addresses of member
 Any node can answer any call: the choice affects speed, not correctness.
 
 This module has no I/O and no clock. Invariant: if the endpoints belong to two clusters, the client
-makes no calls, because both clusters would grant the same name.
+makes no calls, because both clusters would grant the same name. The same holds while an endpoint
+belongs to a cluster whose successor the client has seen open.
 """
 
 from __future__ import annotations
@@ -133,6 +134,8 @@ class Endpoints:
         self._probe_at = -inf if self._has_choice else inf
         # The error message for callers while the endpoints belong to two clusters.
         self._conflict = ""
+        # The ids of the clusters that an open one has replaced.
+        self._replaced: set[str] = set()
 
     def __contains__(self, address: str) -> bool:
         return address in self._known
@@ -155,7 +158,7 @@ class Endpoints:
                 return self._writer
             if now < self._review_at:
                 return self._reader
-        self._check_one_cluster()
+        self.check_one_cluster()
         best = self._best(now, avoid)
         if avoid:
             return self._reader if self._reader in best else best[0]
@@ -167,7 +170,7 @@ class Endpoints:
 
     def draw(self, now: float, avoid: Collection[str] = ()) -> str:
         """Returns the endpoint for a long stream: any of the best. Raises like `pick`."""
-        self._check_one_cluster()
+        self.check_one_cluster()
         return self._random.choice(self._best(now, avoid))
 
     def scores(self, now: float) -> list[Score]:
@@ -241,6 +244,8 @@ class Endpoints:
             return
         known.node_id, known.is_probed = status.node_id, False
         known.cluster = None if status.not_serving else (status.cluster_name, status.cluster_id)
+        if not status.HasField("closure"):  # a closed one may be a mistake, or an exercise
+            self._replaced.update(status.predecessor_ids)
         had_conflict = bool(self._conflict)
         self._conflict = self._find_conflict({address, *connected})
         if self._conflict and not had_conflict:
@@ -252,7 +257,7 @@ class Endpoints:
             if self._discovers and status.cluster_id:
                 self._discover(status)
         self._changed()
-        self._check_one_cluster()
+        self.check_one_cluster()
 
     def note_answer(self, address: str, now: float, took: float | None = None) -> None:
         """Records that the endpoint answered. `took` is the time of a stale look-up, in seconds."""
@@ -316,7 +321,7 @@ class Endpoints:
         is_elsewhere = self._leader_id and all(self._known[a].node_id for a in self.addresses)
         is_known = (self._writer or is_elsewhere) and not self._conflict
         pause = PROBE_SECONDS if is_known else PROBE_SECONDS_LEADER_UNKNOWN
-        self._probe_at = min([now + pause, *resting]) if self._has_choice else inf
+        self._probe_at = min([now + pause, *resting]) if self._has_choice or self._conflict else inf
         # In a random order, because a new client uses the first that answers.
         first = due.index(self._random.choice(due)) if due else 0
         return due[first:] + due[:first]
@@ -344,12 +349,22 @@ class Endpoints:
 
     # -- two clusters -------------------------------------------------------------------------
 
-    def _check_one_cluster(self) -> None:
+    def unconfirmed(self, status: StatusResponse) -> list[str]:
+        """Returns the endpoints that may belong to another cluster than a node with this status.
+
+        These have neither answered nor failed, and the node is not connected to a member there.
+        """
+        connected = {peer.node_id for peer in status.peers if peer.connected}
+        confirmed = {m.grpc_address for m in status.members if m.node_id in connected}
+        return [a for a in self.addresses if self._known[a].is_probed and a not in confirmed]
+
+    def check_one_cluster(self) -> None:
+        """Raises `ConfigError` while the endpoints belong to two clusters."""
         if self._conflict:
             raise ConfigError(self._conflict)
 
     def _find_conflict(self, addresses: Collection[str]) -> str:
-        """Returns an error message if two of the endpoints answer for different clusters."""
+        """Returns an error message if endpoints answer for two clusters, or for a replaced one."""
         answering = [
             (address, *known.cluster)
             for address, known in self._known.items()
@@ -362,6 +377,13 @@ class Endpoints:
                     f"{other} to {other_name!a} (id {other_id or 'unknown'}); two clusters could "
                     "grant the same name twice, so give the endpoints of one cluster, or stop "
                     "the nodes of the old one"
+                )
+        for address, _, id_ in answering:
+            if id_ in self._replaced:
+                return (
+                    f"endpoint {address} belongs to a cluster (id {id_}) that a restored one has "
+                    "replaced; stop the nodes of the old cluster, or restart this program if the "
+                    "new one was given up"
                 )
         return ""
 

@@ -1014,6 +1014,7 @@ class NameStore:
         *,
         if_silent_for: float = 0.0,
         if_members: Iterable[MemberState] = (),
+        keep_seat: bool = False,
         timeout: float | None = None,
     ) -> tuple[MemberState, ...]:
         """Removes a node from the cluster. Returns the remaining members. The node stops.
@@ -1024,6 +1025,8 @@ class NameStore:
             node_id: The id of the node.
             if_silent_for: Only if it has not answered the present leader for so many seconds.
             if_members: Only if these are still the members, with the same roles. Empty: any.
+            keep_seat: The seat of a voter becomes vacant until it votes again, or the monitor has
+                replaced it. Without this, the call also removes the node's vacant seat.
             timeout: See the class.
 
         Raises:
@@ -1038,6 +1041,7 @@ class NameStore:
             self._names.remove_member,
             node_id,
             if_silent_for=if_silent_for,
+            keep_seat=keep_seat,
             if_members=if_members,
             timeout=timeout,
         )

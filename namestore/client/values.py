@@ -740,6 +740,7 @@ class NodeStatus:
             least age of all nodes. None: this node has archived nothing since it started.
         disk_free_bytes: The free space for its data. None: unknown, or it has no disk.
         certificate_expire_time: When the first of its certificates expires. None: it has none.
+        vacant_seats: The ids of former voters whose seats wait for a voter; see `remove_member`.
         database: None with Raft. With a database, there are no members, `has_quorum` says whether
             the node can use it, and the leader is the node to which clients prefer to write.
     """
@@ -777,6 +778,7 @@ class NodeStatus:
     backup_age: timedelta | None = None
     disk_free_bytes: int | None = None
     certificate_expire_time: datetime | None = None
+    vacant_seats: tuple[str, ...] = ()
     database: DatabaseStatus | None = None
 
 
@@ -826,6 +828,7 @@ def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
             for peer in message.peers
         ),
         members=members_from(message.members),
+        vacant_seats=tuple(message.vacant_seats),
         warnings=tuple(message.warnings),
         watchers=message.watchers,
         busy=message.busy,

@@ -97,11 +97,13 @@ class Remove(Value, frozen=True, tag=3):
     Attributes:
         if_members: Only if these are the members. Empty: any.
         if_silent_ms: Only if it has not answered the leader for so long.
+        keep_seat: See `Membership.without`.
     """
 
     node_id: str
     if_members: Roles = ()
     if_silent_ms: int = 0
+    keep_seat: bool = False
 
 
 class Promote(Value, frozen=True, tag=5):
@@ -451,10 +453,12 @@ class Admin:
 
     def _remove(self, request: Remove, deadline: float, done: AdminDone) -> None:
         raft, node_id = self._raft, request.node_id
-        remaining = raft.membership.without(node_id)
+        remaining = raft.membership.without(node_id, keep_seat=request.keep_seat)
         able = [peer for peer in raft.peers if self._keeps_up(peer)]
-        if raft.membership.get(node_id) is None:
+        if remaining == raft.membership:
             self._confirm(deadline, done, lambda found: found.get(node_id) is None)
+        elif raft.membership.get(node_id) is None:  # only its seat was left
+            self._begin_change(request, remaining, deadline, done)
         elif not remaining.voters:
             done(InvalidRequest(f"{node_id} is the only voter left", field="node_id"))
         elif not remaining.majority_of([*able, raft.node_id]):

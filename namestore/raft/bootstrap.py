@@ -39,7 +39,8 @@ def first_membership(
         members.append(structs.replace(member, incarnation=known))
     others = [member.node_id for member in members if member.node_id != own_id]
     formats = [greeting.format_max for other in others for greeting in greetings_of(other)]
-    return Membership(tuple(members), cluster_id, min([format_preferred, *formats]))
+    format_ = min([format_preferred, *formats])
+    return Membership(tuple(members), cluster_id, format_, predecessors=initial.predecessors)
 
 
 def founders_in(initial: Membership) -> str:
@@ -102,6 +103,15 @@ def reason_to_refuse(
         "data directory (not on a copy), or replace the member with "
         f"namestore-server --config CONFIG --node {peer.node_id} --wipe-and-rejoin"
     )
+
+
+def is_successor(membership: Membership, peer: Hello) -> bool:
+    """Whether a node that this one has dialed shows that their cluster was replaced.
+
+    Only a member can show that: other nodes may have a certificate, and know the cluster's id. See
+    docs/decisions/successors.md.
+    """
+    return membership.cluster_id in peer.predecessors and membership.get(peer.node_id) is not None
 
 
 @dataclass(frozen=True, slots=True)

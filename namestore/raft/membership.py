@@ -9,6 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
+from msgspec import structs
+
+from namestore.config import seat_of
 from namestore.core.values import Value, decoder, encode
 
 MEMBERSHIP_FORMAT = 1
@@ -48,6 +51,9 @@ class Membership:
             all members can read that, so a cluster can be upgraded node by node. 0 before there was
             a leader.
         removed: The ids of former members, oldest first.
+        vacant: The ids of former voters whose seats wait for a voter; see `config.seat_of`.
+        predecessors: The ids of the clusters that this one replaces, because it was restored or
+            recovered from them. It never changes.
         voters: The ids of the voters. Computed once, because every turn of a node needs them.
         quorum: The number of voters in a majority.
     """
@@ -56,6 +62,8 @@ class Membership:
     cluster_id: str = ""
     format: int = 0
     removed: tuple[str, ...] = ()
+    vacant: tuple[str, ...] = ()
+    predecessors: tuple[str, ...] = ()
     voters: frozenset[str] = field(init=False, repr=False, compare=False)
     quorum: int = field(init=False, repr=False, compare=False)
 
@@ -87,12 +95,24 @@ class Membership:
         others = [other for other in self.members if other.node_id != member.node_id]
         ordered = sorted([*others, member], key=lambda item: item.node_id)
         removed = tuple(node_id for node_id in self.removed if node_id != member.node_id)
-        return replace(self, members=tuple(ordered), removed=removed)
+        vacant = self._vacant_except(member.node_id) if member.voter else self.vacant
+        return replace(self, members=tuple(ordered), removed=removed, vacant=vacant)
 
-    def without(self, node_id: str) -> Membership:
-        """Returns the membership without this member."""
+    def without(self, node_id: str, *, keep_seat: bool = False) -> Membership:
+        """Returns the membership without this node, which need not be a member.
+
+        With `keep_seat`, the seat of a voter becomes vacant, and a vacant one stays so.
+        """
         members = tuple(member for member in self.members if member.node_id != node_id)
-        return replace(self, members=members, removed=(*self.removed, node_id)[-_REMOVED_MAX:])
+        removed = self.removed if members == self.members else (*self.removed, node_id)
+        vacant = tuple(each for each in self.vacant if keep_seat or each != node_id)
+        if keep_seat and node_id in self.voters:
+            vacant = (*self._vacant_except(node_id), node_id)
+        return replace(self, members=members, removed=removed[-_REMOVED_MAX:], vacant=vacant)
+
+    def _vacant_except(self, node_id: str) -> tuple[str, ...]:
+        """The vacant seats, except for the seat of this node."""
+        return tuple(each for each in self.vacant if seat_of(each)[0] != seat_of(node_id)[0])
 
 
 class MembershipLog:
@@ -149,6 +169,8 @@ class _Stored(Value, frozen=True, tag=MEMBERSHIP_FORMAT):
     members: tuple[Member, ...]
     format: int
     removed: tuple[str, ...] = ()
+    vacant: tuple[str, ...] = ()
+    predecessors: tuple[str, ...] = ()
 
 
 _decode: Callable[[bytes], _Stored] = decoder(_Stored, "the list of members")
@@ -157,11 +179,10 @@ _decode: Callable[[bytes], _Stored] = decoder(_Stored, "the list of members")
 def encode_membership(membership: Membership) -> bytes:
     """Encodes a membership for the log and the state."""
     return encode(
-        _Stored(membership.cluster_id, membership.members, membership.format, membership.removed)
+        _Stored(**{name: getattr(membership, name) for name in _Stored.__struct_fields__})
     )
 
 
 def decode_membership(data: bytes) -> Membership:
     """Decodes a membership. Raises the same errors as `decoder`; the node must then stop."""
-    stored = _decode(data)
-    return Membership(stored.members, stored.cluster_id, stored.format, stored.removed)
+    return Membership(**structs.asdict(_decode(data)))

@@ -21,6 +21,7 @@ from msgspec.msgpack import Decoder, Encoder
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 LIST_ITEMS_MAX = 16_384
 REASON_CHARACTERS_MAX = 500
+PREDECESSORS_MAX = 32
 # The number of other nodes' requests that are remembered, to detect repeated ones.
 _REPEATS_KNOWN = 4096
 
@@ -75,6 +76,7 @@ class Hello(_Message, frozen=True, forbid_unknown_fields=False, tag=1):
             it is a voter in it; otherwise 0.
         founders: A digest of the members in the configuration; see `bootstrap.founders_in`.
         token_sha256: The hash of the node's token; see `engine.MemberTokens`.
+        predecessors: See `membership.Membership`.
     """
 
     format_min: _Uint
@@ -88,6 +90,7 @@ class Hello(_Message, frozen=True, forbid_unknown_fields=False, tag=1):
     membership_index: _Uint = 0
     founders: _Hex = ""
     token_sha256: _Hex = ""
+    predecessors: Annotated[tuple[_Hex, ...], Meta(max_length=PREDECESSORS_MAX)] = ()
 
 
 class Refused(_Message, frozen=True, forbid_unknown_fields=False, tag=2):

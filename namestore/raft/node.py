@@ -95,7 +95,15 @@ from namestore.raft.settings import Identity, Seams, Settings, bounds, initial_m
 from namestore.raft.snapshots import LogCompaction, SnapshotReceiver, SnapshotSender
 from namestore.raft.transport.tcp import SingleNodeTransport, TcpTransport
 from namestore.raft.trust import Trust
-from namestore.storage.data_dir import DataDirectory, check_not_diverged, note_divergence, reconcile
+from namestore.storage.data_dir import (
+    DataDirectory,
+    KnownMember,
+    check_not_diverged,
+    known_members,
+    note_divergence,
+    note_members,
+    reconcile,
+)
 from namestore.storage.errors import release_frames
 from namestore.storage.interfaces import StateStore, StateView
 from namestore.storage.snapshots import IncomingDirectory
@@ -110,6 +118,10 @@ _EXPIRE_EVERY_S = 0.02
 _HANGS_S_MIN = 0.6
 # How long the status warns of a voter that has lost entries, unless it is replaced earlier.
 _LOSS_WARNING_S = 24 * 3600.0
+_HAS_BELONGED = (
+    "this node has belonged to a cluster, and does not start a new one; run it with "
+    "--wipe-and-rejoin, or move its data directory away"
+)
 
 _log = get_logger(__name__)
 
@@ -518,6 +530,8 @@ class RaftNode(pysyncobj.SyncObj):
             peers=tuple(self._peer_info(peer) for peer in raft.peers),
             members=member_infos(membership),
             removed=membership.removed,
+            vacant=membership.vacant,
+            predecessors=membership.predecessors,
             warnings=(
                 *warnings,
                 *self.trust.warnings(),
@@ -694,9 +708,10 @@ class NodeCalls(ABC):
         done: MembersDone,
         if_members: Sequence[MemberInfo] = (),
         if_silent_ms: int = 0,
+        keep_seat: bool = False,
     ) -> None:
         """See `RaftControls.remove_member`."""
-        order = Remove(node_id, _roles(if_members), if_silent_ms)
+        order = Remove(node_id, _roles(if_members), if_silent_ms, keep_seat)
         self._request(order, timeout, lambda answer: done(_members(answer)))
 
     def _request(self, order: AdminRequest, timeout: float, done: AdminDone) -> None:
@@ -733,9 +748,11 @@ class RaftEngine(NodeCalls):
         node_id: str,
         on_fatal: Callable[[Exception], None],
         waits: Callable[[], str],
+        predecessors: tuple[str, ...],
     ) -> None:
         super().__init__(time.monotonic)
         self._waits = waits
+        self._predecessors = predecessors
         self._config = config
         self._node = config.node(node_id)
         self._on_fatal = on_fatal
@@ -773,11 +790,13 @@ class RaftEngine(NodeCalls):
                 incoming=IncomingDirectory(node.data_dir / "incoming"),
                 verify_identity=self._directory.verify_identity,
             )
+            known = known_members(node.data_dir)
+            waits = (lambda: _HAS_BELONGED) if known else self._waits
             identity = Identity(
                 node.id,
                 self._directory.incarnation,
-                initial_membership(config),
-                waits=str if log.last_index else self._waits,
+                initial_membership(config, known, self._predecessors),
+                waits=str if log.last_index else waits,
             )
             settings = Settings(identity, seams, timing(config), bounds(config))
             self._state = state
@@ -823,8 +842,11 @@ class RaftEngine(NodeCalls):
 
     def _run(self) -> None:
         raft_node = self._raft_node
+        memberships, noted = raft_node.raft.memberships, raft_node.settings.identity.initial
         try:
             while not self._stopping.is_set():
+                if memberships.newest is not noted:
+                    self._note_members(noted := memberships.newest)
                 if self._posted:
                     self._run_posted()
                 raft_node.doTick(_TURN_S)
@@ -854,6 +876,15 @@ class RaftEngine(NodeCalls):
             if isinstance(error, StateDiverged):
                 self._keep_evidence(error)
             self._on_fatal(error)
+
+    def _note_members(self, membership: Membership) -> None:
+        """Records the other members where a repair finds them, even if log and state are lost."""
+        others = (m for m in membership.members if m.node_id != self._node.id)
+        known = [KnownMember(m.node_id, m.raft_address, m.grpc_address) for m in others]
+        try:
+            note_members(self._node.data_dir, known)
+        except StorageError as error:
+            _log.warning("membership.not_noted", reason=error.message)
 
     def _keep_evidence(self, error: StateDiverged) -> None:
         """Keeps the node from starting again, and writes its state for `cluster verify`."""
@@ -891,6 +922,7 @@ class RaftEngine(NodeCalls):
             cluster_name=config.name,
             hello=lambda: greeting(self._raft_node.raft, config.name, node.raft, token_sha256),
             accept=lambda peer: self._raft_node.raft.reason_to_refuse(peer),
+            reached=lambda peer: self._raft_node.raft.reached(peer),
             tls=config.tls,
             connect_retry_ms=config.raft.connect_retry_ms,
             allow_insecure_network=config.allow_insecure_network,
@@ -912,6 +944,7 @@ def greeting(raft: Raft, cluster_name: str, raft_address: str, token_sha256: str
         fresh=raft.is_new,
         founders=founders_in(identity.initial),
         token_sha256=token_sha256,
+        predecessors=raft.membership.predecessors,
     )
 
 
@@ -921,6 +954,7 @@ def open_engine(
     *,
     on_fatal: Callable[[Exception], None],
     waits: Callable[[], str] = str,
+    predecessors: tuple[str, ...] = (),
 ) -> RaftEngine:
     """Creates the engine of one node of `config`; `start` starts it.
 
@@ -929,5 +963,6 @@ def open_engine(
         node_id: The id of this node.
         on_fatal: Called once, on the Raft thread, when the process must stop.
         waits: See `Identity.waits`. Not called if the node has a log.
+        predecessors: If the node starts a new cluster: see `Membership`.
     """
-    return RaftEngine(config, node_id, on_fatal, waits)
+    return RaftEngine(config, node_id, on_fatal, waits, predecessors)

@@ -51,7 +51,7 @@ from namestore.raft.messages import (
 )
 from namestore.raft.progress import Phase, Progress
 from namestore.raft.settings import Settings
-from namestore.storage.errors import diverged
+from namestore.storage.errors import diverged, replaced
 from namestore.storage.interfaces import LogEntry
 
 # The first byte of an entry is its kind; the rest is the payload.
@@ -927,6 +927,15 @@ class Raft:
             known_index=self.agreed_index,
             outsider=not self.is_voter,
         )
+
+    def reached(self, peer: Hello) -> None:
+        """Handles the greeting of a node that this one has dialed, even if it is refused.
+
+        Raises:
+            StateDiverged: A new cluster has replaced this one.
+        """
+        if bootstrap.is_successor(self.membership, peer):
+            raise replaced(peer.node_id, peer.cluster_id)
 
     def restore_memberships(self, applied_index: int, applied: Membership | None) -> None:
         """Reloads the memberships from the state and from the log entries after it."""

@@ -6,13 +6,14 @@ A simulation replaces the whole environment: clocks, randomness, disks and the w
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from namestore.config import ClusterConfig
 from namestore.core.commands import ENTRY_VERSION
 from namestore.raft.membership import Member, Membership
+from namestore.storage.data_dir import KnownMember
 from namestore.storage.interfaces import IncomingSnapshot, LogStore, StateStore
 
 Background = Callable[[Callable[[], Any], Callable[[Any], None]], None]
@@ -129,8 +130,7 @@ class Identity:
     Attributes:
         node_id: The id of the node in the cluster.
         incarnation: A random id of the data directory. It changes when a node loses its disk.
-        initial: The members in the configuration file, in force until the log contains a
-            membership.
+        initial: In force until the log contains a membership; see `initial_membership`.
         formats: The formats of the node's release.
         waits: Returns why the node must not take part in starting a new cluster, or an empty text
             if it may. Called often, on the Raft thread.
@@ -153,13 +153,17 @@ class Settings:
     bounds: Bounds = field(default_factory=Bounds)
 
 
-def initial_membership(config: ClusterConfig) -> Membership:
+def initial_membership(
+    config: ClusterConfig, known: Iterable[KnownMember] = (), predecessors: tuple[str, ...] = ()
+) -> Membership:
     """The nodes of a configuration file; in force until the log has a membership.
 
-    Its voters are the founders of the cluster.
+    Its voters are the founders of the cluster. It also has the members that the node has `known`,
+    so that a node with an emptied log accepts a leader that its file does not list.
     """
-    ordered = sorted(config.nodes, key=lambda node: node.id)
-    return Membership(tuple(Member(n.id, n.raft, n.grpc, voter=not n.replica) for n in ordered))
+    members = {m.node_id: Member(m.node_id, m.raft, m.grpc, voter=False) for m in known}
+    members |= {n.id: Member(n.id, n.raft, n.grpc, voter=not n.replica) for n in config.nodes}
+    return Membership(tuple(members[each] for each in sorted(members)), predecessors=predecessors)
 
 
 def timing(config: ClusterConfig) -> Timing:

@@ -300,9 +300,10 @@ def _end(code: int) -> NoReturn:
 
 
 def _join(config: ClusterConfig, node_id: str) -> int:
-    from namestore.server.recovery.rejoin import join, other_endpoints
+    from namestore.server.recovery.others import endpoints
+    from namestore.server.recovery.rejoin import join
 
-    other_endpoints(config, node_id)  # fails before the node starts
+    endpoints(config, node_id)  # fails before the node starts
     return serve(config, node_id, side_task=lambda _: join(config, node_id, replica=True))
 
 

@@ -4,9 +4,11 @@
     identity    version, cluster name, node id, incarnation, checksum
     log/        the WAL; see `namestore.storage.wal`
     state/      the state; see `namestore.storage.state_store`
+    members     the other members that the node has known; it outlasts a repair and a wipe
     snapshots/  checkpoints for other nodes; removed at start
     incoming/   a snapshot that arrives from another node
-    diverged    exists if the state differs from that of the majority; contains the finding
+    diverged    exists if the state differs from the majority's, or a new cluster has replaced this
+                one; contains the finding
     repairing   exists during a self-repair; contains its current step
     damaged/    the files that the last self-repair has set aside
 
@@ -25,13 +27,14 @@ import secrets
 import shutil
 import time
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from math import inf
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
+from namestore.config import is_address, unusable_node_id
 from namestore.errors import DirectoryInUse, DiskDamaged, StateDiverged, StorageError
 from namestore.logs import get_logger
 from namestore.storage.errors import (
@@ -53,6 +56,9 @@ _LOCK, _IDENTITY, _LOG, _STATE, _SNAPSHOTS = "LOCK", "identity", "log", "state",
 # Exists while a backup is restored into the directory.
 _RESTORING = "restoring"
 _DIVERGED = "diverged"
+_MEMBERS = "members"
+# More than a cluster can have at one time.
+_MEMBERS_MAX = 32
 _REPAIRING, _ASIDE = "repairing", "damaged"
 # Everything that belongs to one incarnation of a data directory.
 _INCARNATION = (
@@ -68,9 +74,9 @@ _INCARNATION = (
     _IDENTITY + ".new",
     _IDENTITY,
 )
-# Everything that namestore creates in a data directory, except the lock.
+# Everything that `wipe` removes.
 _DATA = (_ASIDE, _REPAIRING, _REPAIRING + ".new", *_INCARNATION)
-_OWN_NAMES = frozenset((_LOCK, *_DATA))
+_OWN_NAMES = frozenset((_LOCK, _MEMBERS, _MEMBERS + ".new", *_DATA))
 # The content of a new file system.
 _EMPTY_DISK = frozenset(("lost+found",))
 
@@ -240,6 +246,7 @@ def restoring(path: Path) -> Iterator[None]:
     try:
         os.close(_take_lock(path, create=True))  # the first file
         mark.touch()
+        (path / _MEMBERS).unlink(missing_ok=True)  # they belong to the old cluster
         sync_directory(path)
         yield
         mark.unlink()
@@ -297,6 +304,46 @@ def stopped_state(path: Path) -> Iterator[RocksState]:
         raise StorageError(f"{path}: not a readable data directory of a node", path=str(path))
     with closing(DataDirectory.open(path, *owner)) as directory:
         yield directory.open_state()
+
+
+# -- the members that the node has known ---------------------------------------------------------
+
+
+class KnownMember(NamedTuple):
+    """A present or former member. Its addresses are host:port."""
+
+    node_id: str
+    raft: str
+    grpc: str
+
+
+def known_members(path: Path) -> list[KnownMember]:
+    """Returns what `note_members` has recorded, newest first. Skips lines that are damaged."""
+    try:
+        lines = (path / _MEMBERS).read_text(errors="replace").splitlines()
+    except OSError:
+        return []
+    rows = (line.split(" ") for line in lines)
+    found = [KnownMember(*row) for row in rows if len(row) == len(KnownMember._fields)]
+    return [
+        each
+        for each in found
+        if not unusable_node_id(each.node_id) and is_address(each.raft) and is_address(each.grpc)
+    ]
+
+
+def note_members(path: Path, members: Sequence[KnownMember]) -> None:
+    """Durably adds members to the known ones, or updates their addresses. Raises `StorageError`."""
+    before, ids = known_members(path), {member.node_id for member in members}
+    known = [*members, *(each for each in before if each.node_id not in ids)][:_MEMBERS_MAX]
+    if known == before:
+        return
+    if not (path / _LOCK).exists():
+        os.close(_take_lock(path, create=True))  # the first file
+    try:
+        write_atomically(path / _MEMBERS, "".join(f"{' '.join(m)}\n" for m in known).encode())
+    except OSError as error:
+        raise unusable(path, "record the members", error) from error
 
 
 # -- self-repair --------------------------------------------------------------------------------
@@ -396,7 +443,7 @@ def check_wipeable(path: Path, cluster_name: str, node_id: str) -> str:
     owner = _owner_of(path / _IDENTITY)
     if owner is not None:
         _check_owner(path / _IDENTITY, owner, (cluster_name, node_id))
-    return ", ".join(sorted(own - {_LOCK}))
+    return ", ".join(sorted(own.intersection(_DATA)))
 
 
 def _owner_of(identity: Path) -> tuple[str, str] | None:
@@ -411,7 +458,7 @@ def _owner_of(identity: Path) -> tuple[str, str] | None:
 
 
 def wipe(path: Path) -> None:
-    """Irrevocably removes the node's data. Other files in the directory stay.
+    """Irrevocably removes the node's data. The known members and other files stay.
 
     Raises:
         DirectoryInUse: A process uses the directory.

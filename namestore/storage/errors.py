@@ -38,6 +38,17 @@ def diverged(finding: str) -> StateDiverged:
     )
 
 
+def replaced(node_id: str, cluster_id: str) -> StateDiverged:
+    """The error for a node that has reached the successor of its cluster."""
+    return StateDiverged(
+        f"this node's cluster was replaced: {node_id} now belongs to cluster {cluster_id!a}, which "
+        "was restored or recovered from it. Both would grant the same names, so this node stops. "
+        "To list the names that differ, run on this machine: namestore-cli --config CONFIG cluster "
+        "verify DATA_DIR. Then join the new cluster: namestore-server --config CONFIG --node NODE "
+        "--wipe-and-rejoin. If the new cluster is a mistake, see docs/guides/disaster-recovery.md"
+    )
+
+
 def newer_format(path: Path, found: object, known: int) -> StorageError:
     """The error for a file that a later version of namestore wrote."""
     return StorageError(

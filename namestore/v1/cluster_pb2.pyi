@@ -226,6 +226,8 @@ class StatusResponse(_message.Message):
     BACKUP_AGE_FIELD_NUMBER: _builtins.int
     DISK_FREE_BYTES_FIELD_NUMBER: _builtins.int
     CERTIFICATE_EXPIRE_TIME_FIELD_NUMBER: _builtins.int
+    PREDECESSOR_IDS_FIELD_NUMBER: _builtins.int
+    VACANT_SEATS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_name: _builtins.str
     role: Global___Role.ValueType
@@ -310,6 +312,16 @@ class StatusResponse(_message.Message):
     def certificate_expire_time(self) -> _timestamp_pb2.Timestamp:
         """When the first of this node's certificates expires. Absent: it has none."""
 
+    @_builtins.property
+    def predecessor_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The ids of the clusters that this one replaces, because it was restored or recovered from them.
+        Do not write to those.
+        """
+
+    @_builtins.property
+    def vacant_seats(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The ids of former voters whose seats wait for a voter; see RemoveMemberRequest."""
+
     def __init__(
         self,
         *,
@@ -347,10 +359,12 @@ class StatusResponse(_message.Message):
         backup_age: _duration_pb2.Duration | None = ...,
         disk_free_bytes: _builtins.int | None = ...,
         certificate_expire_time: _timestamp_pb2.Timestamp | None = ...,
+        predecessor_ids: _abc.Iterable[_builtins.str] | None = ...,
+        vacant_seats: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "certificate_expire_time", b"certificate_expire_time", "closure", b"closure", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "last_heartbeat", b"last_heartbeat", "oldest_claim_age", b"oldest_claim_age", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "applied_index", b"applied_index", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "commit_index", b"commit_index", "damaged", b"damaged", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "has_backup", b"has_backup", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "members", b"members", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "peers", b"peers", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "role", b"role", "term", b"term", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "applied_index", b"applied_index", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "commit_index", b"commit_index", "damaged", b"damaged", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "has_backup", b"has_backup", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "members", b"members", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "peers", b"peers", "predecessor_ids", b"predecessor_ids", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "role", b"role", "term", b"term", "uptime", b"uptime", "vacant_seats", b"vacant_seats", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__disk_free_bytes: _TypeAlias = _typing.Literal["disk_free_bytes"]  # noqa: Y015
     _WhichOneofArgType__disk_free_bytes: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes"]  # noqa: Y015
@@ -453,8 +467,13 @@ class RemoveMemberRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     IF_SILENT_FOR_FIELD_NUMBER: _builtins.int
     IF_MEMBERS_FIELD_NUMBER: _builtins.int
+    KEEP_SEAT_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     request_id: _builtins.bytes
+    keep_seat: _builtins.bool
+    """The seat of a voter becomes vacant until it votes again, or a replacement such as n2-gen2 does.
+    The monitor fills vacant seats. A removal without `keep_seat` also removes the node's vacant seat.
+    """
     @_builtins.property
     def if_silent_for(self) -> _duration_pb2.Duration:
         """The leader refuses with INVALID_REQUEST if the member has answered it within this time."""
@@ -472,10 +491,11 @@ class RemoveMemberRequest(_message.Message):
         request_id: _builtins.bytes = ...,
         if_silent_for: _duration_pb2.Duration | None = ...,
         if_members: _abc.Iterable[Global___Member] | None = ...,
+        keep_seat: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["if_silent_for", b"if_silent_for"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["if_members", b"if_members", "if_silent_for", b"if_silent_for", "node_id", b"node_id", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["if_members", b"if_members", "if_silent_for", b"if_silent_for", "keep_seat", b"keep_seat", "node_id", b"node_id", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -20,7 +20,9 @@ import pytest
 from namestore import NameStore, errors
 from namestore.cli.backup import found
 from namestore.localcluster import LocalCluster
+from namestore.localcluster.files import without_node
 from namestore.localcluster.process import SERVER_COMMAND, NodeProcess
+from namestore.server import EXIT_STORAGE
 from tests.support.cluster import SERVE_SECONDS, running_cluster
 from tests.support.eventually import eventually
 from tests.support.programs import run_program
@@ -178,3 +180,54 @@ def test_no_name_gets_two_rows_if_the_guide_is_followed(tmp_path: Path, disaster
             held = {each.name: each.owner for each in names.list(timeout=SERVE_SECONDS)}
     assert max(Counter(label for label, _ in application.rows).values()) == 1
     assert all(held[f"user:{label}"] == owner for label, owner in application.rows)
+
+
+def _server(cluster: LocalCluster, node_id: str, *options: str) -> NodeProcess:
+    process = cluster.process(node_id)
+    process.start([*SERVER_COMMAND, *options, "--yes"])
+    return process
+
+
+def _last_words(process: NodeProcess) -> str:
+    assert process.wait_gone(SERVE_SECONDS)
+    return process.log_tail(3)
+
+
+@pytest.mark.parametrize("way", ("recover", pytest.param("restore", marks=pytest.mark.full)))
+def test_no_new_cluster_begins_beside_old_nodes_and_those_that_boot_later_stop(
+    tmp_path: Path, way: str
+) -> None:
+    """With TLS between the nodes. For a recovery, the file of n1 lists no other node."""
+    url = (tmp_path / "backup").as_uri()
+    with running_cluster(tmp_path / "cluster", tls=True) as cluster:
+        with cluster.connect("n1", timeout=SERVE_SECONDS) as names:
+            assert names.register("user:early")
+        cluster.stop("n1")
+        if way == "restore":
+            (tmp_path / "backup").mkdir()
+            cli = sys.executable, "-m", "namestore", "cli", "--endpoints", cluster.endpoints
+            assert run_program(*cli, "backup", "create", url).returncode == 0
+            shutil.rmtree(cluster.path / "n1")
+            options = ["--restore", url]
+        else:
+            own = cluster.process("n1").config_path.read_text()
+            (cluster.path / "n1.toml").write_text(without_node(without_node(own, "n2"), "n3"))
+            options = ["--recover-alone"]
+        assert "is running at" in _last_words(_server(cluster, "n1", *options))
+
+        cluster.kill("n2")
+        cluster.kill("n3")
+        _server(cluster, "n1", *options)
+        cluster.wait_until_serving("n1", timeout=SERVE_SECONDS)
+        cluster.start("n2", "n3")
+        for node_id in ("n2", "n3"):
+            assert "cluster was replaced" in _last_words(cluster.process(node_id))
+            assert cluster.process(node_id).exit_code == EXIT_STORAGE
+
+        cluster.pause("n1")
+        assert "cluster was replaced" in _last_words(_server(cluster, "n2"))
+        cluster.resume("n1")
+        _server(cluster, "n2", "--wipe-and-rejoin")
+        cluster.wait_until_serving("n2", timeout=SERVE_SECONDS)
+        with cluster.connect("n2", timeout=SERVE_SECONDS) as names:
+            assert names.lookup("user:early")

@@ -10,6 +10,7 @@ import pytest
 
 from namestore.errors import Unavailable
 from namestore.localcluster import LocalCluster
+from namestore.localcluster.files import without_node
 from namestore.server import EXIT_STORAGE
 from tests.support.callers import Load
 from tests.support.cluster import SERVE_SECONDS, environment_of, finish, logs_of_failures, role_ids
@@ -97,6 +98,21 @@ def test_a_node_that_cannot_start_refills_itself_but_not_twice_in_a_day(
     assert cluster.process("n3").exit_code == EXIT_STORAGE
     assert "less than a day ago" in cluster.process("n3").log_tail(1)
     _flip(path / "state" / "CURRENT", 2)
+
+
+def test_a_node_repairs_itself_although_its_file_lists_no_other_member(
+    cluster: LocalCluster,
+) -> None:
+    """As after the replacement of all others. It must not start a cluster of its own, either."""
+    path, own = _stop_with_names(cluster, "n1"), cluster.path / "n1.toml"
+    own.write_text(without_node(without_node(cluster.config_path.read_text(), "n2"), "n3"))
+    _flip(path / "identity", 40)
+    cluster.start("n1")
+    _wait_for(cluster, "n1", "repair.complete")
+    own.unlink()
+    with cluster.connect("n1", timeout=SERVE_SECONDS) as store:
+        assert all(store.lookup_many(_NAMES))
+        assert not store.status()[0].node.vacant_seats
 
 
 def test_a_node_that_a_damaged_block_stops_refills_itself_with_tls_and_tokens(

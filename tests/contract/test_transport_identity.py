@@ -11,6 +11,7 @@ from pathlib import Path
 from msgspec import structs
 from pysyncobj.node import Node
 
+from namestore.raft.messages import Hello
 from tests.support.certificates import Authority
 from tests.support.transports import Stage, Station, assert_honest_peers_talk
 
@@ -31,6 +32,20 @@ def test_a_refused_peer_learns_the_reason(stage: Stage) -> None:
     a.verdicts.clear()
     stage.until(lambda: b.sees("n1"))
     assert "n1" not in b.transport.refusals
+
+
+def test_a_successor_counts_only_if_it_was_dialed_and_has_proven_its_id(stage: Stage) -> None:
+    reached: list[Hello] = []
+    old, new = stage.station("n1", reached=reached.append), stage.station("n2")
+    new.hello = structs.replace(new.hello, cluster_id="c2", predecessors=("c1",))
+    old.verdicts["n2"] = new.verdicts["n1"] = "another cluster"
+    refused(stage, old, new)
+    old.transport.set_address("n3", new.address)
+    old.transport.addNode(Node("n3"))
+    stage.until(lambda: "n3" in old.transport.refusals)
+    assert not reached
+    refused(stage, new, old)
+    assert reached[0] == new.hello
 
 
 def test_another_cluster_and_unreadable_formats_are_refused(stage: Stage) -> None:

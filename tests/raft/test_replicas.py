@@ -174,3 +174,15 @@ def test_the_error_of_a_node_without_a_majority_counts_only_voters() -> None:
     cluster.cut("a", "b", "c")
     cluster.turn("a")
     assert "reaches 0 of 2 other voters" in why_unavailable(cluster.raft("a")).message
+
+
+def test_a_kept_seat_is_vacant_until_it_has_a_voter_or_is_removed() -> None:
+    cluster = led_by_a("abc")
+    cluster.crash("c")
+    assert answer_to(cluster, Remove("c", keep_seat=True)).vacant == ("c",)
+    kept = answer_to(cluster, Remove("c", keep_seat=True))
+    assert kept.with_member(Member("c-gen2", "", "", voter=False)).vacant == ("c",)
+    assert kept.with_member(Member("c-gen2", "", "")).vacant == ()
+    assert cluster.engines["b"].status().vacant == ("c",)
+    last = answer_to(cluster, Remove("c"))
+    assert (last.vacant, last.removed) == ((), ("c",))

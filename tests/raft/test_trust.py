@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
+from msgspec import structs
 
 from namestore.core.commands import Restore, encode_command
 from namestore.core.values import encode as encode_value
+from namestore.errors import StateDiverged
 from namestore.raft import messages as m
 from namestore.raft.admin import Add, Remove
 from namestore.raft.membership import Member, Membership
@@ -205,3 +207,14 @@ def test_a_late_report_of_a_removal_does_not_stop_a_node_that_was_added_again() 
     add(cluster, "c", among="abc")
     cluster.hear("c", "b", late)
     assert not cluster.engines["c"].removed
+
+
+@pytest.mark.parametrize("begin", (never_a_member, removed))
+def test_only_a_member_can_show_that_the_cluster_was_replaced(begin: Callable[[], Cluster]) -> None:
+    cluster = begin()
+    raft = cluster.raft("a")
+    claim = {"cluster_id": "ff", "predecessors": (raft.membership.cluster_id,)}
+    raft.reached(structs.replace(cluster.hello("x"), **claim))
+    raft.reached(structs.replace(cluster.hello("b"), cluster_id="ff", predecessors=("ee",)))
+    with pytest.raises(StateDiverged, match="b now belongs to cluster 'ff'"):
+        raft.reached(structs.replace(cluster.hello("b"), **claim))

@@ -15,7 +15,7 @@ from typing import Any
 from tests.simulation.attempt import attempt
 from tests.simulation.mutants import FAULTS, RARE
 from tests.simulation.plan import Plan
-from tests.simulation.scenes import OLD_COPIES, SCENES, SIGN_UPS
+from tests.simulation.scenes import OLD_COPIES, SCENES, SIGN_UPS, SUCCESSOR
 from tests.simulation.sweep import command, hunt, shrink, sweep
 
 
@@ -75,7 +75,9 @@ def _setting(text: str) -> tuple[str, Any]:
     except ValueError:
         value = written
     known = Plan(0).settings()
-    if name not in known or (name == "scene" and value not in (*SCENES, SIGN_UPS, OLD_COPIES)):
+    if name not in known or (
+        name == "scene" and value not in (*SCENES, SIGN_UPS, OLD_COPIES, SUCCESSOR)
+    ):
         raise ArgumentTypeError(f"NAMEs are {', '.join(known)}; scenes: {', '.join(SCENES)}")
     return name, value
 

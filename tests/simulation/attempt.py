@@ -19,9 +19,11 @@ from tests.simulation.mutants import FAULTS, planted
 from tests.simulation.old_copies import OldCopies
 from tests.simulation.plan import Plan
 from tests.simulation.run import Result, Run
-from tests.simulation.scenes import OLD_COPIES
+from tests.simulation.scenes import OLD_COPIES, SUCCESSOR
+from tests.simulation.successor import Succession
 from tests.simulation.watch import Violation
 
+_RUNS = {OLD_COPIES: OldCopies, SUCCESSOR: Succession}
 _CRASH = "crash: "
 _SLIPS = ("TypeError", "AttributeError", "NameError")
 
@@ -62,7 +64,7 @@ def attempt(plan: Plan, subject: str = "", trace: Callable[[str], None] | None =
     with alarmed() as errors, _garbage_kept():
         try:
             with planted(FAULTS[subject]) if subject else nullcontext():
-                result = (OldCopies if plan.scene == OLD_COPIES else Run)(plan, trace=trace).go()
+                result = _RUNS.get(plan.scene, Run)(plan, trace=trace).go()
             if errors:
                 raise Violation("no error is logged", errors[0])
             return Ending(plan, result)

@@ -54,6 +54,7 @@ class Machine:
         lives: How often its process was started.
         skew_ms: Error of its wall clock.
         is_founder: False: its file says `replica = true`.
+        predecessors: Of the cluster that it starts, if it does.
         pace: Seconds of its monotonic clock per simulated second.
         dies_voting: The process will be killed after it has sent its next vote.
         doom: Number of disk operations until the process is killed. None: unlimited.
@@ -79,6 +80,7 @@ class Machine:
         # An IP address, because there is no name resolution here.
         self.address = f"10.0.0.{len(network.hosts) + 1}:1"
         self.is_founder = True
+        self.predecessors: tuple[str, ...] = ()
         self.file: dict[str, str] = {}
         self.lives = 0
         self.kills = 0
@@ -343,7 +345,8 @@ class Machine:
         reconcile(self.log, self.state)
         file = sorted(self.file.items())
         founders = self.file.keys() - (() if self.is_founder else {self.node_id})
-        initial = Membership(tuple(Member(i, at, f"{i}:2", i in founders) for i, at in file))
+        members = tuple(Member(i, at, f"{i}:2", i in founders) for i, at in file)
+        initial = Membership(members, predecessors=self.predecessors)
         self.transport = self._plug_in()
         seams = Seams(
             log=self.log,

@@ -31,6 +31,7 @@ SCENES = (
 SIGN_UPS = "sign-ups"
 # Never drawn by a seed either, because most checks do not hold in it. See `old_copies`.
 OLD_COPIES = "old-copies"
+SUCCESSOR = "successor"  # likewise; see `successor`
 
 # Equal in all plans, because it does not interfere with other faults.
 _CUT_SHORT = 0.5
@@ -42,6 +43,11 @@ def draw(seed: int, scene: str = "") -> Plan:
         return _signing_up(seed)
     if scene == OLD_COPIES:
         return _forgetting(seed)
+    if scene == SUCCESSOR:
+        every = {"isolate": 1.0, "kill_leader": 1.5}
+        return Plan(
+            seed, scene, size=3 + seed % 2 * 2, span=4.0, clients=0, wired=True, every=every
+        )
     rng = random.Random(f"plan {seed}")
     scene = scene if scene in SCENES else SCENES[seed % len(SCENES)]
     plan = Plan(

@@ -221,6 +221,7 @@ class WiredTransport(TcpTransport):
             "sim",
             host.hello,
             lambda hello: host.engine.reason_to_refuse(hello),
+            reached=lambda hello: host.engine.reached(hello),
             clock=host.monotonic,
             allow_insecure_network=True,
             sockets=self._sockets,

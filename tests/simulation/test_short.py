@@ -141,6 +141,12 @@ def test_states_that_differ_after_an_old_copy_are_noticed(monkeypatch: pytest.Mo
     pytest.fail("no old copy has made the states differ")
 
 
+def test_old_nodes_stop_at_their_successor_but_not_at_a_stranger() -> None:
+    for seed in range(2):
+        ending = attempt(Plan.draw(seed, {"scene": "successor"}))
+        assert not ending.check, ending.told
+
+
 def test_a_seed_always_gives_the_same_run() -> None:
     code = (
         "import sys\n"

@@ -328,12 +328,14 @@ class Gate:
         cluster_name: The name of this node's cluster.
         hello: Returns the current greeting of this node.
         accept: Returns why Raft refuses an otherwise valid peer, or None.
+        reached: Receives the greeting of each dialed node that has proven its id, before `accept`.
     """
 
     self_id: str
     cluster_name: str
     hello: Callable[[], Hello]
     accept: Callable[[Hello], str | None]
+    reached: Callable[[Hello], None]
 
     def judge(self, hello: Hello, connection: Connection, dialed_id: str | None) -> str | None:
         """Why the peer with this greeting is refused, or None if it is accepted."""
@@ -361,6 +363,8 @@ class Gate:
             return f"two nodes have the id {hello.node_id!r}"
         if dialed_id is not None and hello.node_id != dialed_id:
             return f"node {hello.node_id!r} answers at the address of {dialed_id!r}"
+        if dialed_id is not None:
+            self.reached(hello)
         return self.accept(hello)
 
 
@@ -486,6 +490,8 @@ class Link:
             raise PeerRefused(printable(hello.reason))
         verdict = self._gate.judge(hello, self.connection, self.node_id or None)
         if verdict is not None:
+            if not self.dialed and hello.cluster_id in (own := self._gate.hello()).predecessors:
+                self.connection.queue(greeting_frame(own))  # so that the peer learns of it
             raise Refuse(verdict)
         self.hello = hello
         self.node_id = hello.node_id

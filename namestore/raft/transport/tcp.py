@@ -98,6 +98,8 @@ class TcpTransport(Transport):
         accept: Returns why a peer with this greeting is refused, or None. Must not raise.
         tls: The certificate files. None disables encryption and proof of identity; the node then
             only uses loopback addresses, unless `allow_insecure_network` is set.
+        reached: Receives the greeting of each node that this one has dialed, once its id is proven.
+            Its exceptions pass through `poll`.
         clock: A monotonic clock, in seconds.
         connect_retry_ms: The first pause between two dials. It doubles up to eight times this.
         allow_insecure_network: Whether to allow addresses of other machines without TLS.
@@ -119,6 +121,7 @@ class TcpTransport(Transport):
         accept: Callable[[Hello], str | None],
         tls: TlsConfig | None = None,
         *,
+        reached: Callable[[Hello], None] = lambda _: None,
         clock: Callable[[], float] = time.monotonic,
         connect_retry_ms: int = 200,
         allow_insecure_network: bool = False,
@@ -135,7 +138,7 @@ class TcpTransport(Transport):
         self._listed: dict[str, str] = {}
         self._greeted: dict[str, str] = {}
         self._accept = accept
-        self._gate = Gate(self_id, cluster_name, hello, self._reason_to_refuse)
+        self._gate = Gate(self_id, cluster_name, hello, self._reason_to_refuse, reached)
         self._limits = limits or TransportLimits()
         self._clock = clock
         self._encrypted = tls is not None

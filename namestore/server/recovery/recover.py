@@ -14,31 +14,30 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import socket
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 from namestore.backup.archive import Moment, archives
 from namestore.backup.rebuild import RebuiltState, Until, describe, rebuild
-from namestore.config import BackupConfig, ClusterConfig, backup_key, split_address
+from namestore.config import BackupConfig, ClusterConfig, backup_key
 from namestore.core.backup import chunks, read_chunk
 from namestore.core.names import counted
-from namestore.errors import ConfigError, DiskDamaged, Refused, StorageError, Unavailable
+from namestore.errors import ConfigError, DiskDamaged, StateDiverged, StorageError, Unavailable
 from namestore.logs import get_logger
 from namestore.raft.apply import MEMBERSHIP_KEY
-from namestore.raft.membership import decode_membership
+from namestore.raft.membership import Membership, decode_membership
 from namestore.raft.raft import KIND_MEMBERSHIP
+from namestore.server.recovery.others import check_stopped
 from namestore.server.recovery.rejoin import Confirm
 from namestore.server.recovery.restore import begin, temporary
-from namestore.storage.data_dir import DataDirectory, reconcile
+from namestore.storage.data_dir import DataDirectory, KnownMember, check_not_diverged, reconcile
 from namestore.storage.errors import unusable
 from namestore.storage.files import sync_directory
 from namestore.storage.interfaces import LogEntry, LogStore, StateStore
 
-_CONNECT_S = 2.0
 # Follows the name of the data directory in the name of the old one.
 _ASIDE = ".before-"
 
@@ -57,18 +56,28 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
         StorageError: The node has no data, its data is in use, or it or the backup is damaged.
         Unavailable: The configured backup cannot be read.
     """
-    _check_alone(config, node_id)
+    check_stopped(config, node_id)
     path = config.node(node_id).data_dir
     now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     aside = path.with_name(f"{path.name}{_ASIDE}{now}")
     beginning = path.with_name(f"{path.name}.beginning")
     if not path.exists():
         raise StorageError(f"{path}: there is no data to recover{_remedy(path)}", path=str(path))
+    try:
+        check_not_diverged(path)
+    except StateDiverged as error:
+        raise StateDiverged(
+            f"{error.message}. If no other node has survived, delete {path}/diverged, and run this "
+            "again"
+        ) from None
     old = DataDirectory.open(path, config.name, node_id)
     try:
+        own_state, log = old.open_state(), old.open_log()
+        reconcile(log, own_state)
+        last = _membership(log, own_state)
         with (
             temporary(path) as directory,
-            _newest_state(old, config.backup, directory) as state,
+            _newest_state(log, own_state, last.cluster_id, config.backup, directory) as state,
         ):
             meta = state.meta
             if not meta.revision:
@@ -80,13 +89,17 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
                 f"{node_id} becomes a new one-node cluster with {names}, as of "
                 f"{describe(Moment.of(meta))}. Later changes are lost, so the cluster stays "
                 "closed until you open it. The other nodes must not start again with their old "
-                "data: two of them would continue as the old cluster. The old data of "
-                f"{node_id} stays in {aside}"
+                "data: unless they reach this node, they continue as the old cluster. The old data "
+                f"of {node_id} stays in {aside}"
             ):
                 return False
+            # A node may have started meanwhile, and the file with the known members may be damaged.
+            members = [KnownMember(m.node_id, m.raft_address, m.grpc_address) for m in last.members]
+            check_stopped(config, node_id, members)
             shutil.rmtree(beginning, ignore_errors=True)  # of an interrupted attempt
             own = replace(config.node(node_id), data_dir=beginning)
-            asyncio.run(begin(replace(config, nodes=(own,)), node_id, state))
+            replaced = (*last.predecessors, last.cluster_id)
+            asyncio.run(begin(replace(config, nodes=(own,)), node_id, state, replaced))
     finally:
         old.close()
     try:
@@ -108,27 +121,14 @@ def _remedy(path: Path) -> str:
     return f"; {away}rename {moved[-1]} to {path.name}, and run this again"
 
 
-def _check_alone(config: ClusterConfig, node_id: str) -> None:
-    for other in config.nodes:
-        if other.id == node_id:
-            continue
-        # OSError: it does not run, or cannot be reached from here.
-        with suppress(OSError), socket.create_connection(split_address(other.grpc), _CONNECT_S):
-            raise Refused(
-                f"{other.id} is running at {other.grpc}. If the cluster has a majority, replace "
-                "the lost nodes. Otherwise, stop all nodes and run this command on the node with "
-                "the highest revision"
-            )
-
-
 @contextmanager
 def _newest_state(
-    old: DataDirectory, backup: BackupConfig | None, directory: Path
+    log: LogStore, state: StateStore, cluster_id: str, backup: BackupConfig | None, directory: Path
 ) -> Iterator[RebuiltState]:
     """Rebuilds the state from the backup if that has entries that the node lacks, else its own."""
-    state, log = old.open_state(), old.open_log()
-    reconcile(log, state)
-    if backup is not None and (newer := asyncio.run(_from_backup(backup, log, state, directory))):
+    if backup is not None and (
+        newer := asyncio.run(_from_backup(backup, cluster_id, log, state, directory))
+    ):
         with newer:
             yield newer
         return
@@ -143,7 +143,7 @@ def _newest_state(
 
 
 async def _from_backup(
-    backup: BackupConfig, log: LogStore, state: StateStore, directory: Path
+    backup: BackupConfig, cluster_id: str, log: LogStore, state: StateStore, directory: Path
 ) -> RebuiltState | None:
     """Returns the newest archived state of the node's cluster, unless the node has its last entry.
 
@@ -152,7 +152,6 @@ async def _from_backup(
     """
     key = backup_key(backup.key_file)
     try:
-        cluster_id = _cluster_id(log, state)
         for archive in await archives(backup.to, key):
             if archive.cluster_id == cluster_id and (bases := await archive.bases()):
                 files = (await archive.log_after(bases[-1].index)).files
@@ -170,12 +169,13 @@ async def _from_backup(
     return None
 
 
-def _cluster_id(log: LogStore, state: StateStore) -> str:
-    """Returns the id of the node's cluster; empty if it has not joined one."""
-    (stored,) = state.get_many([MEMBERSHIP_KEY])
-    logged = (e.command[1:] for e in _unapplied(log, state) if e.command[0] == KIND_MEMBERSHIP)
-    membership = stored or next(logged, None)
-    return "" if membership is None else decode_membership(membership).cluster_id
+def _membership(log: LogStore, state: StateStore) -> Membership:
+    """Returns the newest membership of the node; an empty one if it has not joined a cluster."""
+    (newest,) = state.get_many([MEMBERSHIP_KEY])
+    for entry in _unapplied(log, state):
+        if entry.command[0] == KIND_MEMBERSHIP:
+            newest = entry.command[1:]
+    return Membership(()) if newest is None else decode_membership(newest)
 
 
 def _unapplied(log: LogStore, state: StateStore) -> Iterator[LogEntry]:

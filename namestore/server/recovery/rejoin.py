@@ -1,8 +1,10 @@
 """`--join` and `--wipe-and-rejoin`: a node adds itself to its cluster.
 
 To replace a disk that cannot be trusted, the cluster first removes the old voter, whose votes then
-no longer count. A replica has no vote, and stays a member. Next, the data directory is deleted.
-Then the node starts and adds itself. After an interruption, run it again from the beginning.
+no longer count. Its seat stays vacant, so that a monitor replaces it if it never returns. A replica
+has no vote, and stays a member. Next, the data is deleted. Then the node starts and adds itself.
+After an interruption, run it again from the beginning.
+
 Invariant: nothing is deleted before the cluster has removed the voter.
 """
 
@@ -12,16 +14,14 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 
-from namestore import NameStore
-from namestore.client.credentials import Credentials
-from namestore.client.values import EndpointStatus, MemberState, NodeStatus
+from namestore.client.values import MemberState
 from namestore.config import ClusterConfig, seat_of
 from namestore.engine import Role
-from namestore.errors import ConfigError, MemberRemoved, NamestoreError, NoQuorum, Unavailable
+from namestore.errors import MemberRemoved, NamestoreError, NoQuorum, Unavailable
 from namestore.logs import get_logger
+from namestore.server.recovery.others import Others
 from namestore.storage.data_dir import check_wipeable, wipe
 
-_STATUS_SECONDS = 3.0
 REMOVE_SECONDS = 60.0
 _ADD_SECONDS = 600.0
 # Only one change of the members runs at a time. A replica pauses often, so that others get a turn.
@@ -49,7 +49,7 @@ def leave_and_wipe(
     """Removes the node from the cluster, and deletes its data. Blocks. It must not be running.
 
     Args:
-        config: The configuration, which also names the other nodes.
+        config: The configuration.
         node_id: The node to replace.
         confirm: Asks the operator.
         clock: Returns monotonic seconds.
@@ -60,8 +60,7 @@ def leave_and_wipe(
         else that in the configuration. None if the operator declined, and nothing was done.
 
     Raises:
-        ConfigError: The configuration names no other node, or its endpoints lead to another
-            cluster.
+        ConfigError: No other node is known, or the addresses lead to another cluster.
         StorageError: The directory is in use, or belongs to another node.
         Unavailable: The other nodes have no majority without this one, or do not answer, or the
             monitor is replacing this node.
@@ -69,24 +68,26 @@ def leave_and_wipe(
     """
     node = config.node(node_id)
     content = check_wipeable(node.data_dir, config.name, node_id)
-    with connect(config, other_endpoints(config, node_id)) as store:
-        leader = wait_for(lambda: _check_quorum(store, config, node_id), node_id, clock, sleep)
-        member = next((m for m in leader.members if m.node_id == node_id), None)
-        is_voter = member is not None and member.voter
-        stays = member is not None and member.replica
-        as_replica = stays or (node.replica and not is_voter)
-        if not as_replica:
-            check_not_replaced(node_id, leader.members)
-        if not confirm(
-            f"{node_id} leaves cluster {config.name}, everything namestore keeps in "
-            f"{node.data_dir} is removed ({content or 'it is empty'}), and {node_id} joins again "
-            f"as a {'replica' if as_replica else 'voter'}"
-        ):
-            return None
-        if not stays:
-            store.remove_member(node_id, timeout=REMOVE_SECONDS)
-            _log.info("rejoin.removed", node=node_id)
+    others = wait_for(lambda: _with_quorum(config, node_id), node_id, clock, sleep)
+    members = others.leader().members
+    member = next((m for m in members if m.node_id == node_id), None)
+    stays = member is not None and member.replica
+    had_vote = (member is not None and member.voter) or node_id in others.leader().vacant_seats
+    as_replica = stays or (node.replica and not had_vote)
+    if not as_replica:
+        check_not_replaced(node_id, members)
+    if not confirm(
+        f"{node_id} leaves cluster {config.name}, its data in {node.data_dir} is removed "
+        f"({content or 'it is empty'}), and {node_id} joins again as a "
+        f"{'replica' if as_replica else 'voter'}"
+    ):
+        return None
+    if not stays:
+        with others.connect() as store:
+            store.remove_member(node_id, keep_seat=True, timeout=REMOVE_SECONDS)
+        _log.info("rejoin.removed", node=node_id)
     wipe(node.data_dir)
+    others.remember()
     _log.info("rejoin.wiped", node=node_id, data_dir=str(node.data_dir))
     return Role.REPLICA if as_replica else Role.FOLLOWER
 
@@ -113,9 +114,9 @@ async def join(config: ClusterConfig, node_id: str, *, replica: bool = False) ->
 
 
 def _add(config: ClusterConfig, node_id: str, replica: bool) -> None:
-    node = config.node(node_id)
-    with connect(config, other_endpoints(config, node_id)) as store:
-        members = store.members()
+    node, others = config.node(node_id), Others(config, node_id)
+    members = others.leader().members
+    with others.connect() as store:
         is_voter = any(m.voter for m in members if m.node_id == node_id)
         if replica and is_voter:
             return
@@ -144,21 +145,15 @@ def _successor(node_id: str, members: Sequence[MemberState]) -> str:
     return next((other for other, its, later in seats if its == seat and later > generation), "")
 
 
-def connect(config: ClusterConfig, endpoints: list[str]) -> NameStore:
-    """Returns a client of some nodes. With `[callers]`, it needs the right `operate`."""
-    credentials = Credentials().arguments(tls=config.callers is not None)
-    return NameStore(endpoints, timeout=_STATUS_SECONDS, **credentials)
-
-
 def wait_for(
-    check: Callable[[], NodeStatus],
+    check: Callable[[], Others],
     node_id: str,
     clock: Callable[[], float] = time.monotonic,
     sleep: Callable[[float], None] = time.sleep,
-) -> NodeStatus:
+) -> Others:
     """Repeats a check while it raises `NoQuorum`, for as long as an election can take.
 
-    Returns the leader's status from `check`, or raises its last error.
+    Returns the result of `check`, or raises its last error.
     """
     deadline, said = clock() + _LEADER_SECONDS, False
     while True:
@@ -173,51 +168,10 @@ def wait_for(
             sleep(_LOOK_EVERY_SECONDS)
 
 
-def other_endpoints(config: ClusterConfig, node_id: str) -> list[str]:
-    """Returns the gRPC addresses of the other nodes. Raises `ConfigError` if there are none."""
-    others = [node.grpc for node in config.nodes if node.id != node_id]
-    if not others:
-        raise ConfigError(
-            f"{node_id} is the only node in the configuration, so there is no cluster to join; "
-            "list the members in [[nodes]], or move its data directory away and use --restore"
-        )
-    return others
-
-
-def leader_of(config: ClusterConfig, answers: Sequence[EndpointStatus]) -> NodeStatus:
-    """Returns the status of the leader.
-
-    Raises:
-        ConfigError: Another cluster answers.
-        NoQuorum: There is no leader.
-    """
-    nodes = [answer.node for answer in answers if answer.node is not None]
-    for node in nodes:
-        if node.cluster_name != config.name:
-            raise ConfigError(
-                f"a configured address belongs to cluster {node.cluster_name!r}, not to "
-                f"{config.name!r}; correct the grpc addresses"
-            )
-    leading = [node for node in nodes if node.leader_id == node.node_id and node.has_quorum]
-    if not leading:
-        if not nodes and config.callers is not None:
-            errors = dict.fromkeys(a.error.message for a in answers if a.error is not None)
-            raise NoQuorum(
-                f"no other node answers ({'; '.join(errors)}). Check that they are running, and "
-                "that NAMESTORE_CA and NAMESTORE_TOKEN_FILE are correct for them"
-            )
-        raise NoQuorum(
-            "the other nodes have no leader, so this member cannot be removed. Start them, then "
-            "run this command again. If they are all running, they need this node's vote: start "
-            "it normally until they have recovered. If a majority is permanently lost, run "
-            "--recover-alone on a surviving node"
-        )
-    return max(leading, key=lambda node: node.term)
-
-
-def _check_quorum(store: NameStore, config: ClusterConfig, node_id: str) -> NodeStatus:
-    """Checks that the other nodes have a majority without this one. Returns the leader's status."""
-    leader = leader_of(config, store.status(timeout=_STATUS_SECONDS))
+def _with_quorum(config: ClusterConfig, node_id: str) -> Others:
+    """Returns the other nodes if they have a majority without this one."""
+    others = Others(config, node_id)
+    leader = others.leader()
     remaining = {m.node_id for m in leader.members if m.voter} - {node_id}
     alive = {peer.node_id for peer in leader.peers if peer.connected} | {leader.node_id}
     if len(remaining & alive) * 2 <= len(remaining):
@@ -226,4 +180,4 @@ def _check_quorum(store: NameStore, config: ClusterConfig, node_id: str) -> Node
             f"{', '.join(sorted(remaining & alive))} are connected, which is not a majority; "
             "start the others, then run this command again"
         )
-    return leader
+    return others

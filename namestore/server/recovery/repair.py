@@ -17,8 +17,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum
 
-from namestore import NameStore, logs
-from namestore.client.values import EndpointStatus, NodeStatus
+from namestore import logs
 from namestore.config import ClusterConfig
 from namestore.errors import (
     DiskDamaged,
@@ -29,12 +28,13 @@ from namestore.errors import (
     Unavailable,
 )
 from namestore.server.recovery import rejoin
+from namestore.server.recovery.others import Others, known
 from namestore.server.service.node import Node
 from namestore.storage import data_dir
 from namestore.v1.cluster_pb2 import StatusRequest
 
-# With fewer voters, the others are no majority.
-_VOTERS_MIN = 3
+# Fewer other nodes are no majority.
+_OTHERS_MIN = 2
 # Damage that returns within this time means a faulty disk, which a repair does not help.
 _AGAIN_S_MIN = 24 * 3600.0
 # A process that has restarted itself does not do so again within this time.
@@ -59,7 +59,7 @@ class SelfRepair:
     """The self-repair of the node in this process.
 
     Args:
-        config: The configuration, which also names the other nodes.
+        config: The configuration.
         node_id: The id of this node.
         options: The command-line options with which the process restarts.
     """
@@ -69,14 +69,18 @@ class SelfRepair:
         self._node_id = node_id
         self._path = config.node(node_id).data_dir
         self._options = options
-        # Becomes false when a repair fails for a reason that does not pass by itself.
-        self._may_succeed = config.database is None and len(config.nodes) >= _VOTERS_MIN
+        # Becomes true when a repair fails for a reason that does not pass by itself.
+        self._is_hopeless = config.database is not None
         restarted = os.environ.pop(_RESTARTED, None) is not None
         self._restart_from = time.monotonic() + (_RESTART_S_MIN if restarted else 0.0)
         self._obstacle = ""
         step, _, role = data_dir.repair_step(self._path).partition(" ")
         self._step = next((each for each in Step if each.value == step), Step.NONE)
         self._is_replica = role == _REPLICA
+
+    @property
+    def _may_succeed(self) -> bool:
+        return not self._is_hopeless and len(known(self._config, self._node_id)) >= _OTHERS_MIN
 
     def before_start(self) -> None:
         """Continues a repair, or begins one for known damage. Blocks.
@@ -115,11 +119,11 @@ class SelfRepair:
             await rejoin.join(self._config, self._node_id, replica=self._is_replica)
             self._note(Step.NONE)
             _log.info("repair.complete", node=self._node_id)
-        while self._may_succeed:
+        while not self._is_hopeless:
             await asyncio.sleep(_LOOK_EVERY_S)
             status = await node.status(StatusRequest(), _LOOK_EVERY_S)
             is_due = status.damaged and time.monotonic() >= self._restart_from
-            if is_due and await asyncio.to_thread(self._is_safe):
+            if is_due and self._may_succeed and await asyncio.to_thread(self._is_safe):
                 raise DiskDamaged("the state is damaged; the node restarts to repair itself")
 
     def restart(self) -> None:
@@ -134,8 +138,7 @@ class SelfRepair:
         """Whether the running node could be repaired now."""
         try:
             self._check_directory()
-            with rejoin.connect(self._config, [node.grpc for node in self._config.nodes]) as store:
-                self._check_cluster(store.status())
+            self._check_cluster(Others(self._config, self._node_id, with_own=True))
         except NamestoreError as error:
             self._note_obstacle(error)
             return False
@@ -157,19 +160,19 @@ class SelfRepair:
 
     def _leave(self) -> None:
         self._check_directory()
-        others = rejoin.other_endpoints(self._config, self._node_id)
-        with rejoin.connect(self._config, others) as store:
-            rejoin.wait_for(lambda: self._check_stopped(store), self._node_id)
-            if not self._is_replica:
-                self._remove_voter(store)
+        others = rejoin.wait_for(self._check_stopped, self._node_id)
+        others.remember()
+        if not self._is_replica:
+            self._remove_voter(others)
         data_dir.discard_aside(self._path)
         self._note(Step.MOVING)
 
-    def _remove_voter(self, store: NameStore) -> None:
+    def _remove_voter(self, others: Others) -> None:
         before = self._step
         self._note(Step.LEAVING)
         try:
-            store.remove_member(self._node_id, timeout=rejoin.REMOVE_SECONDS)
+            with others.connect() as store:
+                store.remove_member(self._node_id, keep_seat=True, timeout=rejoin.REMOVE_SECONDS)
         except NamestoreError as error:
             if not isinstance(error, OutcomeUnknown):
                 self._note(before)
@@ -182,15 +185,16 @@ class SelfRepair:
         if not data_dir.has_room_for_a_copy(self._path):
             raise Refused("its disk has no room for a new copy beside the damaged one")
 
-    def _check_stopped(self, store: NameStore) -> NodeStatus:
-        leader = self._check_cluster(store.status())
-        if any(peer.node_id == self._node_id and peer.connected for peer in leader.peers):
+    def _check_stopped(self) -> Others:
+        others = Others(self._config, self._node_id)
+        self._check_cluster(others)
+        if any(peer.node_id == self._node_id and peer.connected for peer in others.leader().peers):
             raise NoQuorum(f"the leader is connected to another node with the id {self._node_id}")
-        return leader
+        return others
 
-    def _check_cluster(self, answers: Sequence[EndpointStatus]) -> NodeStatus:
-        """Checks for a healthy majority, and notes this node's role. Returns the leader."""
-        leader = rejoin.leader_of(self._config, answers)
+    def _check_cluster(self, others: Others) -> None:
+        """Checks for a healthy majority, and notes this node's role."""
+        leader = others.leader()
         own = next((each for each in leader.members if each.node_id == self._node_id), None)
         # A node that an operator has removed must not add itself again.
         if self._step is not Step.LEAVING and not (own and (own.voter or own.replica)):
@@ -199,20 +203,18 @@ class SelfRepair:
         if not self._is_replica:
             rejoin.check_not_replaced(self._node_id, leader.members)
         voters = {member.node_id for member in leader.members if member.voter}
-        nodes = [answer.node for answer in answers if answer.node is not None]
         healthy = (voters - {self._node_id}) & {
             node.node_id
-            for node in nodes
+            for node in others.statuses.values()
             if node.serving and not node.damaged and node.cluster_id == leader.cluster_id
         }
         if 2 * len(healthy) <= len(voters):
             raise NoQuorum(
                 f"only {len(healthy)} of the {len(voters)} voters are serving and undamaged"
             )
-        return leader
 
     def _note_obstacle(self, error: NamestoreError) -> None:
-        self._may_succeed &= isinstance(error, Unavailable)
+        self._is_hopeless |= not isinstance(error, Unavailable)
         if error.message != self._obstacle:
             self._obstacle = error.message
             _log.error("repair.not_possible", node=self._node_id, reason=error.message)

@@ -2,8 +2,8 @@
 
 The state is rebuilt first, so a backup that cannot be restored changes nothing. The node serves
 callers only afterwards, because they could otherwise register names that the backup contains. The
-new cluster has a new id, so nodes of the old one cannot join it. It is closed until an operator
-opens it; see `core.closing`.
+new cluster has a new id, and nodes of the old one stop when they reach it. It is closed until an
+operator opens it; see `core.closing`.
 
 After an interruption, run the same command again.
 """
@@ -17,7 +17,7 @@ import shutil
 import tempfile
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import datetime
@@ -41,8 +41,10 @@ from namestore.errors import (
     Unavailable,
 )
 from namestore.logs import get_logger
+from namestore.raft.messages import PREDECESSORS_MAX
 from namestore.raft.node import open_engine
 from namestore.raft.raft import KIND_COMMANDS
+from namestore.server.recovery.others import check_stopped
 from namestore.server.service.node import Node
 from namestore.storage.data_dir import DataDirectory, discard_restore, forget_restore, restoring
 from namestore.storage.errors import unusable
@@ -54,6 +56,8 @@ _RETRY_S = 0.5
 _STOP_S = 60.0
 # Before a new cluster begins: the timeout for reading the backup, and the pause after a failure.
 _LOOK_S, _LOOK_EVERY_S = 10.0, 30.0
+# A backup takes it from the name of a folder, which can have been changed.
+_CLUSTER_ID = re.compile("[0-9a-f]{1,64}")
 
 _log = get_logger(__name__)
 
@@ -88,6 +92,7 @@ def restore(url: str, until: Until, config: ClusterConfig, node_id: str) -> None
     Raises:
         ConfigError: The backup does not have that moment, or two clusters wrote it at the same
             time.
+        Refused: Another node of the cluster is running.
         StorageError: The node has data, or the backup is damaged.
         Unavailable: The backup cannot be read now.
     """
@@ -99,10 +104,18 @@ def restore(url: str, until: Until, config: ClusterConfig, node_id: str) -> None
                 asyncio.run(begin(config, node_id, state))
         return
     _check_new(config, node_id)
+    check_stopped(config, node_id, or_new=True)
     with temporary(config.node(node_id).data_dir) as directory:
+        replaced = asyncio.run(_clusters_in(url))
         state = asyncio.run(_rebuild(url, until, key, directory))
         with state, restoring(config.node(node_id).data_dir):
-            asyncio.run(begin(config, node_id, state))
+            asyncio.run(begin(config, node_id, state, replaced))
+
+
+async def _clusters_in(url: str) -> list[str]:
+    """Returns the ids of the clusters that have written to a backup, oldest first."""
+    found = [(b[-1].time_ms, a.cluster_id) for a in await archives(url) if (b := await a.bases())]
+    return [cluster_id for _, cluster_id in sorted(found)]
 
 
 async def refuse_partial_restore(node: Node) -> None:
@@ -247,8 +260,12 @@ async def _last_revision(url: str) -> int:
     return max((base.revision for base in bases), default=0)
 
 
-async def begin(config: ClusterConfig, node_id: str, state: RebuiltState) -> None:
+async def begin(
+    config: ClusterConfig, node_id: str, state: RebuiltState, replaced: Sequence[str] = ()
+) -> None:
     """Begins a cluster with a state, in the node's data directory or database. Serves no callers.
+
+    With Raft, `replaced` has the ids of the clusters whose nodes must stop, oldest first.
 
     Raises:
         StorageError: The node belongs to a cluster.
@@ -257,7 +274,8 @@ async def begin(config: ClusterConfig, node_id: str, state: RebuiltState) -> Non
     alone = replace(config, nodes=(replace(config.node(node_id), replica=False),))
     engine: Engine
     if config.database is None:
-        engine = open_engine(alone, node_id, on_fatal=failures.append)
+        ids = tuple(each for each in replaced if _CLUSTER_ID.fullmatch(each))[-PREDECESSORS_MAX:]
+        engine = open_engine(alone, node_id, on_fatal=failures.append, predecessors=ids)
     else:
         from namestore.database.engine import DatabaseEngine  # its driver is optional
 

@@ -87,7 +87,7 @@ class MembershipChanges:
             controls = self._controls()
             reply: PendingFuture[Members] = self._reply(timeout, "Status shows the members")
             controls.remove_member(
-                node_id, engine_timeout(timeout), reply.post, expected, silent_ms
+                node_id, engine_timeout(timeout), reply.post, expected, silent_ms, request.keep_seat
             )
             return pb.RemoveMemberResponse(members=map(member_message, await reply.future))
 

@@ -125,6 +125,8 @@ class StatusReport:
             node_id=status.node_id,
             cluster_name=self._cluster_name,
             cluster_id=status.cluster_id,
+            predecessor_ids=status.predecessors,
+            vacant_seats=status.vacant,
             role=_ROLES[status.role],
             leader_id=leader_id,
             leader_grpc_address=self._grpc_address(leader_id, status),
@@ -223,6 +225,11 @@ class StatusReport:
             f"{voters - 1}; unless a node is being added or replaced, add one: namestore-cli "
             "members add"
         )
+        vacant = [
+            f"the seat of {node_id} is vacant, because it is being repaired or replaced; if no "
+            f"node is to take it, run: namestore-cli members remove {node_id}"
+            for node_id in status.vacant
+        ]
         slow = [_SLOW_DISK] if status.disk_is_slow else []
         lost = [] if status.has_quorum else [alone]
         return (
@@ -232,6 +239,7 @@ class StatusReport:
             *slow,
             *clocks,
             *([even] if voters and not voters % 2 else []),
+            *vacant,
             *outside,
             *unreached,
             *self._unprotected,

@@ -118,7 +118,7 @@ def test_an_unknown_outcome_stays_unknown_after_later_failures(
 
 def test_an_unknown_outcome_stays_unknown_if_the_endpoints_turn_out_wrong(scene: Scene) -> None:
     """The retry finds that they belong to two clusters, as after a restore."""
-    scene.nodes["b:1"].status.cluster_name, scene.nodes["b:1"].connect_s = "other", 0.5
+    scene.nodes["b:1"].status.cluster_name, scene.nodes["b:1"].connect_s = "other", 1.0
     scene.nodes["a:1"].script = [answer_plainly, SILENT]
 
     async def use() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from contextlib import nullcontext
 from itertools import groupby
 from typing import Any
 
@@ -203,3 +204,69 @@ async def test_a_former_member_is_dropped_unless_its_endpoint_was_given(scene: S
     assert await read_for(scene, 12, discovering) == ["n3", "n2"]
     assert scene.nodes["c:1"].connections[0].is_closed
     assert await read_for(scene, 12, given) == ["n3"]
+
+
+# -- two clusters ---------------------------------------------------------------------------------
+
+
+def connect_members(scene: Scene, *node_ids: str) -> None:
+    for node in scene.nodes.values():
+        for peer in node_ids:
+            node.status.peers.add(node_id=peer, connected=node.node_id in node_ids)
+
+
+def recover_n2_alone(scene: Scene) -> None:
+    status = scene.nodes["b:1"].status
+    status.cluster_id, status.leader_id = "c2", "n2"
+    status.predecessor_ids.append("c1")
+    connect_members(scene, "n1", "n3")
+
+
+@pytest.mark.parametrize("is_new", (True, False), ids=("new client", "after an outage"))
+@simulated
+async def test_a_write_waits_for_a_slower_endpoint_of_another_cluster(
+    scene: Scene, is_new: bool
+) -> None:
+    if not is_new:
+        scene.nodes["a:1"].connect_s = scene.nodes["a:1"].delay_s = 0.001
+        await scene.names.register("user:a")
+        await asyncio.sleep(60)
+        scene.seen.clear()
+        for node in scene.nodes.values():
+            node.connections[-1].close()
+    recover_n2_alone(scene)
+    with pytest.raises(errors.ConfigError, match="grant the same name twice"):
+        await scene.names.register("user:b")
+    assert not scene.seen
+
+
+@pytest.mark.parametrize(("reachable", "most"), ((True, 0.01), (False, 0.1), (None, 0.52)))
+@simulated
+async def test_only_the_first_write_waits_and_only_for_a_silent_endpoint(
+    scene: Scene, reachable: bool | None, most: float
+) -> None:
+    scene.nodes["b:1"].reachable = reachable
+    connect_members(scene, "n1", "n3", *(["n2"] if reachable else []))
+    assert await scene.names.register("user:a")
+    assert scene.passed < most
+    await read_for(scene, 30)
+    began = scene.passed
+    assert await scene.names.register("user:b")
+    assert scene.passed - began < 0.23  # the distance to the leader
+
+
+@pytest.mark.parametrize("is_open", (True, False))
+@simulated
+async def test_a_client_does_not_return_to_a_cluster_whose_successor_was_open(
+    scene: Scene, is_open: bool
+) -> None:
+    recover_n2_alone(scene)
+    old, new = scene.nodes["c:1"], scene.nodes["b:1"]
+    if not is_open:
+        new.status.closure.SetInParent()
+    scene.nodes["a:1"].reachable = old.reachable = False
+    await scene.names.lookup("user:a")
+    new.reachable, old.reachable = False, True
+    new.connections[-1].close()
+    with pytest.raises(errors.ConfigError, match="has replaced") if is_open else nullcontext():
+        await scene.names.register("user:a")

@@ -32,7 +32,7 @@ def body_of(framed: bytes) -> bytes:
 
 def test_a_greeting_of_another_release_is_read() -> None:
     """Fields that this release does not know are ignored, and later ones may be missing."""
-    known = [1, 2, "demo", "", "n1", "ab", False, "h:1", 7, "ff", "ee"]
+    known = [1, 2, "demo", "", "n1", "ab", False, "h:1", 7, "ff", "ee", ("cc",)]
     assert decode_greeting(msgpack.packb([1, *known, [1], {"new": 2}])) == Hello(*known)
     short = msgpack.packb([1, 1, 1, "demo", "", "n1", "ab", False])
     assert decode_greeting(short) == Hello(1, 1, "demo", "", "n1", "ab", False)
@@ -61,7 +61,7 @@ def test_a_greeting_cannot_allocate_large_lists() -> None:
 def test_a_greeting_has_a_valid_address_or_none(address: str, let_in: bool) -> None:
     """What is kept as an address is dialed, and told to others."""
     hello = Hello(1, 1, "demo", "", "n2", "ab", fresh=False, raft_address=address)
-    gate = Gate("n1", "demo", lambda: hello, lambda _: None)
+    gate = Gate("n1", "demo", lambda: hello, lambda _: None, lambda _: None)
     connection = cast("Connection", SimpleNamespace(tls=None))
     assert (gate.judge(hello, connection, None) is None) == let_in
 

@@ -12,6 +12,7 @@ from namestore.client.values import EndpointStatus, MemberState, NodeRole, PeerS
 from namestore.config import ClusterConfig, NodeConfig
 from namestore.engine import Role
 from namestore.errors import ConfigError, MemberRemoved, NoQuorum, OutcomeUnknown, Unavailable
+from namestore.server.recovery import others as others_module
 from namestore.server.recovery import rejoin
 from tests.support.observed_store import status_of
 
@@ -27,7 +28,8 @@ class Others:
         self.error: Exception | None = None
         self.now = 0.0
 
-    def __call__(self, *_: object, **__: object) -> Others:
+    def __call__(self, addresses: list[str], **_: object) -> Others:
+        self.asked = addresses
         return self
 
     def __enter__(self) -> Others:
@@ -37,7 +39,8 @@ class Others:
         pass
 
     def status(self, **_: object) -> list[EndpointStatus]:
-        return [self.looks.pop(0) if len(self.looks) > 1 else self.looks[0]]
+        look = self.looks.pop(0) if len(self.looks) > 1 else self.looks[0]
+        return [EndpointStatus(address, look.node, None) for address in self.asked]
 
     def remove_member(self, node_id: str, **_: object) -> None:
         if self.error is not None:
@@ -69,7 +72,7 @@ def leave(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Leave:
     def leave_and_wipe(
         others: Others, cluster: str = "test", *, confirmed: bool = True
     ) -> Role | None:
-        monkeypatch.setattr(rejoin, "NameStore", others)
+        monkeypatch.setattr(others_module, "NameStore", others)
         config = ClusterConfig(cluster, nodes)
         return rejoin.leave_and_wipe(
             config, "n2", lambda _: confirmed, clock=lambda: others.now, sleep=others.sleep
@@ -139,13 +142,13 @@ async def test_a_node_does_not_join_beside_the_one_that_replaces_it(
     is_voter: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """n2 came back and left for a repair while the monitor was replacing it."""
-    store = MagicMock()
-    store.__enter__.return_value = store
-    store.members.return_value = [
+    members = (
         MemberState("n1", "n1:1", "n1:2", voter=True),
         MemberState("n2-gen2", "n4:1", "n4:2", voter=is_voter),
-    ]
-    monkeypatch.setattr(rejoin, "connect", lambda *_: store)
+    )
+    store = Others(status_of("n1", NodeRole.LEADER, members=members))
+    store.add_member = MagicMock()
+    monkeypatch.setattr(others_module, "NameStore", store)
     nodes = tuple(NodeConfig(node, f"{node}:1", f"{node}:2", tmp_path / node) for node in NODES)
     with pytest.raises(MemberRemoved, match="n2-gen2 replaces it"):
         await rejoin.join(ClusterConfig("test", nodes), "n2")

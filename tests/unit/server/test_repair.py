@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -14,7 +14,7 @@ import pytest
 
 from namestore.config import ClusterConfig, NodeConfig
 from namestore.errors import DiskDamaged, OutcomeUnknown, PermissionDenied, StateDiverged
-from namestore.server.recovery import rejoin
+from namestore.server.recovery import others, rejoin
 from namestore.server.recovery.repair import SelfRepair
 from namestore.storage import data_dir
 
@@ -52,7 +52,14 @@ def _status(node_id: str) -> Any:
         serving=True,
         damaged=False,
         members=[
-            SimpleNamespace(node_id=each, voter=True, replica=False) for each in ("n1", "n2", "n3")
+            SimpleNamespace(
+                node_id=f"n{i}",
+                raft_address=f"h:1{i}",
+                grpc_address=f"h:{i}",
+                voter=True,
+                replica=False,
+            )
+            for i in (1, 2, 3)
         ],
         peers=[SimpleNamespace(node_id="n1", connected=False)],
     )
@@ -65,9 +72,15 @@ def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Scene:
         ClusterConfig("home", nodes), tmp_path / "n1", _status("n2"), _status("n3"), Mock()
     )
     data_dir.DataDirectory.open(made.path, "home", "n1").close()
-    answers = [SimpleNamespace(node=node, error=None) for node in (made.n2, made.n3)]
-    store = SimpleNamespace(status=lambda: answers, remove_member=made.remove_member)
-    monkeypatch.setattr(rejoin, "connect", lambda *_: nullcontext(store))
+    running = {"h:2": made.n2, "h:3": made.n3}
+
+    def connect(_: ClusterConfig, addresses: list[str]) -> Any:
+        answers = [SimpleNamespace(endpoint=a, node=running.get(a), error=None) for a in addresses]
+        return nullcontext(
+            SimpleNamespace(status=lambda: answers, remove_member=made.remove_member)
+        )
+
+    monkeypatch.setattr(others, "connect", connect)
     monkeypatch.setattr(rejoin, "_LEADER_SECONDS", 0.0)
     return made
 
@@ -77,7 +90,13 @@ def test_the_member_is_removed_before_its_files_are_set_aside(scene: Scene) -> N
     scene.remove_member.side_effect = lambda *_, **__: had_log.append((scene.path / "log").exists())
     assert scene.fail_to_start()[0]
     assert had_log == [True]
-    assert {each.name for each in scene.path.iterdir()} == {"LOCK", "damaged", "repairing"}
+    assert scene.remove_member.call_args.kwargs["keep_seat"]
+    assert {each.name for each in scene.path.iterdir()} == {
+        "LOCK",
+        "damaged",
+        "members",
+        "repairing",
+    }
     assert {each.name for each in (scene.path / "damaged").iterdir()} == {
         "identity",
         "log",
@@ -108,6 +127,17 @@ def test_an_unsafe_repair_changes_nothing_and_says_why(
     assert (restarts, scene.remove_member.called, scene.is_untouched) == (False, False, True)
     assert message.startswith("a bad block")
     assert reason in message
+
+
+def test_a_repair_asks_the_members_that_the_node_has_known_and_those_that_they_name(
+    scene: Scene,
+) -> None:
+    """The node knows only n3, and the machine of a former member is gone."""
+    scene.config = replace(scene.config, nodes=scene.config.nodes[:1])
+    known = [data_dir.KnownMember(f"n{i}", f"h:1{i}", f"h:{i}") for i in (3, 9)]
+    data_dir.note_members(scene.path, known)
+    assert scene.fail_to_start()[0]
+    assert [each.node_id for each in data_dir.known_members(scene.path)] == ["n2", "n3", "n9"]
 
 
 def test_a_replica_stays_a_member_and_does_not_become_a_voter(scene: Scene) -> None:
