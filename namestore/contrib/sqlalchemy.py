@@ -28,7 +28,15 @@ from sqlalchemy.sql import visitors
 from sqlalchemy.util import await_only
 
 from namestore import aio
-from namestore.claims import TABLE, Claims, Swept, check_vendor, lock_sqlite
+from namestore.claims import (
+    TABLE,
+    Claims,
+    Swept,
+    check_schema,
+    check_table,
+    check_vendor,
+    lock_sqlite,
+)
 from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, slug_candidates
 from namestore.client.sync_client import NameStore
 from namestore.contrib.rows import check_written, scope_prefix, shared_owner_warning, spelled
@@ -46,6 +54,8 @@ __all__ = ["AsyncDatabase", "Database", "NameRefused", "attach", "unique_name", 
 _KEY = "namestore"
 # Spares most queries the search for writes inside them.
 _WRITES = re.compile("INSERT|UPDATE|DELETE")
+# The execution option with the schema of the table of claims.
+_SCHEMA = "namestore_schema"
 
 _log = logging.getLogger("namestore.claims")
 
@@ -418,7 +428,7 @@ def _after_delete(own: _Field, _mapper: Any, connection: sa.Connection, target: 
     stored = state.info.pop(own)
     first: _Field = column.table.info[_KEY][column]  # its query joins no table of a subclass
     if stored and stored[0] is not None and first.stored(connection, state.identity) is None:
-        _claim(connection, target, spelled(stored[1]), own.name(stored[0], stored[2:]), [])
+        _claim(own, connection, target, spelled(stored[1]), own.name(stored[0], stored[2:]), [])
 
 
 def _begin(own: _Field, connection: sa.Connection, target: Any, row: Any) -> Sequence[Any] | None:
@@ -466,7 +476,7 @@ def _change(
     if list(new) == ([] if old is None else [old]):
         return [value, owner, *scope]
     try:
-        granted = _claim(connection, target, spelled(owner), old, list(new))
+        granted = _claim(own, connection, target, spelled(owner), old, list(new))
     except (NameTaken, InvalidName) as error:
         raise NameRefused(own.keys[0], error) from error
     if granted is not None and new[granted] != value:
@@ -476,9 +486,16 @@ def _change(
 
 
 def _claim(
-    connection: sa.Connection, target: Any, owner: str, old: str | None, new: Sequence[str]
+    own: _Field,
+    connection: sa.Connection,
+    target: Any,
+    owner: str,
+    old: str | None,
+    new: Sequence[str],
 ) -> str | None:
     claims: Claims = connection.get_execution_options()[_KEY]
+    table = own.columns[0].table
+    check_table(_Connection(connection), table.name, connection.schema_for_object(table))
     change = claims.change(_Connection(connection), owner, old=old, new=new)
     work: _Work = sa.inspect(target).session.info[_KEY]
     work.claim_ids.setdefault(connection, []).append(change.claim_id)
@@ -554,8 +571,14 @@ class _Connection:
     """A `namestore.claims.Connection`."""
 
     def __init__(self, connection: sa.Connection) -> None:
-        self.vendor = connection.dialect.name
+        is_mariadb = getattr(connection.dialect, "is_mariadb", False)
+        self.vendor = "mariadb" if is_mariadb else connection.dialect.name
+        self.schema: str | None = connection.get_execution_options()[_SCHEMA]
         self._connection = connection
+
+    @property
+    def in_transaction(self) -> bool:
+        return self._connection.in_transaction()
 
     def execute(self, sql: str, parameters: Mapping[str, str]) -> Sequence[str]:
         result = self._connection.execute(sa.text(sql), parameters)
@@ -670,31 +693,45 @@ def _rows(connection: sa.Connection, fields: Sequence[_Field]) -> list[tuple[str
 
 
 @overload
-def attach(engine: sa.Engine, names: NameStore, *, database: str) -> Database: ...
+def attach(
+    engine: sa.Engine, names: NameStore, *, database: str, schema: str | None = None
+) -> Database: ...
 
 
 @overload
-def attach(engine: AsyncEngine, names: aio.NameStore, *, database: str) -> AsyncDatabase: ...
+def attach(
+    engine: AsyncEngine, names: aio.NameStore, *, database: str, schema: str | None = None
+) -> AsyncDatabase: ...
 
 
 def attach(
-    engine: sa.Engine | AsyncEngine, names: NameStore | aio.NameStore, *, database: str
+    engine: sa.Engine | AsyncEngine,
+    names: NameStore | aio.NameStore,
+    *,
+    database: str,
+    schema: str | None = None,
 ) -> Database | AsyncDatabase:
     """Makes all sessions of an engine keep their unique columns in the registry.
 
     Call it before the engine is used. It makes no call, so the registry may be down.
 
     Args:
-        engine: For the primary of a PostgreSQL or SQLite database.
+        engine: For the primary of a PostgreSQL, MySQL, MariaDB or SQLite database.
         names: A `namestore.NameStore` for an `Engine`, a `namestore.aio.NameStore` for an
             `AsyncEngine`.
         database: A name for this database, such as "eu". No other database of the registry may
             have it, not even a copy.
+        schema: The schema that has the table `namestore_claims`, for all tenants. None: `public` on
+            PostgreSQL, and the database in the engine's URL on MySQL and MariaDB.
 
     Raises:
         ConfigError: An argument is not as described.
     """
     check_vendor(engine.dialect.name)
+    if schema is None and engine.dialect.name in ("mysql", "mariadb"):
+        schema = engine.url.database or ""
+    if schema is not None:
+        check_schema(schema)
     attached: Database | AsyncDatabase
     if not isinstance(engine, sa.Engine) and isinstance(names, aio.NameStore):
         claims = Claims(names, database, wait=await_only)
@@ -707,7 +744,7 @@ def attach(
             "use namestore.NameStore with an Engine, and namestore.aio.NameStore with an "
             "AsyncEngine"
         )
-    engine.update_execution_options(**{_KEY: claims})
+    engine.update_execution_options(**{_KEY: claims, _SCHEMA: schema})
     if not event.contains(engine, "before_cursor_execute", _refuse_bulk):
         event.listen(engine, "before_cursor_execute", _refuse_bulk)
     return attached

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
+from typing import Any
 
 import pytest
 
+from tests.support.mysql import MySQL
 from tests.support.postgres import Postgres
 
-VENDORS = ("sqlite", pytest.param("postgresql", marks=pytest.mark.slow))
+MYSQLS = tuple(
+    pytest.param(vendor, marks=(pytest.mark.slow, pytest.mark.full))
+    for vendor in ("mariadb", "mysql")
+)
+SERVERS = (pytest.param("postgresql", marks=pytest.mark.slow), *MYSQLS)
+VENDORS = ("sqlite", *SERVERS)
 
 
 class Databases:
@@ -16,16 +23,17 @@ class Databases:
 
     def __init__(self, folders: pytest.TempPathFactory, stack: ExitStack) -> None:
         self._folders, self._stack = folders, stack
-        self._servers: dict[str, Postgres] = {}
+        self._servers: dict[str, Any] = {}
 
-    def server(self, vendor: str) -> Postgres:
-        """Returns the server that all tests share."""
+    def server(self, vendor: str) -> Any:
+        """Returns the `Postgres` or `MySQL` that all tests share."""
         if vendor not in self._servers:
-            self._servers[vendor] = self._stack.enter_context(Postgres())
+            server = Postgres() if vendor == "postgresql" else MySQL(vendor)
+            self._servers[vendor] = self._stack.enter_context(server)
         return self._servers[vendor]
 
     def new(self, vendor: str) -> str:
-        """Creates an empty database. Returns its URL for SQLAlchemy."""
+        """Creates an empty database. Returns its URL for SQLAlchemy, with the usual driver."""
         if vendor == "sqlite":
             return f"sqlite:///{self._folders.mktemp('sqlite')}/application.db"
         return self.server(vendor).new_database().replace("postgresql:", "postgresql+psycopg:")

@@ -27,7 +27,7 @@ from tests.applications.databases import Databases
 
 # Long enough for slow machines.
 TIMEOUT_SECONDS = 60
-# For SQLite's busy timeout: a paused worker locks the whole database.
+# How long competitors wait for a paused worker. On SQLite, it locks the whole database.
 BUSY_SECONDS = 0.02
 
 
@@ -228,6 +228,7 @@ _application: Application
 def _start(application: type[Application], settings: Settings, patch: Patch | None) -> None:
     global _application
     logging.getLogger("namestore.claims").disabled = True
+    claims.Claims._wait_seconds = lambda _: BUSY_SECONDS
     if patch is not None:
         patch(settings)
     _application = application(settings)
@@ -299,7 +300,7 @@ def _work(start: Any, scenario: Scenario, user: UUID, name: str | None, pipe: Co
 
         setattr(aio.NameStore, call, disturbed)
 
-    watch(claims, "_insert", "before insert", "after insert")
+    watch(claims.Table, "insert", "before insert", "after insert")
     watch(claims.Claims, "finish", "after commit", "after delete")
     disturb("claim")
     disturb("settle")

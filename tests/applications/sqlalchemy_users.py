@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import NullPool, create_engine, select, text
+from sqlalchemy import NullPool, String, create_engine, select, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from namestore import NameStore, claims
+from namestore import NameStore, claims, claims_table
 from namestore.contrib.sqlalchemy import attach, unique_name
 from tests.applications.scenarios import BUSY_SECONDS, TIMEOUT_SECONDS, Settings
 
@@ -21,7 +21,7 @@ class Base(DeclarativeBase):
 class User(Base):
     __tablename__ = "users"
     id: Mapped[UUID] = mapped_column(primary_key=True)
-    username: Mapped[str] = unique_name("user", unique=False)  # only the registry protects it
+    username: Mapped[str] = unique_name("user", String(40), unique=False)  # only claims protect it
 
 
 class Users:
@@ -57,10 +57,10 @@ class Users:
 
 
 def insert_the_id_after_claiming(_: Settings) -> None:
-    def claim(self: Any, connection: Any, owner: str, old: Any, new: Any, _follows: Any) -> Any:
+    def claim(self: Any, table: Any, owner: str, old: Any, new: Any, _follows: Any) -> Any:
         claim_id = UUID(owner).hex + (new[0][-3:] if new else "")
         self._names.claim(claim_id, self.database, owner, names=new, old_name=old)
-        claims._insert(connection, claim_id)
+        table.insert(claim_id)
         return claims.Change(claim_id, new[0] if new else None)
 
     claims.Claims._claim = claim
@@ -70,7 +70,7 @@ def commit_the_id_without_the_row(settings: Settings) -> None:
     engine, original = create_engine(settings.url, poolclass=NullPool), claims.Claims.change
 
     class Separate:
-        vendor = "postgresql"
+        vendor, schema = "postgresql", None
 
         def execute(self, sql: str, parameters: Any) -> Sequence[str]:
             with engine.begin() as connection:
@@ -84,7 +84,7 @@ def commit_the_id_without_the_row(settings: Settings) -> None:
 
 
 def roll_open_claims_back(_: Settings) -> None:
-    claims._MEANINGS["55P03"] = claims._Transaction.ROLLED_BACK
+    claims_table._PostgreSQL._MEANINGS["55P03"] = claims.Transaction.ROLLED_BACK
 
 
 def follow_open_claims(_: Settings) -> None:
@@ -92,7 +92,7 @@ def follow_open_claims(_: Settings) -> None:
 
     def clear(*args: Any) -> Any:
         ids = original(*args)
-        ids[claims._Transaction.COMMITTED] += ids[claims._Transaction.OPEN]
+        ids[claims.Transaction.COMMITTED] += ids[claims.Transaction.OPEN]
         return ids
 
     claims.Claims._clear = clear
@@ -101,16 +101,15 @@ def follow_open_claims(_: Settings) -> None:
 def settle_the_claims_of_other_databases(settings: Settings) -> None:
     original, shared = claims.Claims.__init__, settings.database.partition("-")[0]
     claims.Claims.__init__ = lambda self, names, _: original(self, names, shared)
-    claims._is_of = lambda *_: True
+    claims.Table._is_own = lambda *_: True
 
 
 def delete_the_id_before_settling(_: Settings) -> None:
     original = claims.Claims._resolve
 
-    def resolve(self: Any, connection: Any, claim_ids: Any, committed: Any) -> Any:
+    def resolve(self: Any, table: Any, claim_ids: Any, committed: Any) -> Any:
         if committed:
-            with connection.atomic():
-                claims._delete(connection, committed)
-        return original(self, connection, claim_ids, committed)
+            table.delete(committed)
+        return original(self, table, claim_ids, committed)
 
     claims.Claims._resolve = resolve

@@ -1,4 +1,4 @@
-"""The fields for Django, on SQLite and PostgreSQL. A second database competes for the names."""
+"""The fields for Django, on each kind of database. A second database competes for the names."""
 
 from __future__ import annotations
 

@@ -54,8 +54,8 @@ def test_a_save_to_an_unnamed_or_untested_database_is_refused(
     with override_settings(NAMESTORE=SETTINGS):
         with pytest.raises(ImproperlyConfigured, match="'other' has no name"):
             User(username="alice").save(using="other")
-    monkeypatch.setattr(connections["default"], "vendor", "mysql")
-    with pytest.raises(ImproperlyConfigured, match="mysql"):
+    monkeypatch.setattr(connections["default"], "vendor", "oracle")
+    with pytest.raises(ImproperlyConfigured, match="oracle"):
         User(username="alice").save()
 
 

@@ -1,4 +1,4 @@
-"""`namestore.contrib.sqlalchemy`, on SQLite and PostgreSQL."""
+"""`namestore.contrib.sqlalchemy`, on each kind of database."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class User(Base):
     __tablename__ = "users"
     id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
     username: Mapped[str | None] = unique_name("user", sa.String(30))
-    email: Mapped[str | None] = mapped_column(unique=True)
+    email: Mapped[str | None] = mapped_column(sa.String(50), unique=True)
     posts: Mapped[list[Post]] = relationship(cascade="all, delete-orphan")
 
 
@@ -46,8 +46,10 @@ class Post(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
     uid: Mapped[UUID] = mapped_column(default=uuid4, unique=True)
     author_id: Mapped[UUID] = mapped_column(sa.ForeignKey(User.id))
-    title: Mapped[str]
-    slug: Mapped[str] = unique_slug("post", populate_from="title", owner="uid", scope="author_id")
+    title: Mapped[str] = mapped_column(sa.Text)
+    slug: Mapped[str] = unique_slug(
+        "post", sa.String(50), populate_from="title", owner="uid", scope="author_id"
+    )
 
 
 @pytest.fixture
@@ -92,7 +94,8 @@ def settled(session: Session, names: MemoryStore) -> list[str]:
     }
     assert {(each.display_name, each.owner) for each in names.list()} == rows
     assert names.list_claims() == []
-    assert session.scalar(sa.select(sa.func.count()).select_from(sa.table(TABLE))) == 0
+    ids = session.scalars(sa.select(Base.metadata.tables[TABLE]))
+    assert all(each.startswith("primary.") for each in ids)  # the notes of sweeps on MySQL
     return sorted(user.username or "" for user in users)
 
 
@@ -282,6 +285,11 @@ def test_a_copy_with_the_same_name_cannot_roll_a_claim_back(
     sql_engine.dispose()
     if url.get_backend_name() == "sqlite":
         shutil.copy(str(url.database), copy)
+    elif url.get_backend_name() == "mysql":
+        with sql_engine.begin() as connection:
+            connection.exec_driver_sql(f"CREATE DATABASE {copy}")
+            for table in Base.metadata.tables:
+                connection.exec_driver_sql(f"CREATE TABLE {copy}.{table} LIKE {table}")
     else:  # an ordinary role can identify the database, too
         server = request.getfixturevalue("postgres")
         server.execute(f"CREATE DATABASE {copy} TEMPLATE {url.database}")
@@ -440,12 +448,13 @@ def test_mistakes_in_attaching_are_refused(names: MemoryStore) -> None:
         attach(engine, names.aio, database="eu")
     with pytest.raises(ConfigError, match="database is called"):
         attach(engine, names, database="e u")
-    with pytest.raises(ConfigError, match="not tested on mysql"):
-        attach(sa.create_mock_engine("mysql://", print), names, database="eu")
+    with pytest.raises(ConfigError, match="not tested on oracle"):
+        attach(sa.create_mock_engine("oracle://", print), names, database="eu")
 
 
 async def test_an_async_session_behaves_the_same(database_url: str) -> None:
-    engine = create_async_engine(database_url.replace("sqlite:", "sqlite+aiosqlite:"))
+    url = database_url.replace("sqlite:", "sqlite+aiosqlite:").replace("mysql:", "mysql+aiomysql:")
+    engine = create_async_engine(url)
     async with engine.begin() as connection:
         await connection.run_sync(Base.metadata.create_all)
         await connection.execute(sa.insert(User), [{"username": "old"}])

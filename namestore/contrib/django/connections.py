@@ -23,13 +23,12 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.dispatch import receiver
 
-from namestore.claims import TABLE, VENDORS, Claims, Swept, check_database
+from namestore.claims import Claims, Swept, check_database, check_schema, check_table, check_vendor
 from namestore.client.sync_client import NameStore
 from namestore.client.values import CheckResult, Refusal
 from namestore.errors import NamestoreError
 
 _CLIENT_KEYS = ("ENDPOINTS", "TIMEOUT", "TLS", "CERTIFICATE", "TOKEN")
-_FIND_CLAIM = f"SELECT id FROM {TABLE} WHERE id = :id"  # noqa: S608  # a constant
 
 
 # -- settings -------------------------------------------------------------------------------------
@@ -42,10 +41,10 @@ def _settings() -> Mapping[str, Any]:
             'settings.NAMESTORE needs ENDPOINTS and DATABASE, as in {"ENDPOINTS": '
             '"127.0.0.1:7101", "DATABASE": "eu"}'
         )
-    if unknown := sorted(given.keys() - {"DATABASE", *_CLIENT_KEYS}):
+    if unknown := sorted(given.keys() - {"DATABASE", "SCHEMA", *_CLIENT_KEYS}):
         raise ImproperlyConfigured(
             f"settings.NAMESTORE has the unknown key {unknown[0]!r}; the keys are DATABASE, "
-            f"{', '.join(_CLIENT_KEYS)}"
+            f"SCHEMA, {', '.join(_CLIENT_KEYS)}"
         )
     return given
 
@@ -64,17 +63,22 @@ def database_names() -> Mapping[str, str]:
             check_database(name)
         if alias not in connections:
             raise ImproperlyConfigured(f"settings.NAMESTORE: {alias!r} is not in DATABASES")
-        if connections[alias].vendor not in VENDORS:
-            raise ImproperlyConfigured(
-                f"the database {alias!r} uses {connections[alias].vendor}, on which namestore is "
-                "not tested; use PostgreSQL or SQLite"
-            )
+        with _in_settings():
+            check_vendor(connections[alias].vendor)
+            if (schema := _schema(alias)) is not None:
+                check_schema(schema)
     if len(set(names.values())) < len(names):
         raise ImproperlyConfigured(
             "settings.NAMESTORE: two databases have the same name; give each its own, and leave "
             "read replicas out"
         )
     return names
+
+
+def _schema(alias: str) -> str | None:
+    """Returns the schema of an alias's table of claims; None if the settings give none."""
+    given = _settings().get("SCHEMA")
+    return given.get(alias) if isinstance(given, Mapping) else given
 
 
 @cache
@@ -195,7 +199,25 @@ class Database:
         self._claims = Claims(self._names, name)
         by_registry = _unfinished.setdefault(self._connection, WeakKeyDictionary())
         self._claim_ids = by_registry.setdefault(self._names, [])
-        self.vendor = self._connection.vendor
+
+    @property
+    def vendor(self) -> str:
+        """See `claims.Connection`."""
+        is_mariadb = getattr(self._connection, "mysql_is_mariadb", False)
+        return "mariadb" if is_mariadb else self._connection.vendor
+
+    @property
+    def schema(self) -> str | None:
+        """See `claims.Connection`."""
+        own = self._connection
+        if own.vendor == "mysql":  # its schemas are its databases, which a test runner replaces
+            return str(own.settings_dict["NAME"]) or _schema(own.alias)
+        return _schema(own.alias) if own.vendor == "postgresql" else None
+
+    @property
+    def in_transaction(self) -> bool:
+        """See `claims.Connection`."""
+        return not self._connection.get_autocommit()
 
     def execute(self, sql: str, parameters: Mapping[str, str]) -> Sequence[str]:
         """See `claims.Connection`."""
@@ -207,22 +229,15 @@ class Database:
         """See `claims.Connection`."""
         return transaction.atomic(self._connection.alias)
 
-    def change(self, owner: str, old: str | None, new: Sequence[str]) -> str | None:
+    def change(self, table: str, owner: str, old: str | None, new: Sequence[str]) -> str | None:
         """Claims names inside `atomic`, and settles them after the commit. See `Claims.change`."""
-        self._finish_rolled_back()
+        schema, _, table = table.strip("`").rpartition("`.`")  # as `db_table` can give it
+        check_table(self, table, schema or None)
+        self._claims.drop_undone(self, self._claim_ids)
         claim_id, name = self._claims.change(self, owner, old=old, new=new)
         self._claim_ids.append(claim_id)
         self._connection.on_commit(self.finish)
         return name
-
-    def _finish_rolled_back(self) -> None:
-        """Frees the names of this connection's rollbacks, so that a retry gets the same slug."""
-        rolled_back = []
-        # A rollback undoes the newest claims first.
-        while self._claim_ids and not self.execute(_FIND_CLAIM, {"id": self._claim_ids[-1]}):
-            rolled_back.append(self._claim_ids.pop())
-        if rolled_back:
-            self._claims.finish(self, rolled_back)
 
     def finish(self) -> None:
         """Settles the connection's claims. Call it only after their transactions have ended."""

@@ -13,7 +13,7 @@ from weakref import WeakSet
 from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured, ObjectDoesNotExist, ValidationError
-from django.db import NotSupportedError, models, router
+from django.db import NotSupportedError, connections, models, router
 from django.db.models.fields import AutoFieldMixin
 from django.db.models.signals import class_prepared
 from django.dispatch import receiver
@@ -134,7 +134,7 @@ class UniqueNameField(models.CharField):
             return None
         rows = _all_rows(self.model, using).filter(pk=key)
         if lock:  # the lock of an UPDATE, which does not block rows that refer to this one
-            rows = rows.select_for_update(no_key=True)
+            rows = rows.select_for_update(no_key=connections[using].vendor == "postgresql")
         found = list(rows.values_list(*(column.attname for column in self.columns)))
         return Row(*found[0]) if found else None
 
@@ -213,7 +213,9 @@ class UniqueNameField(models.CharField):
         prefix = self._prefix(new, using)
         with self._translated_errors(prefix):
             names = [prefix + label for label in labels]
-            granted = database.change(self._owner(new, using), old_name, names)
+            granted = database.change(
+                self.model._meta.db_table, self._owner(new, using), old_name, names
+            )
         if granted is not None and _is_among(self, update_fields):
             new = new._replace(label=granted.removeprefix(prefix))
             setattr(instance, self.attname, new.label)
@@ -233,7 +235,7 @@ class UniqueNameField(models.CharField):
     def release(self, database: Database, owner: str, name: str) -> None:
         """Gives up the name of a row that the transaction has deleted."""
         with self._translated_errors(""):
-            database.change(owner, name, ())
+            database.change(self.model._meta.db_table, owner, name, ())
 
     def pre_save(self, model_instance: models.Model, add: bool) -> Any:
         """Refuses `bulk_create`, which calls this method without `save`."""

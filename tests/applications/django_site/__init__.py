@@ -25,7 +25,7 @@ def connect(alias: str, url: str, **sqlite_options: Any) -> None:
     parts = urlsplit(url)
     given: dict[str, Any] = {"ENGINE": "django.db.backends.sqlite3", "OPTIONS": sqlite_options}
     if parts.scheme != "sqlite":
-        given = {"ENGINE": "django.db.backends.postgresql", "OPTIONS": {}}
+        given = {"ENGINE": f"django.db.backends.{parts.scheme.partition('+')[0]}", "OPTIONS": {}}
         given |= {"HOST": parts.hostname, "PORT": parts.port, "USER": parts.username}
     connections[alias].close()
     del connections[alias]

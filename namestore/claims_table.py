@@ -1,0 +1,474 @@
+"""The table of claims in each kind of database, and what it tells about a claim's transaction.
+
+Invariants: every statement names the table with its schema, so all tenants of a database share it.
+A missing id means a rollback only in the database that made the claim.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from enum import Enum, auto
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+from namestore.errors import ConfigError
+
+# Its only column is `id varchar(64) PRIMARY KEY`.
+TABLE = "namestore_claims"
+
+# Without the characters that have a meaning in quoted names, or for placeholders.
+_SCHEMA = re.compile(r"""[^"'`:%\\\0]{1,64}""")
+
+
+class Connection(Protocol):
+    """The connection to the database that has the rows. Never a read replica."""
+
+    @property
+    def vendor(self) -> str:
+        """One of `VENDORS`."""
+        ...
+
+    @property
+    def schema(self) -> str | None:
+        """The schema of the table of claims, the same for all tenants.
+
+        None: `public` on PostgreSQL, and `main` on SQLite. MySQL and MariaDB need one.
+        """
+        ...
+
+    @property
+    def in_transaction(self) -> bool:
+        """True if a transaction has begun."""
+        ...
+
+    def execute(self, sql: str, parameters: Mapping[str, str]) -> Sequence[str]:
+        """Runs a statement with placeholders like `:id`. Returns the first column of its rows.
+
+        It raises the driver's error, or an error whose `__cause__` leads to it.
+        """
+        ...
+
+    def atomic(self) -> AbstractContextManager[object]:
+        """Begins a transaction, or a savepoint inside one. An exception rolls it back."""
+        ...
+
+
+class Transaction(Enum):
+    """What became of the transaction of a claim."""
+
+    OPEN = auto()
+    COMMITTED = auto()  # or it is the transaction that asks
+    ROLLED_BACK = auto()
+    ELSEWHERE = auto()  # in another database with the same name
+
+
+class Table(ABC):
+    """The table of claims, for one operation on one connection. `table_of` creates it."""
+
+    # What the code of an error of a probe says about the transaction.
+    _MEANINGS: Mapping[str, Transaction]
+    _SCHEMA_DEFAULT = ""
+    _QUOTE = '"'
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._schema = connection.schema or self._SCHEMA_DEFAULT
+        check_schema(self._schema)
+        self._name = f"{self._QUOTE}{self._schema}{self._QUOTE}.{TABLE}"
+
+    def identity(self) -> str:
+        """Returns a text that differs between databases, also between an original and its dump.
+
+        Raises:
+            ConfigError: The table is missing, or claims are not safe in this database.
+        """
+        return hashlib.sha256(self._describe().encode()).hexdigest()[:12]
+
+    def insert(self, claim_id: str) -> None:
+        """Inserts an id."""
+        self._run(f"INSERT INTO {self._name} (id) VALUES (:id)", id=claim_id)
+
+    def delete_one(self, claim_id: str) -> None:
+        """Deletes an id that this transaction has inserted or locked."""
+        self._run(f"DELETE FROM {self._name} WHERE id = :id", id=claim_id)
+
+    def has(self, claim_id: str) -> bool:
+        """Returns True if the transaction sees an id. Only `probe` can tell why it does not."""
+        return bool(self._run(f"SELECT id FROM {self._name} WHERE id = :id", id=claim_id))
+
+    def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
+        """Returns ids that have committed, without waiting. It may omit some."""
+        with self._connection.atomic():
+            return self._select(among)
+
+    def delete(self, claim_ids: Sequence[str]) -> None:
+        """Deletes committed ids. It may leave some to the next sweep."""
+        condition, parameters = _among(claim_ids)
+        with self._connection.atomic():
+            self._run(f"DELETE FROM {self._name}{condition}", **parameters)
+
+    def probe(self, claim_ids: Sequence[str], until: float = 0) -> dict[Transaction, list[str]]:
+        """Finds out what became of the transactions of claims.
+
+        Args:
+            claim_ids: The claims.
+            until: How long to wait for open transactions, by `time.monotonic`.
+        """
+        found: dict[Transaction, list[str]] = {state: [] for state in Transaction}
+        for claim_id in claim_ids:
+            is_busy = self._is_busy(found[Transaction.OPEN])
+            found[Transaction.OPEN if is_busy else self._probe(claim_id, until)].append(claim_id)
+        return found
+
+    def begin_sweep(self) -> None:
+        """Checks the database before a sweep. Raises `ConfigError` like `identity`."""
+        with self._connection.atomic():
+            self.identity()
+
+    def require_transactions(self, table: str, schema: str | None) -> None:  # noqa: B027
+        """Raises `ConfigError` if a rollback would not undo the writes to a table."""
+
+    @abstractmethod
+    def _describe(self) -> str:
+        """Returns what `identity` hashes. It is not stored, because copies would have it too."""
+
+    def _probe(self, claim_id: str, until: float) -> Transaction:
+        """Tries to insert the id. A query could not tell an open transaction from a rollback."""
+        try:
+            # The inner savepoint also protects a connection in autocommit, which would keep the id.
+            with self._connection.atomic(), self._connection.atomic():
+                self._limit_waiting(until)
+                self.insert(claim_id)
+                found = self._without_id(claim_id)
+                raise _Undo
+        except _Undo:
+            return found
+        except Exception as error:  # noqa: BLE001  # those of any database driver
+            return self._meaning(error)
+
+    def _limit_waiting(self, until: float) -> None:  # noqa: B027
+        """Limits how long statements wait for locks, until the savepoint is rolled back."""
+
+    def _is_busy(self, open_ids: Sequence[str]) -> bool:
+        """Returns True if further probes are not worth their time after these open claims."""
+        del open_ids
+        return False
+
+    def _without_id(self, claim_id: str) -> Transaction:
+        identity, has_identity, _ = claim_id.partition(".")  # other programs may use none
+        is_own = not has_identity or self._is_own(identity)
+        return Transaction.ROLLED_BACK if is_own else Transaction.ELSEWHERE
+
+    def _is_own(self, identity: str) -> bool:
+        return identity == self.identity()
+
+    def _meaning(self, error: Exception) -> Transaction:
+        found = self._MEANINGS.get(_code_of(error))
+        if found is None:
+            raise error
+        return found
+
+    def _select(self, among: Sequence[str] | None, lock: str = "") -> Sequence[str]:
+        condition, parameters = ("", {}) if among is None else _among(among)
+        return self._run(f"SELECT id FROM {self._name}{condition} {lock}", **parameters)
+
+    def _run(self, sql: str, **parameters: str) -> Sequence[str]:
+        return self._connection.execute(sql, parameters)
+
+    def _missing(self) -> ConfigError:
+        return ConfigError(
+            f"the schema {self._schema!r} has no table {TABLE}; create it there, or give the "
+            'schema that has it to attach(schema=…) or NAMESTORE["SCHEMA"]'
+        )
+
+
+class _Undo(Exception):  # not an error
+    """Rolls a probe back."""
+
+
+class _PostgreSQL(Table):
+    _SCHEMA_DEFAULT = "public"
+    _MEANINGS = {  # noqa: RUF012  # PostgreSQL's manual, appendix A
+        "23505": Transaction.COMMITTED,  # unique_violation
+        "55P03": Transaction.OPEN,  # lock_not_available
+        "40P01": Transaction.OPEN,  # deadlock_detected: that transaction waits for this one
+    }
+
+    def begin_sweep(self) -> None:
+        super().begin_sweep()
+        if self._connection.schema is not None:
+            return
+        # Two applications in one database would delete each other's ids.
+        with self._connection.atomic():
+            sql = "SELECT 1 WHERE to_regclass(:bare) <> to_regclass(:name)"
+            if self._run(sql, bare=TABLE, name=self._name):
+                raise ConfigError(
+                    f"the search path leads to another table {TABLE} than that in 'public'; give "
+                    'the schema of the right one to attach(schema=…) or NAMESTORE["SCHEMA"]'
+                )
+
+    def _describe(self) -> str:
+        """A physical standby has the same description."""
+        for found in self._run(
+            "SELECT concat(system_identifier, '/', oid) FROM pg_control_system(), pg_database "
+            "WHERE datname = current_database() AND to_regclass(:name) IS NOT NULL",
+            name=self._name,
+        ):
+            return f"{found}/{self._schema}"
+        raise self._missing()
+
+    def _limit_waiting(self, until: float) -> None:
+        wait_ms = max(1, round(1000 * (until - time.monotonic())))  # 0 would mean no limit
+        self._run(f"SET LOCAL lock_timeout = {wait_ms}")
+
+
+class _SQLite(Table):
+    """SQLite locks the whole database, so any writer makes all claims look open."""
+
+    _SCHEMA_DEFAULT = "main"
+    _MEANINGS = {  # noqa: RUF012  # by the name of the extended result code
+        "SQLITE_CONSTRAINT_PRIMARYKEY": Transaction.COMMITTED,
+        "SQLITE_BUSY": Transaction.OPEN,
+        "SQLITE_BUSY_SNAPSHOT": Transaction.OPEN,
+    }
+
+    def lock(self) -> None:
+        self._run(f"DELETE FROM {self._name} WHERE 0")
+
+    def _describe(self) -> str:
+        """Not the path or the device, which differ between containers with one volume."""
+        sql = "SELECT file FROM pragma_database_list WHERE name = :schema"
+        for path in self._run(sql, schema=self._schema):
+            return path and str(Path(path).stat().st_ino)
+        raise self._missing()
+
+    def _is_busy(self, open_ids: Sequence[str]) -> bool:
+        return bool(open_ids)
+
+
+# -- MySQL and MariaDB ----------------------------------------------------------------------------
+
+# Settings under which claims are not safe, and why.
+_UNSAFE = {
+    ("innodb_rollback_on_timeout", "ON"): "a timeout would remove the id of an open transaction",
+    ("wsrep_on", "ON"): "a node of Galera does not see the open transactions of the others",
+    ("group_replication_single_primary_mode", "OFF"): (
+        "a primary does not see the open transactions of the others"
+    ),
+    ("read_only", "ON"): "a replica does not see the open transactions of its primary",
+    ("innodb_read_only", "ON"): "a replica does not see the open transactions of its primary",
+}
+# Under these settings, reading a missing key does not lock the gap around it.
+_NO_GAP_LOCKS = (("transaction_isolation", "READ-COMMITTED"), ("tx_isolation", "READ-COMMITTED"))
+# Begins the ids that are no claims, but notes: primary.<identity>.<seconds since 1970>.
+_NOTE = "primary."
+_POLL_SECONDS = 0.02
+
+
+class _Server(NamedTuple):
+    """`created` is when this server created the table, in seconds since 1970."""
+
+    description: str
+    created: int
+    locks_gaps: bool
+
+
+class _MySQL(Table):
+    """InnoDB keeps locks until the transaction ends, also those of an undone savepoint.
+
+    So probes do not queue for a lock, which could leave one on a gap and block other sign-ups. They
+    poll. Queries lock, because only then do they ignore the isolation level.
+
+    A replica has another identity than its primary. Each sweep therefore notes the identity in the
+    table, and a promoted replica accepts the identities that it finds there.
+    """
+
+    _QUOTE = "`"
+    _MEANINGS = {  # noqa: RUF012
+        "1062": Transaction.COMMITTED,  # ER_DUP_ENTRY
+        "1205": Transaction.OPEN,  # ER_LOCK_WAIT_TIMEOUT
+        "3572": Transaction.OPEN,  # ER_LOCK_NOWAIT
+    }
+    _SERVER_ID = "@@server_uuid"
+    _SHARED = "FOR SHARE"
+
+    def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
+        with self._connection.atomic():
+            found = self._select(among, f"{self._SHARED} SKIP LOCKED")
+        return [each for each in found if not each.startswith(_NOTE)]
+
+    def delete(self, claim_ids: Sequence[str]) -> None:
+        # A transaction that has probed an id keeps it locked. With several ids, a DELETE might scan
+        # the table, and wait for all open claims.
+        with self._connection.atomic():
+            for claim_id in self._select(claim_ids, "FOR UPDATE SKIP LOCKED"):
+                self.delete_one(claim_id)
+
+    def begin_sweep(self) -> None:
+        with self._connection.atomic():
+            own = f"{_NOTE}{self.identity()}."
+            (now,) = self._run("SELECT UNIX_TIMESTAMP()")
+            note = f"{own}{now}"
+            older = [each for each in self._notes() if each.startswith(own) and each < note]
+        with self._connection.atomic():
+            self._run(f"INSERT IGNORE INTO {self._name} (id) VALUES (:id)", id=note)
+        if older:
+            self.delete(older)
+
+    def require_transactions(self, table: str, schema: str | None) -> None:
+        sql = (
+            "SELECT engine FROM information_schema.tables "
+            f"WHERE table_schema = {':schema' if schema else 'DATABASE()'} AND table_name = :name"
+        )
+        for engine in self._run(sql, name=table, **({"schema": schema} if schema else {})):
+            _require_innodb(table, engine)
+
+    @cached_property
+    def _server(self) -> _Server:
+        pairs = ", ".join(f"('{name}', '{value}')" for name, value in (*_UNSAFE, *_NO_GAP_LOCKS))
+        settings = self._run(f"SHOW VARIABLES WHERE (Variable_name, Value) IN ({pairs})")
+        for (name, value), reason in _UNSAFE.items():
+            if name in settings:
+                raise ConfigError(
+                    f"claims are not safe with {name} = {value}, because {reason}; use a single "
+                    "primary without this setting"
+                )
+        for found in self._run(
+            f"SELECT CONCAT_WS('/', engine, FLOOR(UNIX_TIMESTAMP(create_time)), {self._SERVER_ID}) "
+            "FROM information_schema.tables WHERE table_schema = :schema AND table_name = :name",
+            schema=self._schema,
+            name=TABLE,
+        ):
+            engine, _, description = found.partition("/")
+            _require_innodb(TABLE, engine)
+            locks_gaps = not any(name in settings for name, _ in _NO_GAP_LOCKS)
+            return _Server(description, int(description.partition("/")[0]), locks_gaps)
+        raise self._missing()
+
+    def _describe(self) -> str:
+        return f"{self._server.description}/{self._schema}"
+
+    def _is_own(self, identity: str) -> bool:
+        """A note that is older than this server's table came with a dump, not by replication."""
+        return identity == self.identity() or any(
+            noted == identity and int(seconds) > self._server.created
+            for _, noted, seconds in (each.split(".") for each in self._notes())
+        )
+
+    def _notes(self) -> Sequence[str]:
+        # At SERIALIZABLE, a query without a lock would wait.
+        sql = f"SELECT id FROM {self._name} WHERE id LIKE :notes {self._SHARED} SKIP LOCKED"
+        return self._run(sql, notes=f"{_NOTE}%")
+
+    def _probe(self, claim_id: str, until: float) -> Transaction:
+        # No savepoint: an error undoes only its statement, or after a deadlock, everything.
+        is_inside = self._connection.in_transaction
+        with nullcontext() if is_inside else self._connection.atomic():
+            attempt = self._by_insert if self._server.locks_gaps and is_inside else self._by_query
+            while True:
+                try:
+                    return attempt(claim_id)
+                except Exception as error:  # noqa: BLE001  # those of any database driver
+                    found = self._meaning(error)
+                if found is not Transaction.OPEN or time.monotonic() >= until:
+                    return found
+                self._run(f"DO SLEEP({_POLL_SECONDS})")  # so that an event loop continues
+
+    def _by_query(self, claim_id: str) -> Transaction:
+        if self._select([claim_id], f"{self._SHARED} NOWAIT"):
+            return Transaction.COMMITTED
+        return self._without_id(claim_id)
+
+    def _by_insert(self, claim_id: str) -> Transaction:
+        """It locks no gap, unlike a query. But MySQL waits for at least a second."""
+        (before,) = self._run("SELECT @@innodb_lock_wait_timeout")
+        self._run("SET innodb_lock_wait_timeout = 0")
+        try:
+            self.insert(claim_id)
+        finally:
+            self._run(f"SET innodb_lock_wait_timeout = {before}")
+        self.delete_one(claim_id)  # undoing the insert would lock the gap
+        return self._without_id(claim_id)
+
+    def _is_busy(self, open_ids: Sequence[str]) -> bool:
+        return bool(open_ids) and self._server.locks_gaps and self._connection.in_transaction
+
+
+class _MariaDB(_MySQL):
+    _SERVER_ID = "@@server_id, @@hostname, @@port"
+    _SHARED = "LOCK IN SHARE MODE"
+
+
+def _require_innodb(table: str, engine: str | None) -> None:
+    if engine != "InnoDB":
+        raise ConfigError(
+            f"the table {table} does not use InnoDB, so a rollback may not undo its changes; run: "
+            f"ALTER TABLE {table} ENGINE=InnoDB"
+        )
+
+
+# -- all kinds ------------------------------------------------------------------------------------
+
+_TABLES: Mapping[str, type[Table]] = {
+    "postgresql": _PostgreSQL,
+    "mysql": _MySQL,
+    "mariadb": _MariaDB,
+    "sqlite": _SQLite,
+}
+# The databases on which all results of a probe are tested.
+VENDORS = tuple(_TABLES)
+
+
+def table_of(connection: Connection) -> Table:
+    """Returns the table of claims. Raises `ConfigError` for an unknown vendor or a bad schema."""
+    check_vendor(connection.vendor)
+    return _TABLES[connection.vendor](connection)
+
+
+def check_vendor(vendor: str) -> None:
+    """Raises `ConfigError` unless the kind of a database is one of `VENDORS`."""
+    if vendor not in VENDORS:
+        raise ConfigError(
+            f"claims are not tested on {vendor}; use PostgreSQL, MySQL, MariaDB or SQLite"
+        )
+
+
+def check_schema(schema: object) -> None:
+    """Raises `ConfigError` unless the name of a schema can be used for the table of claims."""
+    if not isinstance(schema, str) or not _SCHEMA.fullmatch(schema):
+        raise ConfigError(
+            f"the schema for the table of claims is called {schema!r}; use 1 to 64 characters "
+            "without quotes, ':', '%' and '\\'"
+        )
+
+
+def lock_sqlite(connection: Connection) -> None:
+    """Locks an SQLite database until the transaction ends. Does nothing on the others.
+
+    Call it before reading: SQLite has no row locks, and does not wait for its lock after a read.
+    """
+    if connection.vendor == "sqlite":
+        _SQLite(connection).lock()
+
+
+def _among(claim_ids: Sequence[str]) -> tuple[str, dict[str, str]]:
+    parameters = {f"id{place}": claim_id for place, claim_id in enumerate(claim_ids)}
+    return f" WHERE id IN ({', '.join(f':{name}' for name in parameters)})", parameters
+
+
+def _code_of(error: BaseException | None) -> str:
+    """Returns the code of a driver's error; may be empty."""
+    while error is not None:
+        if error.args and isinstance(error.args[0], int):  # the drivers of MySQL
+            return str(error.args[0])
+        for attribute in ("sqlstate", "pgcode", "sqlite_errorname"):
+            if code := getattr(error, attribute, None):
+                return str(code)
+        error = error.__cause__
+    return ""
