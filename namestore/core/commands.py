@@ -418,11 +418,19 @@ class IndexNames(Command, frozen=True, tag=7):
             valid under the policy, which leaves its canonical form unchanged.
         namespace: The namespace of the policy.
         version: The version of the pending policy.
+        spellings: The other spellings of pending names, as their claims wrote them, with their
+            unique keys.
+        held_back: Held-back names, each with its canonical form and its unique keys under the
+            policy.
     """
 
     names: Annotated[tuple[tuple[Name, Keys], ...], Meta(max_length=BATCH_REQUESTS_MAX)]
     namespace: Name
     version: Revision
+    spellings: Annotated[tuple[tuple[Name, Keys], ...], Meta(max_length=BATCH_REQUESTS_MAX)] = ()
+    held_back: Annotated[
+        tuple[tuple[Name, Name, Keys], ...], Meta(max_length=BATCH_REQUESTS_MAX)
+    ] = ()
 
 
 class PutNamespace(Command, frozen=True, tag=8):

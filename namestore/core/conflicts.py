@@ -174,7 +174,10 @@ def _newest_look_alike(
                 return Outcome(
                     Verdict.HELD_BACK, txn.revision, None, left.until_ms, other, left.owner
                 )
-            break  # only the newest name counts, and it is held back for this owner
+            # It is held back for this owner, which overrules older names. But a name from before
+            # the policy may share the key with them only since then.
+            if other == name or left.create_revision > txn.namespace_of(other).version:
+                break
     return None
 
 

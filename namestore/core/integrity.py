@@ -164,8 +164,7 @@ def _derived(state: StateReader, meta: StateMeta) -> Iterator[Row]:
             yield keys.claim_time_key(claim.time_ms, claim.claim_id), value
     for key, value in state.scan(keys.HELD_BACK_PREFIX, keys.HELD_BACK_PREFIX):
         name, left = key[1:].decode(), decode_held_back(value)
-        if left.until_ms:
-            yield keys.held_back_end_key(left.until_ms, name), b""
+        yield keys.held_back_end_key(left.due_ms, name), b""
         if left.counts_for_owner:
             yield keys.owner_held_back_key(keys.namespace_of(name), left.owner), key[1:]
         places = [keys.unique_key(kind, keys.namespace_of(name), text) for kind, text in left.keys]

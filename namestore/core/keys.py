@@ -8,7 +8,7 @@
 | `t` + time (8 bytes) + index (8)          | the request ids remembered by that log entry        |
 | `k` + kind (1) + namespace + `:` + key    | canonical names with this key, separated by NUL     |
 | `b` + canonical name                      | `HeldBack`                                          |
-| `d` + until (8) + canonical name          | empty; sorts hold-backs by their end                |
+| `d` + time (8) + canonical name           | empty; sorts each `HeldBack` by its `due_ms`        |
 | `x` + expire time (8) + canonical name    | create_revision (8) of the reservation              |
 | `q` + claim id                            | `OpenClaim`                                         |
 | `u` + time (8) + claim id                 | the same; sorts claims by their age                 |
@@ -152,9 +152,9 @@ def held_back_keys(names: Iterable[str]) -> list[bytes]:
     return [HELD_BACK_PREFIX + name.encode() for name in names]
 
 
-def held_back_end_key(until_ms: int, name: str) -> bytes:
-    """The key that sorts a hold-back by its end."""
-    return HELD_BACK_END_PREFIX + number(until_ms) + name.encode()
+def held_back_end_key(due_ms: int, name: str) -> bytes:
+    """The key that sorts a hold-back by its end, or a redirect by its next review."""
+    return HELD_BACK_END_PREFIX + number(due_ms) + name.encode()
 
 
 def expiry_key(expire_time_ms: int, name: str) -> bytes:

@@ -294,19 +294,17 @@ def _hold_back(txn: Transaction, record: Record, to_name: str, to_revision: int)
     left = HeldBack(record.owner, 0, record.create_revision, (), to_name, to_revision)
     if until_ms <= txn.time_ms:
         _unindex_keys(txn, name, record.keys)
-        if to_name:
-            txn.put(keys.held_back_key(name), encode(left))
+        _keep_redirect(txn, name, left)
         return
     left = replace(
         left,
         until_ms=until_ms,
         keys=record.keys,
+        written=record.written,
         held_ms=max(held_ms, record.held_before_ms),
         counts_for_owner=policy.held_back_per_owner_max > 0,
     )
-    txn.put(keys.held_back_key(name), encode(left))
-    txn.put(keys.held_back_end_key(until_ms, name), b"")
-    txn.next_hold_end_ms = min(txn.next_hold_end_ms or until_ms, until_ms)
+    _put_held_back(txn, name, left)
     if left.counts_for_owner:
         _limit_hold_backs(txn, name, record.owner, policy.held_back_per_owner_max)
 
@@ -326,11 +324,64 @@ def _limit_hold_backs(txn: Transaction, name: str, owner: str, most: int) -> Non
 
 
 def end_hold_back(txn: Transaction, name: str, left: HeldBack) -> None:
-    """Ends a hold-back. A redirect stays until the name is registered."""
+    """Ends a hold-back. The redirect in `left` stays until its next review."""
     _drop_held_back(txn, name)
+    _keep_redirect(txn, name, left)
+
+
+def restore_redirect(txn: Transaction, name: str, left: HeldBack | None) -> None:
+    """Restores the redirect that a name had before a claim that rolled back."""
+    if left is None or not left.redirect:
+        return
+    if (hold_back := txn.held_back(name)) is None:
+        _keep_redirect(txn, name, left)
+        return
+    restored = replace(
+        hold_back,
+        create_revision=left.create_revision,
+        redirect=left.redirect,
+        redirect_revision=left.redirect_revision,
+    )
+    _put_held_back(txn, name, restored)
+
+
+def index_hold_back(
+    txn: Transaction, name: str, left: HeldBack, canonical: str, new: tuple[UniqueKey, ...]
+) -> None:
+    """Extends a hold-back to the canonical form and the unique keys of a new policy."""
+    _index_keys(txn, name, tuple(key for key in new if key not in left.keys))
+    _put_held_back(txn, name, replace(left, keys=tuple(sorted({*new, *left.keys}))))
+    if canonical == name:
+        return
+    if (record := holder(txn, canonical)) is not None:
+        until_ms = max(record.held_back_until_ms, left.until_ms)
+        txn.put(keys.name_key(canonical), encode(replace(record, held_back_until_ms=until_ms)))
+    elif (other := txn.held_back(canonical)) is None or other.until_ms <= txn.time_ms:
+        _drop_held_back(txn, canonical)
+        _put_held_back(txn, canonical, HeldBack(left.owner, left.until_ms, 0))
+    elif other.until_ms < left.until_ms:
+        txn.put(keys.held_back_end_key(other.until_ms, canonical), None)
+        _put_held_back(txn, canonical, replace(other, until_ms=left.until_ms))
+
+
+def _keep_redirect(txn: Transaction, name: str, left: HeldBack) -> None:
+    """Stores only the redirect, if there is one. It is reviewed whenever the history has passed."""
     if left.redirect:
-        redirect = replace(left, until_ms=0, keys=(), held_ms=0, counts_for_owner=False)
-        txn.put(keys.held_back_key(name), encode(redirect))
+        redirect = HeldBack(
+            left.owner,
+            0,
+            left.create_revision,
+            redirect=left.redirect,
+            redirect_revision=left.redirect_revision,
+            review_ms=txn.time_ms + txn.events_kept_ms,
+        )
+        _put_held_back(txn, name, redirect)
+
+
+def _put_held_back(txn: Transaction, name: str, left: HeldBack) -> None:
+    txn.put(keys.held_back_key(name), encode(left))
+    txn.put(keys.held_back_end_key(left.due_ms, name), b"")
+    txn.next_hold_end_ms = min(txn.next_hold_end_ms or left.due_ms, left.due_ms)
 
 
 def _drop_held_back(txn: Transaction, name: str) -> HeldBack | None:
@@ -338,8 +389,7 @@ def _drop_held_back(txn: Transaction, name: str) -> HeldBack | None:
     left = txn.held_back(name)
     if left is not None:
         txn.put(keys.held_back_key(name), None)
-        if left.until_ms:
-            txn.put(keys.held_back_end_key(left.until_ms, name), None)
+        txn.put(keys.held_back_end_key(left.due_ms, name), None)
         _unindex_keys(txn, name, left.keys)
         _leave_owner(txn, name, left)
     return left
@@ -351,7 +401,10 @@ def disown_hold_back(txn: Transaction, name: str, left: HeldBack) -> None:
         _drop_held_back(txn, name)
         return
     _leave_owner(txn, name, left)
-    txn.put(keys.held_back_key(name), encode(HeldBack(None, left.until_ms, 0, left.keys)))
+    txn.put(
+        keys.held_back_key(name),
+        encode(HeldBack(None, left.until_ms, 0, left.keys, written=left.written)),
+    )
 
 
 def _leave_owner(txn: Transaction, name: str, left: HeldBack) -> None:

@@ -4,6 +4,9 @@ Invariants: every name of a namespace was checked under the active policy, has t
 the policy requires, and is counted and indexed by owner if the policy says so. The same holds under
 a pending policy for the names up to its cursor and for those registered since. A pending policy
 either becomes active or is abandoned; the active one stays until then.
+
+A pending name gets the keys of every spelling that its claims may give it. Held-back names get
+their keys last, so that they keep no existing name from getting its own.
 """
 
 from __future__ import annotations
@@ -12,14 +15,17 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from namestore.core import keys
+from namestore.core.claims import index_marks, spellings
 from namestore.core.commands import AbandonPolicy, IndexNames, PutNamespace
 from namestore.core.conflicts import holder_in_way, look_alike
-from namestore.core.lifecycle import holder, index
+from namestore.core.lifecycle import holder, index, index_hold_back
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.policy import checks_alike
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     EventKind,
+    HeldBack,
     NamespaceState,
     Outcome,
     Record,
@@ -30,7 +36,7 @@ from namestore.core.values import (
 )
 
 # How many names one command may pass: those it lists, and as many that were checked when granted.
-_WALK_MAX = 2 * BATCH_REQUESTS_MAX
+WALK_MAX = 2 * BATCH_REQUESTS_MAX
 
 
 def put_namespace(txn: Transaction, command: PutNamespace) -> Outcome:
@@ -43,7 +49,7 @@ def put_namespace(txn: Transaction, command: PutNamespace) -> Outcome:
     if space.pending_version:  # a repeated request: join its rollout
         return Outcome(Verdict.POLICY_PENDING, space.pending_version)
     policy = decode_policy(command.policy)
-    if checks_alike(decode_policy(space.policy), policy) or not txn.names_in(namespace):
+    if checks_alike(decode_policy(space.policy), policy) or _is_empty(txn, namespace):
         version = txn.add_event(EventKind.POLICY_ACTIVE, b"", namespace, command.by)
         txn.put_namespace(namespace, NamespaceState(version, command.policy))
         return Outcome(Verdict.POLICY_ACTIVE, txn.revision)
@@ -55,17 +61,26 @@ def put_namespace(txn: Transaction, command: PutNamespace) -> Outcome:
     return Outcome(Verdict.POLICY_PENDING, txn.revision)
 
 
+def _is_empty(txn: Transaction, namespace: str) -> bool:
+    """Whether it is certain that no name of a namespace is held or held back."""
+    if txn.names_in(namespace):
+        return False
+    names = txn.names_after(namespace, "", WALK_MAX, keys.HELD_BACK_PREFIX)
+    ends = (left.until_ms for name in names if (left := txn.held_back(name)))
+    return len(names) < WALK_MAX and max(ends, default=0) <= txn.time_ms
+
+
 def index_names(txn: Transaction, command: IndexNames) -> Outcome:
     """Continues the rollout with the next names. After the last name the policy becomes active."""
     namespace, space = command.namespace, txn.namespace(command.namespace)
     if space.pending_version != command.version:
         return Outcome(Verdict.STALE_FENCE, txn.revision)
-    checked = dict(command.names)
+    checked, others = dict(command.names), dict(command.spellings)
     terms = decode_terms(space.pending)
     counts = terms.names_per_owner_max > 0
     cursor = space.cursor
-    names = txn.names_after(namespace, cursor, _WALK_MAX)
-    reached_end = len(names) < _WALK_MAX
+    names = txn.names_after(namespace, cursor, WALK_MAX, keys.NAME_PREFIX)
+    reached_end = len(names) < WALK_MAX
     for name in names:
         record = holder(txn, name)
         # Names registered since were already checked under the pending policy.
@@ -73,20 +88,49 @@ def index_names(txn: Transaction, command: IndexNames) -> Outcome:
             if name not in checked:
                 reached_end = False
                 break
+            # A spelling that the proposer did not see was checked under the pending policy.
+            new = {each: others.get(each or name, checked[name]) for each in spellings(txn, record)}
+            own_keys = tuple(sorted(set().union(*new.values())))
             # Check only new keys. The name keeps its own even if a held-back name shares them.
-            new_keys = [key for key in checked[name] if key not in record.keys]
+            new_keys = [key for key in own_keys if key not in record.keys]
             collision = collision_of(txn, name, new_keys, keep_look_alikes=space.keeps_look_alikes)
             if collision is not None:
                 _abandon(txn, namespace, space)
                 return collided(txn, record, collision)
-            index(txn, record, checked[name], counted=counts, by_owner=terms.index_owners)
+            index(txn, record, own_keys, counted=counts, by_owner=terms.index_owners)
+            if record.pending:
+                index_marks(txn, record, new)
         cursor = name
+    space = replace(space, cursor=cursor)
+    if reached_end and (rest := _index_hold_backs(txn, command, space)) is not None:
+        reached_end, space = False, replace(space, held_back_cursor=rest)
     if reached_end:
         txn.put_namespace(namespace, NamespaceState(space.pending_version, space.pending))
         txn.add_event(EventKind.POLICY_ACTIVE, b"", namespace)
         return Outcome(Verdict.POLICY_ACTIVE, txn.revision)
-    txn.put_namespace(namespace, replace(space, cursor=cursor))
+    txn.put_namespace(namespace, space)
     return Outcome(Verdict.POLICY_PENDING, txn.revision)
+
+
+def _index_hold_backs(txn: Transaction, command: IndexNames, space: NamespaceState) -> str | None:
+    """Continues with the next held-back names. Returns the new cursor, or None after the last."""
+    checked = {name: (canonical, own) for name, canonical, own in command.held_back}
+    cursor = space.held_back_cursor
+    names = txn.names_after(command.namespace, cursor, WALK_MAX, keys.HELD_BACK_PREFIX)
+    txn.prefetch(keys.held_back_keys(names))
+    for name in names:
+        left = txn.held_back(name)
+        if left is not None and lacks_keys(left, space, txn.time_ms):
+            if name not in checked:
+                return cursor
+            index_hold_back(txn, name, left, *checked[name])
+            cursor = name
+    return None if len(names) < WALK_MAX else names[-1]
+
+
+def lacks_keys(left: HeldBack, space: NamespaceState, time_ms: int) -> bool:
+    """Whether a name is held back, and was granted before the pending policy was set."""
+    return left.until_ms > time_ms and left.create_revision < space.pending_version
 
 
 def abandon_policy(txn: Transaction, command: AbandonPolicy) -> Outcome:

@@ -8,12 +8,13 @@ so a linearizable read is at least as late as every acknowledged write.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import compress, islice, takewhile
 from typing import Protocol
 
 from namestore.core import keys
+from namestore.core.claims import spellings
 from namestore.core.commands import Command, Expire, ExpireItem, IndexNames, Register, rows
 from namestore.core.idempotency import (
     answer_to_command,
@@ -24,6 +25,7 @@ from namestore.core.idempotency import (
 from namestore.core.keys import StateReader
 from namestore.core.lifecycle import holder
 from namestore.core.limits import BATCH_REQUESTS_MAX
+from namestore.core.policy_rollout import WALK_MAX, lacks_keys
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     CHUNK_EVENTS_MAX,
@@ -90,18 +92,26 @@ def redirected(view: View, name: str) -> Record | None:
     """
     if lookup(view, [name])[0] is not None:
         return None
-    left = _left_of(view, name)
+    record, revision = follow_redirect(view.get_many, _left_of(view, name))
+    is_same = record is not None and record.create_revision == revision
+    return record if record and is_same and not record.has_expired(view.meta.time_ms) else None
+
+
+def follow_redirect(
+    get_many: Callable[[Sequence[bytes]], list[bytes | None]], left: HeldBack | None
+) -> tuple[Record | None, int]:
+    """The first record on the way of a redirect, and the `create_revision` that it expects."""
     for _ in range(_REDIRECTS_MAX):
         if left is None or not left.redirect:
-            return None
-        (record,) = lookup(view, [left.redirect])
-        if record is not None:
-            return record if record.create_revision == left.redirect_revision else None
-        further = _left_of(view, left.redirect)
-        if further is None or further.create_revision != left.redirect_revision:
-            return None
-        left = further
-    return None
+            break
+        revision = left.redirect_revision
+        held, further = get_many([keys.name_key(left.redirect), keys.held_back_key(left.redirect)])
+        if held is not None:
+            return decode_record(held), revision
+        left = None if further is None else decode_held_back(further)
+        if left is not None and left.create_revision != revision:
+            break
+    return None, 0
 
 
 def once_held(view: View, names: Sequence[str]) -> list[str]:
@@ -342,6 +352,21 @@ def names_to_index(
         if record.create_revision < space.pending_version
     )
     return list(islice(older, count))
+
+
+def other_spellings(view: View, record: Record) -> list[str]:
+    """The names as claims have written them, if they differ from the record's."""
+    txn = Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)
+    return sorted(each or record.name for each in spellings(txn, record) - {record.written})
+
+
+def hold_backs_to_index(view: View, namespace: str) -> Iterator[tuple[str, HeldBack]]:
+    """Yields the next held-back names that need the keys of a pending policy, for `IndexNames`."""
+    space, prefix = namespace_state(view, namespace), keys.held_back_key(f"{namespace}:")
+    start = max(prefix, keys.held_back_key(space.held_back_cursor) + b"\0")
+    for key, data in islice(view.scan(start, prefix), WALK_MAX):
+        if lacks_keys(left := decode_held_back(data), space, view.meta.time_ms):
+            yield key[1:].decode(), left
 
 
 # -- background work ----------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Removes outdated outcomes, hold-backs and events, a few with every log entry.
+"""Removes outdated outcomes, hold-backs, redirects and events, a few with every log entry.
 
 Invariant: the work per entry is limited by a constant plus what the entry itself added. Since an
 entry may remove slightly more than it adds, any backlog shrinks.
@@ -9,15 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from namestore.core import keys
 from namestore.core.lifecycle import end_hold_back
+from namestore.core.queries import follow_redirect
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     CHUNK_EVENTS_MAX,
     ENDS_HOLDING,
+    HeldBack,
     decode_chunk,
-    decode_held_back,
     decode_record,
     decoder,
     encode,
@@ -72,29 +74,36 @@ def outcomes(txn: Transaction) -> int:
 
 
 def hold_backs(txn: Transaction) -> int:
-    """Ends hold-backs whose period is over. Returns the new `StateMeta.next_hold_end_ms`."""
+    """Ends hold-backs whose period is over, and removes redirects that are due and lead nowhere.
+
+    Returns:
+        The new `StateMeta.next_hold_end_ms`.
+    """
     next_end_ms = txn.next_hold_end_ms
     if not next_end_ms or next_end_ms > txn.time_ms:
         return next_end_ms
     most = _HOLD_BACKS_MAX + txn.revision - txn.meta.revision
-    start = keys.HELD_BACK_END_PREFIX + keys.number(next_end_ms)
-    begun = [
+    start, ends = keys.HELD_BACK_END_PREFIX + keys.number(next_end_ms), []
+    for swept, (key, _) in enumerate(txn.scan_beneath(start, keys.HELD_BACK_END_PREFIX)):
+        due_ms, name = keys.read_number(key[1:9]), key[9:].decode()
+        if due_ms > txn.time_ms or swept == most:
+            ends.append(due_ms)
+            break
+        # Otherwise this entry granted the name, or held it back anew.
+        if txn.changes.get(key, b"") is not None and (left := txn.held_back(name)):
+            end_hold_back(txn, name, left if _leads_on(txn, left) else replace(left, redirect=""))
+    ends += (
         keys.read_number(key[1:9])
         for key, value in txn.changes.items()
         if key[:1] == keys.HELD_BACK_END_PREFIX and value is not None
-    ]
-    left_ms = min(begun, default=0)
-    for swept, (key, _) in enumerate(txn.scan_beneath(start, keys.HELD_BACK_END_PREFIX)):
-        until_ms = keys.read_number(key[1:9])
-        if until_ms > txn.time_ms or swept == most:
-            return min(until_ms, left_ms or until_ms)
-        if txn.changes.get(key, b"") is None:
-            continue  # this entry granted the name, or held it back anew
-        name = key[9:].decode()
-        data = txn.get(keys.held_back_key(name))
-        if data is not None:
-            end_hold_back(txn, name, decode_held_back(data))
-    return left_ms
+    )
+    return min(ends, default=0)
+
+
+def _leads_on(txn: Transaction, left: HeldBack) -> bool:
+    """Whether a redirect leads to a name. A claim that interrupts it may still roll back."""
+    record, revision = follow_redirect(txn.get_many, left)
+    return record is not None and (record.create_revision == revision or record.pending)
 
 
 def events(txn: Transaction) -> tuple[int, int]:

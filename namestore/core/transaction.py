@@ -152,10 +152,13 @@ class Transaction:
         data = self.get(keys.name_count_key(namespace))
         return 0 if data is None else keys.read_number(data)
 
-    def names_after(self, namespace: str, cursor: str, count: int) -> list[str]:
-        """The first `count` names of a namespace after `cursor`, in byte order."""
-        prefix = keys.name_key(f"{namespace}:")
-        start = keys.name_key(cursor) + b"\0" if cursor else prefix
+    def names_after(self, namespace: str, cursor: str, count: int, kind: bytes) -> list[str]:
+        """The first `count` names of a namespace after `cursor`, in byte order.
+
+        `kind` is the prefix of their keys: that of records, or that of hold-backs.
+        """
+        prefix = kind + f"{namespace}:".encode()
+        start = kind + cursor.encode() + b"\0" if cursor else prefix
         beneath = (key for key, _ in self._state.scan(start, prefix) if key not in self.changes)
         found = list(islice(beneath, count))
         found += [
@@ -165,7 +168,7 @@ class Transaction:
         ]
         # `found` has the first `count` stored names, so the first `count` of the merged list are
         # correct.
-        return [key[len(keys.NAME_PREFIX) :].decode() for key in sorted(found)[:count]]
+        return [key[len(kind) :].decode() for key in sorted(found)[:count]]
 
     # -- changing --------------------------------------------------------------------------------
 

@@ -148,6 +148,9 @@ class HeldBack(Value, frozen=True):
         held_ms: For how long the name was held, in milliseconds.
         counts_for_owner: Whether the name is in the list of its owner's held-back names, which
             exists only for a policy with a limit.
+        written: The name as its owner wrote it, as in `Record`. A new policy derives keys from it.
+        review_ms: For a redirect without a hold-back: the log time at which it is removed, unless
+            it still leads to a name. Otherwise 0.
     """
 
     owner: str | None
@@ -158,6 +161,13 @@ class HeldBack(Value, frozen=True):
     redirect_revision: int = 0
     held_ms: int = 0
     counts_for_owner: bool = False
+    written: str = ""
+    review_ms: int = 0
+
+    @property
+    def due_ms(self) -> int:
+        """The log time at which `retention` looks at it."""
+        return self.until_ms or self.review_ms
 
 
 decode_held_back: Callable[[bytes], HeldBack] = decoder(HeldBack, "a name held back")
@@ -542,6 +552,7 @@ class NamespaceState(Value, frozen=True):
         cursor: The last name that was checked, indexed and counted under the pending policy, in
             byte order; empty if none was.
         keeps_look_alikes: Whether the pending policy accepts look-alikes among existing names.
+        held_back_cursor: Like `cursor`, for the names that are held back. They come last.
     """
 
     version: int = 0
@@ -550,6 +561,7 @@ class NamespaceState(Value, frozen=True):
     pending: bytes = b""
     cursor: str = ""
     keeps_look_alikes: bool = False
+    held_back_cursor: str = ""
 
     @property
     def in_force(self) -> Terms:
@@ -612,7 +624,7 @@ class StateMeta(NamedTuple):
         oldest_event_ms: The log time of the oldest event kept; 0 if there is none.
         events_kept_max: The number of events that the feed keeps; see `KeepEvents`.
         events_kept_ms: The age up to which the feed keeps events, in milliseconds of log time.
-        next_hold_end_ms: No hold-back ends earlier; 0 if there is none.
+        next_hold_end_ms: No `HeldBack` is due earlier; 0 if there is none.
         namespace_count: The number of namespaces with an active or pending policy.
         claim_count: The number of claims that are not settled.
         oldest_claim_ms: The log time of the oldest of them; 0 if there is none.

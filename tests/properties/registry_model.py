@@ -8,7 +8,7 @@ were forgotten already, it is told, and checks that it was allowed.
 from __future__ import annotations
 
 from itertools import takewhile
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from namestore.core.commands import (
     PERMANENT,
@@ -81,6 +81,7 @@ class Space(NamedTuple):
     pending: Policy | None = None
     cursor: str = ""
     keeps_look_alikes: bool = False
+    held_back_cursor: str = ""
 
     @property
     def in_force(self) -> Policy:
@@ -710,6 +711,7 @@ class RegistryModel:
         if space.pending_version:
             return Answer("POLICY_PENDING", space.pending_version)
         nobody = not any(name.startswith(f"{namespace}:") for name in self.held)
+        nobody = nobody and not self.held_back_in(namespace)
         if nobody or _judging(policy) == _judging(space.in_force):
             self._tell("POLICY_ACTIVE", namespace)
             self.spaces[namespace] = Space(self.revision, policy)
@@ -750,9 +752,37 @@ class RegistryModel:
                 if keeps:
                     self.excepted.add(name)
             cursor = name
+        space = space._replace(cursor=cursor)
+        checked = {name: (canonical, keys) for name, canonical, keys in command.held_back}
+        for name in self.held_back_in(namespace):
+            if name > space.held_back_cursor and self.left[name].revision < space.pending_version:
+                if name not in checked:
+                    self.spaces[namespace] = space
+                    return self._say("POLICY_PENDING")
+                self._hold_back_as(name, *checked[name])
+                space = space._replace(held_back_cursor=name)
         self._tell("POLICY_ACTIVE", namespace)
         self.spaces[namespace] = Space(space.pending_version, space.pending)
         return self._say("POLICY_ACTIVE")
+
+    def held_back_in(self, namespace: str) -> list[str]:
+        """The names that are held back, in byte order."""
+        waiting = (name for name, left in self.left.items() if left.until_ms > self.time_ms)
+        return sorted(
+            (name for name in waiting if name.startswith(f"{namespace}:")), key=str.encode
+        )
+
+    def _hold_back_as(self, name: str, canonical: str, keys: Keys) -> None:
+        self._give_keys(name, tuple(key for key in keys if key not in self.keys_of[name]))
+        plain = Left(self.left[name].owner, self.left[name].until_ms, 0, "", 0)
+        is_held = self.standing(canonical) is not None
+        hold_backs: Any = self.interrupted if is_held else self.left
+        other = hold_backs.get(canonical)
+        if other and other.until_ms > self.time_ms:
+            hold_backs[canonical] = other._replace(until_ms=max(other.until_ms, plain.until_ms))
+        else:
+            hold_backs[canonical] = plain
+            self.keys_of[canonical] = self.keys_of[canonical] if is_held else ()
 
     def _abandon(self, namespace: str) -> Answer:
         space = self.spaces[namespace]
@@ -861,7 +891,8 @@ class RegistryModel:
                     return Answer(
                         "HELD_BACK", self.revision, None, left.until_ms, other, left.owner
                     )
-                break
+                if other == name or left.revision > self.space(other).version:
+                    break
         return None
 
     def _held_twin(

@@ -260,7 +260,13 @@ def _index(namespace: str, count: int, right: bool) -> Make:
         own = sorted(name for name in model.held if name.startswith(f"{namespace}:"))
         names = [name for name in own if name > space.cursor][:count]
         keys = [keys_of(space.pending or Policy(), name) for name in names]
-        return IndexNames(tuple(zip(names, keys, strict=True)), namespace, version + (not right))
+        held_back = tuple(
+            (name, name.replace("-", ""), keys_of(space.pending or Policy(), name))
+            for name in model.held_back_in(namespace)
+            if name > space.held_back_cursor
+        )
+        checked = tuple(zip(names, keys, strict=True))
+        return IndexNames(checked, namespace, version + (not right), (), held_back[:count])
 
     return make
 

@@ -230,9 +230,9 @@ class RegistryMachine(RuleBasedStateMachine):
             for name, record in records.items()
             if record.indexed_by_owner
         }
-        ends = {keys.held_back_end_key(item.until_ms, name) for name, item in left.items()}
-        waiting = {key for key in content if key[:1] == keys.HELD_BACK_END_PREFIX}
-        assert waiting == {key for key in ends if any(key[1:9])}
+        ends = {keys.held_back_end_key(item.due_ms, name) for name, item in left.items()}
+        assert {key for key in content if key[:1] == keys.HELD_BACK_END_PREFIX} == ends
+        assert all(item.due_ms >= self.registry.meta.next_hold_end_ms > 0 for item in left.values())
 
     @invariant()
     def a_backup_would_be_accepted(self) -> None:

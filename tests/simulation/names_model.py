@@ -353,7 +353,7 @@ class Ledger:
             pending = self.model.spaces.get(command.namespace, Space())
             if pending.pending is None or pending.pending_version != command.version:
                 return
-            for name, keys in command.names:
+            for name, keys in (*command.names, *(each[1:] for each in command.held_back)):
                 if set(keys) != set(keys_of(pending.pending, name)):
                     raise Violation("judged rightly", f"{name} is indexed by {keys}")
 

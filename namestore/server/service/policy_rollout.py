@@ -16,13 +16,29 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
+from itertools import islice
 from typing import Protocol, TypeVar
 
-from namestore.core.commands import AbandonPolicy, IndexNames, PutNamespace, encode_command, sent_by
+from namestore.core.commands import (
+    AbandonPolicy,
+    IndexNames,
+    Keys,
+    PutNamespace,
+    encode_command,
+    sent_by,
+)
 from namestore.core.keys import namespace_of
 from namestore.core.policy import KeyKind, Policy, checks_alike
 from namestore.core.policy_rollout import collided, collision_of
-from namestore.core.queries import decided_before, lookup, names_to_index, namespace_state, records
+from namestore.core.queries import (
+    decided_before,
+    hold_backs_to_index,
+    lookup,
+    names_to_index,
+    namespace_state,
+    other_spellings,
+    records,
+)
 from namestore.core.transaction import Transaction
 from namestore.core.values import Decision, NamespaceState, Outcome, Record, Verdict, decode_policy
 from namestore.errors import (
@@ -111,14 +127,24 @@ def next_step(view: StateView, namespace: str, version: int) -> RolloutStep | No
     space = namespace_state(view, namespace)
     if space.pending_version != version:
         return None
-    names: list[tuple[str, tuple[tuple[int, str], ...]]] = []
+    names: list[tuple[str, Keys]] = []
+    others: list[tuple[str, Keys]] = []
     judge = _compiled_for_held(space.pending)
     for record in names_to_index(view, namespace, STEP_NAMES_MAX) or ():
-        keys = _keys(judge, record)
-        if isinstance(keys, Finding):
-            return RolloutStep(AbandonPolicy(draw_request_id(), namespace, version), keys)
-        names.append((record.name, keys))
-    return RolloutStep(IndexNames(tuple(names), namespace, version))
+        written = other_spellings(view, record)
+        if names and len(names) + len(others) + len(written) >= STEP_NAMES_MAX:
+            return RolloutStep(IndexNames(tuple(names), namespace, version, tuple(others)))
+        for spelling in ("", *written):
+            keys = _keys(judge, record, spelling)
+            if isinstance(keys, Finding):
+                return RolloutStep(AbandonPolicy(draw_request_id(), namespace, version), keys)
+            (others if spelling else names).append((spelling or record.name, keys))
+    room = max(0, STEP_NAMES_MAX - len(names) - len(others))
+    held_back = tuple(
+        (name, *_held_back_as(judge, name, left.written))
+        for name, left in islice(hold_backs_to_index(view, namespace), room)
+    )
+    return RolloutStep(IndexNames(tuple(names), namespace, version, tuple(others), held_back))
 
 
 async def roll_out(
@@ -192,10 +218,19 @@ def _compiled_for_held(policy: bytes) -> Judge:
     return Judge(without_reserved_words(decode_policy(policy)))
 
 
-def _keys(judge: Judge, record: Record) -> tuple[tuple[int, str], ...] | Finding:
+def _held_back_as(judge: Judge, name: str, written: str) -> tuple[str, Keys]:
+    """Returns the canonical form and the unique keys of a held-back name under a policy."""
+    namespace, _, label = (written or name).partition(":")
+    judged = check_label(judge, label, exists=True)
+    if isinstance(judged, Refusal):  # the policy keeps the name closed anyway
+        return name, ()
+    return f"{namespace}:{judged[0]}", tuple((int(kind), key) for kind, key in judged[1])
+
+
+def _keys(judge: Judge, record: Record, spelling: str = "") -> Keys | Finding:
     """Returns the unique keys of an existing name under a policy, or why it violates the policy."""
     label = record.name.partition(":")[2]
-    judged = check_label(judge, record.display_name.partition(":")[2])
+    judged = check_label(judge, (spelling or record.display_name).partition(":")[2])
     if isinstance(judged, Refusal):
         return Finding(Conflict.INVALID, label, "", judged.message)
     canonical, keys = judged

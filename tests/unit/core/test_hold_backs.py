@@ -5,7 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import pairwise
 
+import pytest
+
 from namestore.core import integrity, queries
+from namestore.core.commands import Candidate, Claim, Settle
 from namestore.core.policy import PRESETS, HoldBack, Policy
 from tests.support.lives import Life
 
@@ -69,3 +72,43 @@ def test_a_name_can_be_held_back_forever() -> None:
     hold(life, "a", 1)
     life.pass_seconds(1000 * 366 * 86400)
     assert (life.take("user:a", "bob"), life.take("user:a")) == ("HELD_BACK", "GRANTED")
+
+
+REDIRECTS = Policy(redirect_after_rename=True)
+
+
+def _redirects(life: Life, days: float) -> list[str]:
+    """The names that still redirect after these days, and after enough entries to notice."""
+    life.pass_seconds(days * 86400)
+    for _ in range(20):
+        life.registry.apply()
+    integrity.check(life.registry.view(), life.registry.meta)
+    return [key[6:].decode() for key in life.registry.state.content if key.startswith(b"buser:")]
+
+
+@pytest.mark.parametrize("hold_back", (HoldBack(), HoldBack.fixed(3600)))
+def test_redirects_that_lead_nowhere_go_with_the_history(hold_back: HoldBack) -> None:
+    life = Life(replace(REDIRECTS, hold_back=hold_back))
+    life.take("user:0")
+    for number in range(10):
+        life.rename(f"user:{number}", f"user:{number + 1}")
+    assert len(_redirects(life, 1)) == len(_redirects(life, 200)) == 10
+    life.take("user:5", "bob")
+    assert sorted(_redirects(life, 90)) == ["6", "7", "8", "9"]
+    life.let_go("user:10")
+    assert _redirects(life, 90.1) == []
+    assert not [key for key, value in life.registry.state.content.items() if b"ann" in key + value]
+
+
+def test_a_redirect_outlasts_a_claim_that_interrupts_it_and_rolls_back() -> None:
+    life = Life(REDIRECTS)
+    life.take("user:a")
+    life.rename("user:a", "user:b")
+    life.rename("user:b", "user:c")
+    candidate = Candidate("user:b", judgements=life.judged("user:b"))
+    life.decide(Claim("1", "eu", "bob", (candidate,), policy_version=1))
+    assert _redirects(life, 100) == ["a"]
+    life.decide(Settle((("1", False),), "eu"))
+    assert queries.redirected(life.registry.view(), "user:a") is not None
+    life.let_go("user:c")
+    assert _redirects(life, 90) == []
