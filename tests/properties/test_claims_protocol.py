@@ -1,8 +1,8 @@
 """A model of the claim protocol (docs/claims.md), explored in every interleaving.
 
-Transactions in the databases "eu" and "us" sign up, rename and delete. Each can stop at any step
-and roll back, wholly or to a savepoint. A call to the registry can arrive after its caller gave up.
-Any number of sweepers run, and their calls can be delayed without limit.
+Transactions in the databases "eu" and "us" sign up, rename, delete and move rows. Each can stop at
+any step and roll back, wholly or to a savepoint. A call to the registry can arrive after its caller
+gave up. Any number of sweepers run, and their calls can be delayed without limit.
 
 The protocol keeps its promises in all states, and breaks one as soon as any rule is dropped.
 """
@@ -28,40 +28,55 @@ class Rule(Enum):
     THE_OLD_NAME_STAYS_UNTIL_THE_COMMIT = auto()
     A_NAME_WAITS_FOR_ALL_ITS_CLAIMS = auto()
     FOLLOW_ONLY_VISIBLE_CLAIMS = auto()
+    CLAIM_A_COPY_WITH_THE_DATABASE_OF_ITS_ORIGINAL = auto()
+    DELETE_THE_ORIGINAL_ONLY_AFTER_THE_COPY_HAS_COMMITTED = auto()
+    LOCK_THE_COPY_BEFORE_DELETING_THE_ORIGINAL = auto()
 
 
 class Change(NamedTuple):
-    """Gives a row a name, or deletes it (""). The owner of a name is the row."""
+    """Gives a row a name, or deletes it (""). A row is its database and its owner, as in "eu1".
+
+    A move is two transactions: one inserts a `copy_of` a row, and one deletes it as `moved_to`.
+    """
 
     row: str
     name: str
+    copy_of: str = ""
+    moved_to: str = ""
 
 
 class Scenario(NamedTuple):
-    """The names of the rows at first, and the transactions. A row begins with its database."""
+    """The names of the rows at first, and the transactions."""
 
     rows: dict[str, str]
     transactions: list[list[Change]]
 
 
+MOVE = [Change("eu1", "", moved_to="us1")], [Change("us1", "a", copy_of="eu1")]
 SCENARIOS = {
     "three sign-ups": Scenario(
-        {}, [[Change("eu1", "a")], [Change("eu2", "a")], [Change("us", "a")]]
+        {}, [[Change("eu1", "a")], [Change("eu2", "a")], [Change("us3", "a")]]
     ),
     "rename and back": Scenario(
-        {"eu1": "a"}, [[Change("eu1", "b")], [Change("eu1", "a")], [Change("us", "a")]]
+        {"eu1": "a"}, [[Change("eu1", "b")], [Change("eu1", "a")], [Change("us3", "a")]]
     ),
     "rename and back in one transaction": Scenario(
-        {"eu1": "a"}, [[Change("eu1", "b"), Change("eu1", "a")], [Change("us", "a")]]
+        {"eu1": "a"}, [[Change("eu1", "b"), Change("eu1", "a")], [Change("us3", "a")]]
     ),
     "rename and delete of one row": Scenario(
-        {"eu1": "a"}, [[Change("eu1", "b")], [Change("eu1", "")], [Change("us", "b")]]
+        {"eu1": "a"}, [[Change("eu1", "b")], [Change("eu1", "")], [Change("us3", "b")]]
     ),
     "delete and two sign-ups": Scenario(
-        {"eu1": "a"}, [[Change("eu1", "")], [Change("eu2", "a")], [Change("us", "a")]]
+        {"eu1": "a"}, [[Change("eu1", "")], [Change("eu2", "a")], [Change("us3", "a")]]
     ),
     "sign-up, delete and sign-up in one transaction": Scenario(
         {}, [[Change("eu1", "a"), Change("eu1", ""), Change("eu2", "a")]]
+    ),
+    "move and sign-up": Scenario({"eu1": "a"}, [*MOVE, [Change("eu2", "a")]]),
+    "move and deletion of the copy": Scenario({"eu1": "a"}, [*MOVE, [Change("us1", "")]]),
+    "move and rename of the original": Scenario({"eu1": "a"}, [*MOVE, [Change("eu1", "b")]]),
+    "unfinished move, repeated in both directions": Scenario(
+        {"eu1": "a", "us1": "a"}, [MOVE[0], [Change("us1", "", moved_to="eu1")]]
     ),
 }
 
@@ -69,18 +84,19 @@ Id = tuple[int, int]  # of a claim: the transaction, and the position of its cha
 
 
 class Mark(NamedTuple):
-    """A claim on a name: a row takes the name (+1) or gives it up (-1)."""
+    """A claim on a name: a row takes the name (+1), gives it up (-1), or is a copy (0)."""
 
     claim: Id
-    owner: str
+    row: str
     rows: int
+    copy_of: str = ""
     committed: bool = False
 
 
 class Name(NamedTuple):
     """A name in the registry. It is pending while it has marks."""
 
-    owner: str = ""  # without the marks
+    rows: frozenset[str] = frozenset()  # without the marks
     marks: tuple[Mark, ...] = ()
 
 
@@ -89,18 +105,19 @@ class Transaction(NamedTuple):
     step: int = 0
     old: str = ""
     ids: frozenset[Id] = frozenset()
-    writes: tuple[Change, ...] = ()
+    writes: tuple[tuple[str, str], ...] = ()
     locks: frozenset[str] = frozenset()
 
 
 class State(NamedTuple):
     a: Name
     b: Name
-    rows: frozenset[Change]
+    rows: frozenset[tuple[str, str]]  # with their names
     transactions: tuple[Transaction | None, ...]  # None: ended
     ids: frozenset[Id] = frozenset()  # committed in the table of claims
     late_claims: frozenset[tuple[Id, str]] = frozenset()  # with the old name
     late_settles: frozenset[tuple[Id, bool]] = frozenset()  # with "committed"
+    lost_a_lock: bool = False  # that of an original, while its copy was not committed
 
 
 class Model:
@@ -123,18 +140,22 @@ class Model:
 
     def claim(self, s: State, claim: Id, old: str, follows: frozenset[Id]) -> State | None:
         """The rpc Claim. None: refused."""
-        row, new = self.change(claim)
+        row, new, copy_of, _ = self.change(claim)
+        if Rule.CLAIM_A_COPY_WITH_THE_DATABASE_OF_ITS_ORIGINAL not in self.rules:
+            copy_of = ""
         if new:
             name: Name = getattr(s, new)
-            may_commit = [m for m in name.marks if m.rows > 0 or m.committed or m.claim in follows]
-            if owners_after(name, may_commit):
+            keeps = new == old and is_known(row, name)
+            may_commit = [m for m in name.marks if m.rows >= 0 or m.committed or m.claim in follows]
+            if any(not keeps or each[2:] != row[2:] for each in rows_after(name, may_commit)):
                 return None
-            s = put(s, new, name._replace(marks=(*name.marks, Mark(claim, row, 1))))
-        if old:
+            mark = Mark(claim, row, int(not keeps), copy_of)
+            s = put(s, new, name._replace(marks=(*name.marks, mark)))
+        if old and old != new:
             name = getattr(s, old)
             if Rule.THE_OLD_NAME_STAYS_UNTIL_THE_COMMIT not in self.rules:
                 return put(s, old, Name())
-            if row in (name.owner, *(mark.owner for mark in name.marks)):
+            if is_known(row, name):
                 s = put(s, old, name._replace(marks=(*name.marks, Mark(claim, row, -1))))
         return s
 
@@ -159,19 +180,32 @@ class Model:
             if not all(mark.committed for mark in marks):
                 s = put(s, label, name._replace(marks=marks))
             else:
-                s = put(s, label, Name("".join(owners_after(name, marks))))
+                s = put(s, label, Name(frozenset(rows_after(name, marks))))
         return s
 
     # -- a transaction: each step yields the states after it, and the transaction -----------------
 
     def read(self, s: State, t: Transaction, claim: Id) -> Iterator[tuple[State, Transaction]]:
-        row, new = self.change(claim)
+        row, new, copy_of, _ = self.change(claim)
         if Rule.READ_THE_OLD_NAME_UNDER_THE_LOCK_OF_THE_ROW in self.rules:
             if is_locked(s, t, row):
                 return
             t = t._replace(locks=t.locks | {row})
         old = dict([*s.rows, *t.writes]).get(row, "")
-        yield s, next_change(t) if old == new else t._replace(old=old, step=1)
+        if not copy_of:
+            yield s, next_change(t) if old == new else t._replace(old=old, step=1)
+        elif not old and (mover := s.transactions[claim[0] - 1]) and mover.old == new:
+            yield s, t._replace(old=new, step=1)
+
+    def may_go_on(self, s: State, t: Transaction, claim: Id) -> bool:
+        """Whether a move has seen the copy. It keeps no lock on it."""
+        copy = self.change(claim).moved_to
+        if not copy or t.step != 1:
+            return True
+        if Rule.LOCK_THE_COPY_BEFORE_DELETING_THE_ORIGINAL in self.rules and is_locked(s, t, copy):
+            return False
+        waits = Rule.DELETE_THE_ORIGINAL_ONLY_AFTER_THE_COPY_HAS_COMMITTED in self.rules
+        return copy in dict(s.rows) or not waits
 
     def insert_id(self, s: State, t: Transaction, claim: Id) -> Iterator[tuple[State, Transaction]]:
         yield s, t._replace(ids=t.ids | {claim}, step=t.step + 1)
@@ -190,7 +224,7 @@ class Model:
     def write(self, s: State, t: Transaction, claim: Id) -> Iterator[tuple[State, Transaction]]:
         row = self.change(claim).row
         if not is_locked(s, t, row):
-            writes = (*t.writes, self.change(claim))
+            writes = (*t.writes, self.change(claim)[:2])
             yield s, next_change(t._replace(writes=writes, locks=t.locks | {row}))
         yield s, self.rolled_back_to_savepoint(t, claim)
 
@@ -205,13 +239,16 @@ class Model:
                 transactions=(*s.transactions[:index], t, *s.transactions[index + 1 :])
             )
 
-        yield having(s, None)  # it rolls back, or its process dies
-        if t.change < len(self.scenario.transactions[index]):
+        changes = self.scenario.transactions[index]
+        is_copying = changes == MOVE[0] and (copier := s.transactions[index + 1]) and copier.locks
+        # It rolls back, or its process dies.
+        yield having(s._replace(lost_a_lock=s.lost_a_lock or bool(is_copying)), None)
+        if t.change == len(changes):
+            rows = frozenset(row for row in dict([*s.rows, *t.writes]).items() if row[1])
+            yield having(s._replace(rows=rows, ids=s.ids | t.ids), None)
+        elif self.may_go_on(s, t, (index, t.change)):
             for after in self.steps[t.step](s, t, (index, t.change)):
                 yield having(*after)
-        else:
-            rows = frozenset(Change(*row) for row in dict([*s.rows, *t.writes]).items() if row[1])
-            yield having(s._replace(rows=rows, ids=s.ids | t.ids), None)
 
     # -- sweepers, which include a worker that settles its own claims ----------------------------
 
@@ -252,17 +289,17 @@ class Model:
 
     def violation(self) -> str | None:
         """Explores all states. Returns the first broken promise."""
-        owners = {name: row for row, name in self.scenario.rows.items()}
+        rows = frozenset(self.scenario.rows.items())
         first = State(
-            Name(owners.get("a", "")),
-            Name(owners.get("b", "")),
-            frozenset(Change(*row) for row in self.scenario.rows.items()),
+            Name(rows_with(rows, "a")),
+            Name(rows_with(rows, "b")),
+            rows,
             (Transaction(),) * len(self.scenario.transactions),
         )
         seen, todo = {first}, [first]
         while todo:
             s = todo.pop()
-            if broken := broken_promise(s):
+            if broken := broken_promise(s, self.scenario):
                 return f"{broken}: {s}"
             new = set(self.successors(s)) - seen
             seen |= new
@@ -274,9 +311,24 @@ def put(s: State, label: str, name: Any) -> State:
     return s._replace(**{label: name})
 
 
-def owners_after(name: Name, marks: Iterable[Mark]) -> list[str]:
-    last = {name.owner: 1} | {mark.owner: mark.rows for mark in marks}
-    return [owner for owner, rows in last.items() if owner and rows > 0]
+def rows_with(rows: Iterable[tuple[str, str]], label: str) -> frozenset[str]:
+    return frozenset(row for row, has in rows if has == label)
+
+
+def is_known(row: str, name: Name) -> bool:
+    """Whether the row's owner has a part in the name."""
+    return any(each[2:] == row[2:] for each in (*name.rows, *(mark.row for mark in name.marks)))
+
+
+def rows_after(name: Name, marks: Iterable[Mark]) -> set[str]:
+    rows, known = set(name.rows), set(name.rows)
+    for mark in marks:
+        if mark.rows <= 0 and (mark.copy_of or mark.row) not in known:  # a replica of the row
+            rows = {each for each in rows if each[2:] != mark.row[2:]}
+        touched = {mark.row, mark.copy_of} - {""}
+        rows = rows - touched if mark.rows < 0 else rows | touched
+        known |= touched
+    return rows
 
 
 def next_change(t: Transaction) -> Transaction:
@@ -291,19 +343,23 @@ def unsettled(s: State) -> set[Id]:
     return {mark.claim for mark in (*s.a.marks, *s.b.marks) if not mark.committed}
 
 
-def broken_promise(s: State) -> str | None:
+def broken_promise(s: State, scenario: Scenario) -> str | None:
     for label in "ab":
         name: Name = getattr(s, label)
-        rows = [row for row, has in s.rows if has == label]
-        if len(rows) > 1:
-            return "two rows have one name"
-        if not name.marks and name.owner != "".join(rows):
+        rows = rows_with(s.rows, label)
+        if len({row[2:] for row in rows}) > 1:
+            return "two owners have one name"
+        # After a lost lock, the registry may remember an original that is gone. Reconciling helps.
+        if not name.marks and name.rows != rows and not (s.lost_a_lock and name.rows > rows):
             return "a name that is not pending differs from the rows"
+    changes = [change for changes in scenario.transactions for change in changes]
+    if scenario.rows and not s.rows and all(each.name or each.moved_to for each in changes):
+        return "a move has lost its row"
     return None
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_no_two_rows_share_a_name_and_settled_names_equal_the_rows(scenario: str) -> None:
+def test_no_two_owners_share_a_name_and_settled_names_equal_the_rows(scenario: str) -> None:
     assert Model(SCENARIOS[scenario], None).violation() is None
 
 
