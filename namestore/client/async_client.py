@@ -220,6 +220,8 @@ class NameStore:
         ttl: float | timedelta | None = None,
         all_or_nothing: bool = False,
         override: bool = False,
+        database: str = "",
+        reconciling: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
@@ -243,7 +245,8 @@ class NameStore:
             await asyncio.sleep(0)  # lets other calls continue
         results: list[RegisterResult] = []
         for request in requests:
-            request.repair = bool(repair)
+            request.repair, request.reconciling = bool(repair), bool(reconciling)
+            request.database = _checked_text(database, "database")
             if override:
                 for each in request.requests or (request,):
                     each.override = True
@@ -464,6 +467,7 @@ class NameStore:
         create_revision: int = 0,
         skip_hold_back: bool = False,
         mod_revision: int = 0,
+        reconciling: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
@@ -475,6 +479,7 @@ class NameStore:
             request_id=_checked_request_id(request_id),
             create_revision=_checked_revision(create_revision),
             mod_revision=_checked_revision(mod_revision, "mod_revision"),
+            reconciling=bool(reconciling),
             repair=bool(repair),
             skip_hold_back=bool(skip_hold_back),
         )
@@ -488,19 +493,21 @@ class NameStore:
         *,
         payload: bytes | None = None,
         new_owner: str | None = None,
+        database: str | None = None,
         create_revision: int = 0,
         mod_revision: int = 0,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> NameRecord:
-        """Changes the payload or the owner; see `namestore.NameStore.update`."""
+        """Changes fields of a record; see `namestore.NameStore.update`."""
         request = registry.UpdateRequest(
             name=_checked_name(name),
             owner=_checked_text(owner),
             request_id=_checked_request_id(request_id),
             payload=None if payload is None else _checked_payload(payload),
             new_owner=None if new_owner is None else _checked_text(new_owner, "new_owner"),
+            database=None if database is None else _checked_text(database, "database"),
             create_revision=_checked_revision(create_revision),
             mod_revision=_checked_revision(mod_revision, "mod_revision"),
             repair=bool(repair),
@@ -614,6 +621,7 @@ class NameStore:
         names: Iterable[str] = (),
         old_name: str | None = None,
         follows: Iterable[str] = (),
+        from_database: str = "",
         timeout: float | None = None,
     ) -> NameRecord | None:
         """Claims the names of a row; see `namestore.NameStore.claim`."""
@@ -624,6 +632,7 @@ class NameStore:
             names=[_checked_name(name) for name in several(names)],
             old_name=_checked_text(old_name or "", "old_name", InvalidName),
             follows=[_checked_text(each, "follows") for each in several(follows)],
+            from_database=_checked_text(from_database, "from_database"),
         )
         response = await self._call(request, self._seconds(timeout))
         if not response.claimed:

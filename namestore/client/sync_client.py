@@ -56,6 +56,8 @@ class NameStore:
     - `request_id`: The id of an earlier call whose outcome is unknown. None: a new request.
     - `repair`: Apply the write even while the cluster is closed; see `open_cluster`. Ignored if the
       caller lacks the right `operate`. Applications must not set it.
+    - `reconciling`: For `namestore.reconcile`. A name that it releases is held back for at least 30
+      days under any policy, and only a registration with it passes that. It needs the right `list`.
     - `override`, `skip_hold_back`, `keep_look_alikes`: Exceptions from a policy, for staff. They
       need the right `override`, and the history records them.
 
@@ -155,6 +157,8 @@ class NameStore:
         ttl: float | timedelta | None = None,
         all_or_nothing: bool = False,
         override: bool = False,
+        database: str = "",
+        reconciling: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
@@ -172,6 +176,9 @@ class NameStore:
             ttl: See `register`.
             all_or_nothing: Register all names or none; at most 1000.
             override: See `register`. With `all_or_nothing`, the names must not look alike.
+            database: The database that has the rows of these names, by its name in claims. It needs
+                the right `claim` for that database. Empty: unknown.
+            reconciling: See the class.
             repair: See the class.
             request_id: See the class.
             timeout: See the class.
@@ -186,6 +193,8 @@ class NameStore:
             ttl=ttl,
             all_or_nothing=all_or_nothing,
             override=override,
+            database=database,
+            reconciling=reconciling,
             repair=repair,
             request_id=request_id,
             timeout=timeout,
@@ -468,6 +477,7 @@ class NameStore:
         create_revision: int = 0,
         skip_hold_back: bool = False,
         mod_revision: int = 0,
+        reconciling: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
@@ -490,6 +500,7 @@ class NameStore:
             create_revision=create_revision,
             skip_hold_back=skip_hold_back,
             mod_revision=mod_revision,
+            reconciling=reconciling,
             repair=repair,
             request_id=request_id,
             timeout=timeout,
@@ -502,13 +513,17 @@ class NameStore:
         *,
         payload: bytes | None = None,
         new_owner: str | None = None,
+        database: str | None = None,
         create_revision: int = 0,
         mod_revision: int = 0,
         repair: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> NameRecord:
-        """Changes the payload or the owner of a name, or both. Returns the new record.
+        """Changes the payload, the owner or the database of a name. Returns the new record.
+
+        None keeps a value. A `database` is the only one with the row, so it clears `moving_from`.
+        It needs the right `claim` for that database.
 
         With `create_revision`, it fails if the name was registered again after that revision. A new
         owner does not change the `create_revision`. With `mod_revision`, it fails if the record has
@@ -526,6 +541,7 @@ class NameStore:
             owner,
             payload=payload,
             new_owner=new_owner,
+            database=database,
             create_revision=create_revision,
             mod_revision=mod_revision,
             repair=repair,
@@ -706,6 +722,7 @@ class NameStore:
         names: Iterable[str] = (),
         old_name: str | None = None,
         follows: Iterable[str] = (),
+        from_database: str = "",
         timeout: float | None = None,
     ) -> NameRecord | None:
         """Makes the new and the old name of a row pending, until `settle`.
@@ -721,6 +738,8 @@ class NameStore:
                 row is deleted.
             old_name: The name that the row has now. Ignored unless the owner holds it permanently.
             follows: Up to 1000 claims whose ids the transaction sees in the table of claims.
+            from_database: For a move: the database that has the original of the row. `names` must
+                be just `old_name`.
             timeout: See the class.
 
         Returns:
@@ -728,7 +747,8 @@ class NameStore:
 
         Raises:
             NameTaken: No candidate can be granted, and nothing was changed.
-            ChangeUnderWay: The old name has 100 claims, and some are not settled.
+            ChangeUnderWay: The old name has 100 claims, and some are not settled. Or a move meets
+                an unfinished one with a third database.
 
         Retry: with the same arguments.
         """
@@ -740,6 +760,7 @@ class NameStore:
             names=several(names),
             old_name=old_name,
             follows=several(follows),
+            from_database=from_database,
             timeout=timeout,
         )
 

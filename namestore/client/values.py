@@ -98,8 +98,10 @@ class NameRecord:
         mod_revision: The revision of the last change.
         create_time: In UTC, by the cluster's clock.
         expire_time: When a reservation ends. None: the name is permanent.
-        database: The database whose claim gave the name to a row. Empty: no claim did.
+        database: The database that has the name's row. Empty: unknown.
         pending: A claim is taking the name or giving it up, and is not settled yet.
+        moving_from: The database that still has the original of the row, until its move to
+            `database` is finished. Empty: the row is not moving.
     """
 
     name: str
@@ -112,6 +114,7 @@ class NameRecord:
     expire_time: datetime | None
     database: str = ""
     pending: bool = False
+    moving_from: str = ""
 
 
 @value
@@ -371,6 +374,7 @@ def record_from(message: registry_pb2.NameRecord) -> NameRecord:
         time_from(message.expire_time) if message.HasField("expire_time") else None,
         message.database,
         message.pending,
+        message.moving_from,
     )
 
 

@@ -56,6 +56,8 @@ class Batch:
         self._index_places: list[int] = []
         if txn.namespace_count:
             self._apply_policies()
+        if txn.may_hold_back:
+            self._doubt_used(keys.held_back_keys(command.names), range(len(command.names)))
 
     def runs(self) -> Iterator[range]:
         """Divides the positions of the names, so that each doubtful name is a run of its own."""
@@ -105,7 +107,6 @@ class Batch:
                 self._index.append(keys.unique_key(kind, namespaces[place], key))
                 self._index_places.append(place)
         self._doubt_used(self._index, self._index_places)
-        self._doubt_used(keys.held_back_keys(names), range(len(names)))
 
     def _doubt_used(self, wanted: Sequence[bytes], places: Sequence[int]) -> None:
         """Doubts the names whose key has a value, or occurs twice. `places` are their positions."""

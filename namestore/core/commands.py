@@ -96,6 +96,8 @@ class Wanted(Part, frozen=True):
         judgements: One for each policy of the namespace.
         by: The caller that sent the request; empty if unknown.
         override: Whether reserved words, look-alikes, hold-backs and limits do not apply.
+        database: The database that has the name's row; empty if unknown.
+        reconciling: Whether the hold-backs of `Release.reconciling` do not apply.
     """
 
     name: str
@@ -107,6 +109,8 @@ class Wanted(Part, frozen=True):
     judgements: tuple[Judgement, ...] = ()
     by: str = ""
     override: bool = False
+    database: str = ""
+    reconciling: bool = False
 
     @property
     def display_name(self) -> str:
@@ -143,6 +147,8 @@ class Register(Command, frozen=True, tag=1):
     judgements: tuple[Judgements, ...] = ()
     by: tuple[str, ...] = ()
     overrides: tuple[bool, ...] = ()
+    databases: tuple[str, ...] = ()
+    reconciling: tuple[bool, ...] = ()
 
     def __post_init__(self) -> None:
         """Raises `ValueError` if the columns do not fit together."""
@@ -230,9 +236,15 @@ class Change(Command, frozen=True):
 
 
 class Release(Change, frozen=True, tag=2):
-    """Releases a name. With `skip_hold_back`, it is free for all owners at once."""
+    """Releases a name.
+
+    Attributes:
+        skip_hold_back: Whether the name is free for all owners at once.
+        reconciling: Whether it is held back under any policy, because it may still have a row.
+    """
 
     skip_hold_back: bool = False
+    reconciling: bool = False
 
 
 class Confirm(Change, frozen=True, tag=3):
@@ -240,10 +252,11 @@ class Confirm(Change, frozen=True, tag=3):
 
 
 class Update(Change, frozen=True, tag=4):
-    """Changes the payload, the owner, or both. None keeps a value."""
+    """Changes the payload, the owner or the database, which ends a move. None keeps a value."""
 
     payload: Payload | None = None
     new_owner: str | None = None
+    database: str | None = None
 
 
 class Rename(Change, frozen=True, tag=5, kw_only=True):
@@ -296,6 +309,7 @@ class Claim(Command, frozen=True, tag=20):
         old_written: `old_name` as the caller wrote it, as in `Change`.
         policy_version: As in `Change`.
         by: The caller that sent the request; empty if unknown.
+        from_database: For a move, the database that has the original of the row; otherwise empty.
     """
 
     claim_id: ClaimLabel
@@ -307,6 +321,7 @@ class Claim(Command, frozen=True, tag=20):
     old_written: str = ""
     policy_version: RevisionOrNone = 0
     by: str = ""
+    from_database: str = ""
 
     def __post_init__(self) -> None:
         """Raises `ValueError` if there is no name."""

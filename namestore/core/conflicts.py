@@ -37,6 +37,8 @@ class Wish(Struct, frozen=True):
         override: Whether staff make an exception from the policy.
         is_vacated: Tells whether a held name is certain to be free for this wish. Only claims
             can know that.
+        reconciling: Whether a row has the name already, so that it passes the hold-backs of names
+            that reconciling has freed.
     """
 
     name: str
@@ -45,6 +47,7 @@ class Wish(Struct, frozen=True):
     leaving: str = ""
     override: bool = False
     is_vacated: Callable[[Record], bool] = lambda _: False
+    reconciling: bool = False
 
 
 @dataclass(slots=True)
@@ -81,7 +84,7 @@ def conflict(
         return Outcome(Verdict.TAKEN, txn.revision, there)
     space = txn.namespace_of(name)
     if not space.versions:
-        return None
+        return _held_back(txn, wish)
     own_keys = keys_of(space, wish.judgements)
     if there is not None and name == leaving:
         # A pending name also has the keys of spellings that its row does not have.
@@ -91,7 +94,7 @@ def conflict(
     if wish.override:
         _too_many(txn, wish, there, earlier)  # the later names of the request still count it
     found = (
-        (None if wish.override else held_back(txn, name, wish.owner))
+        _held_back(txn, wish)
         or _similar(txn, wish, own_keys)
         or _similar_in_request(txn, name, own_keys, earlier)
     )
@@ -104,7 +107,13 @@ def _similar(txn: Transaction, wish: Wish, own_keys: Sequence[UniqueKey]) -> Out
     if wish.override:
         return holder_in_way(txn, wish.name, own_keys, leaving=wish.leaving)
     return look_alike(
-        txn, wish.name, wish.owner, own_keys, leaving=wish.leaving, is_vacated=wish.is_vacated
+        txn,
+        wish.name,
+        wish.owner,
+        own_keys,
+        leaving=wish.leaving,
+        is_vacated=wish.is_vacated,
+        reconciling=wish.reconciling,
     )
 
 
@@ -118,10 +127,12 @@ def keys_of(space: NamespaceState, judgements: tuple[Judgement, ...]) -> tuple[U
     return checked_keys(space.versions, judgements) or ()
 
 
-def held_back(txn: Transaction, name: str, owner: str) -> Outcome | None:
+def _held_back(txn: Transaction, wish: Wish) -> Outcome | None:
     """The conflict if the name is held back for another owner, or None."""
-    left = txn.held_back(name)
-    if left is None or left.until_ms <= txn.time_ms or left.owner == owner:
+    left = None if wish.override else txn.held_back(wish.name)
+    if left is None or left.until_ms <= txn.time_ms or left.owner == wish.owner:
+        return None
+    if wish.reconciling and left.reconciled:
         return None
     return Outcome(Verdict.HELD_BACK, txn.revision, None, left.until_ms)
 
@@ -134,6 +145,7 @@ def look_alike(
     *,
     leaving: str = "",
     is_vacated: Callable[[Record], bool] = lambda _: False,
+    reconciling: bool = False,
 ) -> Outcome | None:
     """The conflict with another name that has one of these keys, or None.
 
@@ -147,8 +159,9 @@ def look_alike(
         leaving: A name that the same command frees.
         is_vacated: Whether a held name is certain to be given up. This is asked only for names
             that are older than `leaving`, or than a hold-back of this owner.
+        reconciling: As in `Wish`.
     """
-    if conflict := _newest_look_alike(txn, name, owner, own_keys, leaving):
+    if conflict := _newest_look_alike(txn, name, owner, own_keys, leaving, reconciling):
         return conflict
     # After an exception, or while claims rename names to their look-alikes, older ones are held.
     older = _holders(txn, name, own_keys, leaving)
@@ -156,7 +169,12 @@ def look_alike(
 
 
 def _newest_look_alike(
-    txn: Transaction, name: str, owner: str | None, own_keys: Sequence[UniqueKey], leaving: str
+    txn: Transaction,
+    name: str,
+    owner: str | None,
+    own_keys: Sequence[UniqueKey],
+    leaving: str,
+    reconciling: bool,
 ) -> Outcome | None:
     for key in own_keys:
         for other in names_with(txn, namespace_of(name), key):
@@ -167,6 +185,8 @@ def _newest_look_alike(
                 return Outcome(_exclusion(name, other), txn.revision, record)
             left = txn.held_back(other)
             if left is None or left.until_ms <= txn.time_ms or key not in left.keys:
+                continue
+            if reconciling and left.reconciled:
                 continue
             if left.owner is None:  # the name of an erased owner is not shown
                 return Outcome(Verdict.HELD_BACK, txn.revision, None, left.until_ms)

@@ -83,9 +83,11 @@ def id_of(command: Command) -> ScopedId:
 
 
 def asked_by(wanted: Wanted) -> bytes:
-    """The fingerprint of a register request."""
+    """The fingerprint of a register request. A record must be able to reproduce it."""
     name = wanted.display_name
-    return _fingerprint(replace(wanted, name=name, written="", judgements=(), by=""))
+    return _fingerprint(
+        replace(wanted, name=name, written="", judgements=(), by="", reconciling=False)
+    )
 
 
 def asked_for(record: Record) -> bytes:

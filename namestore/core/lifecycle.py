@@ -42,6 +42,8 @@ from namestore.core.values import (
 _BETWEEN_NAMES = "\0"
 # Beyond this many names, a unique key forgets a held-back one for each new one.
 _NAMES_OF_KEY_MAX = 8
+# The shortest hold-back of a name that reconciling frees. Databases are reconciled more often.
+_RECONCILED_MS = 30 * 24 * 60 * 60 * 1000
 
 
 # -- commands -----------------------------------------------------------------------------------
@@ -52,7 +54,11 @@ def release(txn: Transaction, command: Release) -> Outcome:
     record = held(txn, command)
     if isinstance(record, Outcome):
         return record
-    end(txn, record, EventKind.RELEASED, by=command.by, skip_hold_back=command.skip_hold_back)
+    last = record
+    if command.reconciling:  # as if the holding had interrupted such a hold-back
+        until_ms = max(record.held_back_until_ms, txn.time_ms + _RECONCILED_MS)
+        last = replace(record, held_back_until_ms=until_ms, was_reconciled=True)
+    end(txn, last, EventKind.RELEASED, by=command.by, skip_hold_back=command.skip_hold_back)
     return Outcome(Verdict.RELEASED, txn.revision, record)
 
 
@@ -68,13 +74,15 @@ def confirm(txn: Transaction, command: Confirm) -> Outcome:
 
 
 def update(txn: Transaction, command: Update) -> Outcome:
-    """Changes the payload or the owner. Values that stay the same cause no change."""
+    """Changes the payload, the owner or the database. Values that stay the same cause no change."""
     old = held(txn, command)
     if isinstance(old, Outcome):
         return old
     new, kind = old, EventKind.UPDATED
     if command.payload is not None:
         new = replace(new, payload=command.payload)
+    if command.database is not None:
+        new = replace(new, database=command.database, moving_from="")
     if command.new_owner is not None and command.new_owner != old.owner:
         if owner_limit_reached(txn, old.name, command.new_owner):
             return Outcome(Verdict.OWNER_LIMIT, txn.revision)
@@ -153,10 +161,15 @@ def expiry_ms(txn: Transaction, space: NamespaceState, ttl_ms: int) -> int:
 
 def begin(txn: Transaction, record: Record, kind: EventKind, other_name: str = "") -> Record:
     """Stores the record of a newly held name, and returns it. It must have the next revision."""
-    if txn.namespace_count:
+    if txn.may_hold_back:
         left = _drop_held_back(txn, record.name)
         if left is not None and left.until_ms > txn.time_ms:
-            record = replace(record, held_back_until_ms=left.until_ms, held_before_ms=left.held_ms)
+            record = replace(
+                record,
+                held_back_until_ms=left.until_ms,
+                held_before_ms=left.held_ms,
+                was_reconciled=left.reconciled,
+            )
         _index_keys(txn, record.name, record.keys)
     enter_indexes(txn, (record,))
     data = encode(record)
@@ -223,7 +236,7 @@ def end(
         _keep_holding(txn, record, kind, revision, by, skip_hold_back)
     if skip_hold_back:
         _unindex_keys(txn, record.name, record.keys)
-    elif txn.namespace_count or record.keys:
+    elif txn.namespace_count or record.keys or record.held_back_until_ms:
         _hold_back(txn, record, to_name, to_revision)
 
 
@@ -296,17 +309,24 @@ def _hold_back(txn: Transaction, record: Record, to_name: str, to_revision: int)
         _unindex_keys(txn, name, record.keys)
         _keep_redirect(txn, name, left)
         return
+    reconciled = _is_reconciled(txn, record)
     left = replace(
         left,
         until_ms=until_ms,
         keys=record.keys,
         written=record.written,
         held_ms=max(held_ms, record.held_before_ms),
-        counts_for_owner=policy.held_back_per_owner_max > 0,
+        counts_for_owner=policy.held_back_per_owner_max > 0 and not reconciled,
+        reconciled=reconciled,
     )
     _put_held_back(txn, name, left)
     if left.counts_for_owner:
         _limit_hold_backs(txn, name, record.owner, policy.held_back_per_owner_max)
+
+
+def _is_reconciled(txn: Transaction, record: Record) -> bool:
+    """Whether the holding has interrupted a hold-back of reconciling that is not over."""
+    return record.was_reconciled and record.held_back_until_ms > txn.time_ms
 
 
 def _limit_hold_backs(txn: Transaction, name: str, owner: str, most: int) -> None:
@@ -355,10 +375,14 @@ def index_hold_back(
         return
     if (record := holder(txn, canonical)) is not None:
         until_ms = max(record.held_back_until_ms, left.until_ms)
-        txn.put(keys.name_key(canonical), encode(replace(record, held_back_until_ms=until_ms)))
+        reconciled = left.reconciled or _is_reconciled(txn, record)
+        extended = replace(record, held_back_until_ms=until_ms, was_reconciled=reconciled)
+        txn.put(keys.name_key(canonical), encode(extended))
     elif (other := txn.held_back(canonical)) is None or other.until_ms <= txn.time_ms:
         _drop_held_back(txn, canonical)
-        _put_held_back(txn, canonical, HeldBack(left.owner, left.until_ms, 0))
+        _put_held_back(
+            txn, canonical, HeldBack(left.owner, left.until_ms, 0, reconciled=left.reconciled)
+        )
     elif other.until_ms < left.until_ms:
         txn.put(keys.held_back_end_key(other.until_ms, canonical), None)
         _put_held_back(txn, canonical, replace(other, until_ms=left.until_ms))
@@ -401,10 +425,10 @@ def disown_hold_back(txn: Transaction, name: str, left: HeldBack) -> None:
         _drop_held_back(txn, name)
         return
     _leave_owner(txn, name, left)
-    txn.put(
-        keys.held_back_key(name),
-        encode(HeldBack(None, left.until_ms, 0, left.keys, written=left.written)),
+    disowned = HeldBack(
+        None, left.until_ms, 0, left.keys, written=left.written, reconciled=left.reconciled
     )
+    txn.put(keys.held_back_key(name), encode(disowned))
 
 
 def _leave_owner(txn: Transaction, name: str, left: HeldBack) -> None:
@@ -476,12 +500,16 @@ def _put_names(txn: Transaction, name: str, items: tuple[UniqueKey, ...], first:
 def owner_limit_reached(txn: Transaction, name: str, owner: str, more: int = 0) -> bool:
     """Whether an owner has reached the policy's limit in the namespace of `name`.
 
+    A closed registry has no limit: its counts include names that were given up by lost changes.
+
     Args:
         txn: The transaction of the log entry.
         name: The name that the owner wants.
         owner: The owner.
         more: Further names that the same command gives to this owner.
     """
+    if txn.restored is not None and txn.restored.is_closed:
+        return False
     most = txn.namespace_of(name).in_force.names_per_owner_max
     return most > 0 and _owner_count(txn, namespace_of(name), owner) + more >= most
 

@@ -124,10 +124,15 @@ class Transaction:
 
     def held_back(self, name: str) -> HeldBack | None:
         """What an ended holding left under its name, even if the hold-back has ended."""
-        if not self.namespace_count:
-            return None  # only policies hold names back
+        if not self.may_hold_back:
+            return None
         data = self.get(keys.held_back_key(name))
         return None if data is None else decode_held_back(data)
+
+    @property
+    def may_hold_back(self) -> bool:
+        """Whether any name can have a hold-back or a redirect. Reconciling needs no policy."""
+        return bool(self.namespace_count or self.next_hold_end_ms)
 
     @property
     def is_restoring(self) -> bool:

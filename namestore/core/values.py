@@ -85,12 +85,14 @@ class Record(Value, frozen=True):
             fields of the record determine it.
         held_back_until_ms: The end of the hold-back that the holding interrupted. When the holding
             ends, the name is held back at least until then. 0: there was none.
-        database: The database whose claim gave the name to a row; empty if no claim did.
+        database: The database that has the name's row; empty if unknown.
         pending: Whether the name has claims that are not settled; see `claims`.
         held_before_ms: The `held_ms` of the hold-back that the holding interrupted.
         indexed_by_owner: Whether the record is in the index of owners, which exists only for a
             policy with `index_owners`.
         override: Whether this owner got the name as an exception from the policy.
+        moving_from: Another database that still has the row; empty if the row is not moving.
+        was_reconciled: The `reconciled` of the hold-back that the holding interrupted.
     """
 
     name: str
@@ -114,6 +116,8 @@ class Record(Value, frozen=True):
     held_before_ms: int = 0
     indexed_by_owner: bool = False
     override: bool = False
+    moving_from: str = ""
+    was_reconciled: bool = False
 
     @property
     def display_name(self) -> str:
@@ -151,6 +155,8 @@ class HeldBack(Value, frozen=True):
         written: The name as its owner wrote it, as in `Record`. A new policy derives keys from it.
         review_ms: For a redirect without a hold-back: the log time at which it is removed, unless
             it still leads to a name. Otherwise 0.
+        reconciled: Whether reconciling has freed the name, perhaps by mistake. Then no limit ends
+            the hold-back, and reconciling can take the name back for any owner.
     """
 
     owner: str | None
@@ -163,6 +169,7 @@ class HeldBack(Value, frozen=True):
     counts_for_owner: bool = False
     written: str = ""
     review_ms: int = 0
+    reconciled: bool = False
 
     @property
     def due_ms(self) -> int:
@@ -203,13 +210,15 @@ class Mark(Value, frozen=True):
     """What a claim means for one of its names. The first three fields are those of `OpenClaim`.
 
     Attributes:
-        rows: 1: the row takes the name. -1: it gives the name up. 0: it changes the spelling.
+        rows: 1: the row takes the name. -1: it gives the name up. 0: it keeps the name, in this
+            spelling and this database.
         by: The caller that sent the claim; empty if unknown.
         written: The spelling that the row takes, as in `Record`.
         keys: The unique keys of that spelling.
         to_name: The name that the row takes instead of this one; may be empty.
         to_revision: The `create_revision` of that name.
         committed: Whether the claim is settled. The mark of a claim that rolled back is removed.
+        from_database: For a move, the database that has the original of the row; otherwise empty.
     """
 
     claim_id: str
@@ -222,6 +231,7 @@ class Mark(Value, frozen=True):
     to_name: str = ""
     to_revision: int = 0
     committed: bool = False
+    from_database: str = ""
 
 
 class Pending(Value, frozen=True):
@@ -229,17 +239,17 @@ class Pending(Value, frozen=True):
 
     Attributes:
         marks: In the order of their claims. At least one is not committed.
-        versions: The `NamespaceState.versions` at the first mark.
-        was_held: Whether the name was held.
-        keys: If it was held, its unique keys.
-        left: If it was not held, its hold-back or redirect.
+        was_held: Whether the name was held permanently.
+        keys: If it was held or reserved, its unique keys.
+        left: If it was neither, its hold-back or redirect.
+        reserved_until_ms: If it was reserved, its `expire_time_ms`; otherwise 0.
     """
 
     marks: tuple[Mark, ...]
-    versions: tuple[int, ...]
     was_held: bool = False
     keys: tuple[UniqueKey, ...] = ()
     left: HeldBack | None = None
+    reserved_until_ms: int = 0
 
 
 decode_pending: Callable[[bytes], Pending] = decoder(Pending, "a pending name")

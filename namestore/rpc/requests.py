@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
+from msgspec.structs import replace
 
 from namestore.core.commands import (
     EVERY_CLAIM,
@@ -108,8 +109,14 @@ def register_many_command(request: pb.RegisterManyRequest) -> Register:
         raise InvalidRequest(
             f"mode {request.mode} is not known to this version of namestore", field="mode"
         ) from None
-    if request.names:
-        return _register_names(request, mode)
+    command = (_register_names if request.names else _register_requests)(request, mode)
+    if request.database:
+        command = replace(command, databases=(_checked_label(request.database, "database"),))
+    return replace(command, reconciling=(True,)) if request.reconciling else command
+
+
+def _register_requests(request: pb.RegisterManyRequest, mode: Mode) -> Register:
+    """Converts a batch of single requests to a command."""
     for field in ("owner", "payload", "request_id", "override"):
         if getattr(request, field):
             raise InvalidRequest(
@@ -262,9 +269,15 @@ def _written(names: Sequence[str], written: Sequence[str]) -> tuple[str, ...]:
 
 def release_command(request: pb.ReleaseRequest) -> Release:
     """Converts a Release request to a command. Raises the errors of `register_command`."""
+    if request.reconciling and request.skip_hold_back:
+        raise InvalidRequest(
+            "reconciling holds the name back; give it or skip_hold_back, not both",
+            field="reconciling",
+        )
     return Release(
         **_holding(request, "name"),
         skip_hold_back=request.skip_hold_back,
+        reconciling=request.reconciling,
         mod_revision=checked_revision(request.mod_revision, "mod_revision"),
     )
 
@@ -281,11 +294,13 @@ def update_command(request: pb.UpdateRequest) -> Update:
     """
     payload = request.payload if request.HasField("payload") else None
     new_owner = request.new_owner if request.HasField("new_owner") else None
+    database = request.database if request.HasField("database") else None
     return Update(
         **_holding(request, "name"),
         mod_revision=checked_revision(request.mod_revision, "mod_revision"),
         payload=None if payload is None else checked_payload(payload, "payload"),
         new_owner=None if new_owner is None else checked_owner(new_owner, "new_owner"),
+        database=database and _checked_label(database, "database"),
     )
 
 
@@ -364,6 +379,12 @@ def claim_command(request: pb.ClaimRequest) -> Claim:
     old_name = request.old_name and checked_name(request.old_name, "old_name")
     if len({namespace_of(name) for name in (*names, old_name) if name}) > 1:
         raise InvalidRequest("all names of a claim must be in one namespace", field="names")
+    source = request.from_database and _checked_label(request.from_database, "from_database")
+    if source and (names != [old_name] or source == request.database):
+        raise InvalidRequest(
+            "a move needs another database in from_database, and only old_name in names",
+            field="from_database",
+        )
     return Claim(
         _checked_label(request.claim_id, "claim_id"),
         _checked_label(request.database, "database"),
@@ -374,6 +395,7 @@ def claim_command(request: pb.ClaimRequest) -> Claim:
         ),
         old_name,
         tuple(_checked_label(claim_id, "follows") for claim_id in request.follows),
+        from_database=source,
     )
 
 

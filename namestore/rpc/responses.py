@@ -184,7 +184,8 @@ def register_many_response(
     response = pb.RegisterManyResponse()
     others: Sequence[int] = range(len(results))
     if request.short_answer:
-        others = _fill_granted(response.granted, results)
+        if not request.database:  # which the short form lacks
+            others = _fill_granted(response.granted, results)
         response.places.extend(others)
     if others:
         _raise_if_undecided(results)
@@ -440,8 +441,8 @@ def _refused(outcome: Outcome) -> NamestoreError:
             )
         case Verdict.PENDING:
             return ChangeUnderWay(
-                "the name is pending; retry after its claims are settled (see namestore-cli "
-                "claims list)"
+                "the name is pending, or its row is moving; retry after its claims are settled "
+                "(see namestore-cli claims list) and its move is finished"
             )
         case Verdict.OWNER_LIMIT:
             return OwnerLimit(

@@ -250,6 +250,7 @@ class NameRecord(_message.Message):
     EXPIRE_TIME_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
     PENDING_FIELD_NUMBER: _builtins.int
+    MOVING_FROM_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The canonical name with its namespace. Names are compared in this form."""
     display_name: _builtins.str
@@ -265,9 +266,13 @@ class NameRecord(_message.Message):
     mod_revision: _builtins.int
     """The revision of the last change."""
     database: _builtins.str
-    """The database whose claim gave the name to a row. Empty: the name was registered directly."""
+    """The database that has the name's row. Empty: no claim, import or update has named one."""
     pending: _builtins.bool
     """Whether a claim is taking the name or giving it up, and is not settled yet."""
+    moving_from: _builtins.str
+    """The database that still has the original of the row, until its move to `database` is finished.
+    The name stays until both rows give it up. Empty: the row is not moving.
+    """
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp:
         """Time of the registration, by the log's clock."""
@@ -289,10 +294,11 @@ class NameRecord(_message.Message):
         expire_time: _timestamp_pb2.Timestamp | None = ...,
         database: _builtins.str = ...,
         pending: _builtins.bool = ...,
+        moving_from: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_time", b"expire_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "create_time", b"create_time", "database", b"database", "display_name", b"display_name", "expire_time", b"expire_time", "mod_revision", b"mod_revision", "name", b"name", "owner", b"owner", "payload", b"payload", "pending", b"pending"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "create_time", b"create_time", "database", b"database", "display_name", b"display_name", "expire_time", b"expire_time", "mod_revision", b"mod_revision", "moving_from", b"moving_from", "name", b"name", "owner", b"owner", "payload", b"payload", "pending", b"pending"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -451,6 +457,8 @@ class RegisterManyRequest(_message.Message):
     OVERRIDE_FIELD_NUMBER: _builtins.int
     SHORT_ANSWER_FIELD_NUMBER: _builtins.int
     REPAIR_FIELD_NUMBER: _builtins.int
+    DATABASE_FIELD_NUMBER: _builtins.int
+    RECONCILING_FIELD_NUMBER: _builtins.int
     mode: Global___RegisterManyRequest.Mode.ValueType
     owner: _builtins.str
     payload: _builtins.bytes
@@ -463,6 +471,14 @@ class RegisterManyRequest(_message.Message):
     repair: _builtins.bool
     """For operators: apply this even while the cluster is closed; see Cluster.OpenCluster. Ignored
     if the caller lacks the right `operate`.
+    """
+    database: _builtins.str
+    """For an import, in either form: the database that has the rows of all these names. Needs the
+    right `claim` for it.
+    """
+    reconciling: _builtins.bool
+    """For reconciling, in either form: rows have these names already. So they are granted to any
+    owner although a Release with `reconciling` holds them back. Needs the right `list`.
     """
     @_builtins.property
     def requests(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegisterRequest]:
@@ -490,10 +506,12 @@ class RegisterManyRequest(_message.Message):
         override: _builtins.bool = ...,
         short_answer: _builtins.bool = ...,
         repair: _builtins.bool = ...,
+        database: _builtins.str = ...,
+        reconciling: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode", "names", b"names", "override", b"override", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id", "requests", b"requests", "short_answer", b"short_answer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "mode", b"mode", "names", b"names", "override", b"override", "owner", b"owner", "payload", b"payload", "reconciling", b"reconciling", "repair", b"repair", "request_id", b"request_id", "requests", b"requests", "short_answer", b"short_answer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -829,6 +847,7 @@ class ReleaseRequest(_message.Message):
     REPAIR_FIELD_NUMBER: _builtins.int
     SKIP_HOLD_BACK_FIELD_NUMBER: _builtins.int
     MOD_REVISION_FIELD_NUMBER: _builtins.int
+    RECONCILING_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     owner: _builtins.str
     """The current owner."""
@@ -843,6 +862,10 @@ class ReleaseRequest(_message.Message):
     """
     mod_revision: _builtins.int
     """Optional fence: release only if the record still has this `mod_revision`. 0: any."""
+    reconciling: _builtins.bool
+    """For reconciling, which may have missed the name's row: the name is held back for at least 30
+    days, whatever the policy. Needs the right `list`. Excludes `skip_hold_back`.
+    """
     def __init__(
         self,
         *,
@@ -853,10 +876,11 @@ class ReleaseRequest(_message.Message):
         repair: _builtins.bool = ...,
         skip_hold_back: _builtins.bool = ...,
         mod_revision: _builtins.int = ...,
+        reconciling: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "mod_revision", b"mod_revision", "name", b"name", "owner", b"owner", "repair", b"repair", "request_id", b"request_id", "skip_hold_back", b"skip_hold_back"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "mod_revision", b"mod_revision", "name", b"name", "owner", b"owner", "reconciling", b"reconciling", "repair", b"repair", "request_id", b"request_id", "skip_hold_back", b"skip_hold_back"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -897,6 +921,7 @@ class UpdateRequest(_message.Message):
     CREATE_REVISION_FIELD_NUMBER: _builtins.int
     REPAIR_FIELD_NUMBER: _builtins.int
     MOD_REVISION_FIELD_NUMBER: _builtins.int
+    DATABASE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     owner: _builtins.str
     request_id: _builtins.bytes
@@ -910,6 +935,10 @@ class UpdateRequest(_message.Message):
     """As in RegisterManyRequest."""
     mod_revision: _builtins.int
     """Optional fence, as in ReleaseRequest."""
+    database: _builtins.str
+    """For reconciling: the only database that has the row, so `moving_from` becomes empty. Needs the
+    right `claim` for it. Empty: unknown. Absent: unchanged.
+    """
     def __init__(
         self,
         *,
@@ -921,15 +950,20 @@ class UpdateRequest(_message.Message):
         create_revision: _builtins.int = ...,
         repair: _builtins.bool = ...,
         mod_revision: _builtins.int = ...,
+        database: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner", "_payload", b"_payload", "new_owner", b"new_owner", "payload", b"payload"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_database", b"_database", "_new_owner", b"_new_owner", "_payload", b"_payload", "database", b"database", "new_owner", b"new_owner", "payload", b"payload"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "mod_revision", b"mod_revision", "name", b"name", "new_owner", b"new_owner", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_database", b"_database", "_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "database", b"database", "mod_revision", b"mod_revision", "name", b"name", "new_owner", b"new_owner", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__database: _TypeAlias = _typing.Literal["database"]  # noqa: Y015
+    _WhichOneofArgType__database: _TypeAlias = _typing.Literal["_database", b"_database"]  # noqa: Y015
     _WhichOneofReturnType__new_owner: _TypeAlias = _typing.Literal["new_owner"]  # noqa: Y015
     _WhichOneofArgType__new_owner: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner"]  # noqa: Y015
     _WhichOneofReturnType__payload: _TypeAlias = _typing.Literal["payload"]  # noqa: Y015
     _WhichOneofArgType__payload: _TypeAlias = _typing.Literal["_payload", b"_payload"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__database) -> _WhichOneofReturnType__database | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__new_owner) -> _WhichOneofReturnType__new_owner | None: ...
     @_typing.overload
@@ -1116,6 +1150,7 @@ class ClaimRequest(_message.Message):
     NAMES_FIELD_NUMBER: _builtins.int
     OLD_NAME_FIELD_NUMBER: _builtins.int
     FOLLOWS_FIELD_NUMBER: _builtins.int
+    FROM_DATABASE_FIELD_NUMBER: _builtins.int
     claim_id: _builtins.str
     """A new random id, such as a UUID: 1 to 64 of A-Z, a-z, 0-9, ".", "_" and "-". Insert it into the
     table of claims before this call.
@@ -1126,11 +1161,18 @@ class ClaimRequest(_message.Message):
     """The owner of the row, as in RegisterRequest."""
     old_name: _builtins.str
     """The name that the row has now, in the same namespace. Empty: a sign-up. It is ignored unless
-    the owner holds it permanently. A rename keeps the payload, and is exempt from limits.
+    the owner holds it permanently. A rename keeps the payload, and is exempt from limits. If it is
+    also the new name, the record gets this claim's spelling and database.
+    """
+    from_database: _builtins.str
+    """For a move: the database that has the original of this row. `names` must be just `old_name`.
+    CHANGE_UNDER_WAY if the row's move from or to a third database is not finished.
     """
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Up to 100 candidates. The row takes the first that can be granted. Empty: a deletion."""
+        """Up to 100 candidates. The row takes the first that can be granted. Empty: a deletion. The row
+        can take its owner's reservation, which is back with its old end if the claim rolls back.
+        """
 
     @_builtins.property
     def follows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1147,10 +1189,11 @@ class ClaimRequest(_message.Message):
         names: _abc.Iterable[_builtins.str] | None = ...,
         old_name: _builtins.str = ...,
         follows: _abc.Iterable[_builtins.str] | None = ...,
+        from_database: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim_id", b"claim_id", "database", b"database", "follows", b"follows", "names", b"names", "old_name", b"old_name", "owner", b"owner"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim_id", b"claim_id", "database", b"database", "follows", b"follows", "from_database", b"from_database", "names", b"names", "old_name", b"old_name", "owner", b"owner"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import permutations
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
@@ -228,3 +229,85 @@ def test_claims_survive_a_restart_and_the_status_shows_the_oldest(tmp_path: Path
         node = names.status()[0].node
         assert node is not None
         assert (node.claim_count, node.oldest_claim_age) == (0, None)
+
+
+# -- reservations -------------------------------------------------------------------------------
+
+
+def test_a_row_takes_the_reservation_of_its_owner_only(names: NameStore) -> None:
+    reserved = names.register("user:anna", "ann", b"mail", ttl=600).record  # the last one allowed
+    names.register("user:anonymous", ttl=600)
+    for name, owner in (("user:anna", "bob"), ("user:anonymous", "")):
+        with pytest.raises(NameTaken):
+            names.claim(f"c{owner}", "eu", owner, names=[name])
+    names.claim("c1", "eu", "ann", names=["user:Anna"])
+    assert record(names, "user:anna").expire_time is None
+    names.settle("eu", rolled_back=["c1"])
+    assert record(names, "user:anna").expire_time == reserved.expire_time
+    names.claim("c2", "eu", "ann", names=["user:Anna"])
+    names.settle("eu", committed=["c2"])
+    now = record(names, "user:anna")
+    assert (now.display_name, now.payload, now.database) == ("user:Anna", b"mail", "eu")
+    assert (now.create_revision, now.expire_time) == (reserved.create_revision, None)
+
+
+# -- moves --------------------------------------------------------------------------------------
+
+
+def commit(names: NameStore, database: str, *, keeps: bool = False, source: str = "") -> None:
+    """Ann's row in a database gives its name up, keeps it, or is a copy from `source`."""
+    claim_id, new = uuid4().hex, ["user:ann"] if keeps or source else []
+    names.claim(claim_id, database, "ann", names=new, old_name="user:ann", from_database=source)
+    names.settle(database, committed=[claim_id])
+
+
+def places(names: NameStore) -> tuple[str, str]:
+    return record(names, "user:ann").moving_from, record(names, "user:ann").database
+
+
+def test_a_name_that_is_both_new_and_old_gets_the_database_of_its_claim(names: NameStore) -> None:
+    for database in ("eu", "us"):
+        commit(names, database, keeps=True)
+        assert places(names) == ("", database)
+    commit(names, "replica-of-us")
+    assert held(names) == {}
+
+
+@pytest.mark.parametrize(("first", "second"), (("eu", "us"), ("us", "eu")))
+def test_a_moving_name_stays_until_both_rows_give_it_up(
+    names: NameStore, first: str, second: str
+) -> None:
+    commit(names, "us", source="eu")
+    commit(names, "eu", keeps=True)
+    assert places(names) == ("eu", "us")
+    for claim_id in ("once", "twice"):
+        names.claim(claim_id, first, "ann", old_name="user:ann")
+    names.settle(first, committed=["once", "twice"])
+    assert places(names) == ("", second)
+    commit(names, second)
+    assert held(names) == {}
+
+
+def test_a_move_to_a_third_database_waits_for_the_one_before(names: NameStore) -> None:
+    commit(names, "us", source="eu")
+    with pytest.raises(ChangeUnderWay):
+        commit(names, "jp", source="us")
+    commit(names, "eu")
+    commit(names, "jp", source="us")
+    assert places(names) == ("us", "jp")
+
+
+def test_a_copy_cannot_keep_a_name_that_another_row_has_taken(names: NameStore) -> None:
+    names.register("post:a", "ann")
+    names.claim("c1", "eu", "ann", old_name="post:a")
+    names.claim("c2", "eu", "bob", names=["post:a"], follows=["c1"])
+    with pytest.raises(NameTaken):
+        names.claim("c3", "us", "ann", names=["post:a"], old_name="post:a", from_database="eu")
+
+
+@pytest.mark.parametrize(("new", "source"), (("user:anna", "eu"), ("user:ann", "us")))
+def test_a_move_keeps_the_name_and_changes_the_database(
+    names: NameStore, new: str, source: str
+) -> None:
+    with pytest.raises(InvalidRequest, match="from_database"):
+        names.claim("c1", "us", "ann", names=[new], old_name="user:ann", from_database=source)

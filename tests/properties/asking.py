@@ -44,6 +44,7 @@ def asked(request: Wanted | Command) -> object:
                 request.payload,
                 request.ttl_ms,
                 request.override,
+                request.database,
             )
         case Rename():
             to_name = request.to_written or request.to_name
@@ -54,7 +55,8 @@ def asked(request: Wanted | Command) -> object:
         case Claim():
             names = tuple(each.written or each.name for each in request.candidates)
             old_name = request.old_written or request.old_name
-            return "claim", request.database, request.owner, names, old_name, request.follows
+            databases = request.database, request.from_database
+            return "claim", databases, request.owner, names, old_name, request.follows
         case PutNamespace():
             return replace(request, by="")
         case Erase():

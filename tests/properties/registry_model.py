@@ -58,6 +58,8 @@ class Holding(NamedTuple):
     changed: int
     time_ms: int
     expire_ms: int
+    database: str = ""
+    moving_from: str = ""
 
 
 class Left(NamedTuple):
@@ -70,6 +72,7 @@ class Left(NamedTuple):
     redirect_revision: int
     held_ms: int = 0
     counts: bool = False
+    reconciled: bool = False
 
 
 class Space(NamedTuple):
@@ -149,6 +152,7 @@ class Pending(NamedTuple):
     marks: list[Mark]
     was_held: bool
     left: Left | None = None
+    reserved_until_ms: int = 0
 
 
 def _scoped(request_id: bytes, name: str) -> bytes:
@@ -406,7 +410,10 @@ class RegistryModel:
             more.append((namespace, owner))
             found = self._in_group(name, self._keys(name))
         else:
-            found = self._waits(name, owner) or self._twin(name, owner, self._keys(name))
+            passes = wanted.reconciling
+            found = self._waits(name, owner, passes) or self._twin(
+                name, owner, self._keys(name), "", passes
+            )
         if found is not None or not (space.version or space.pending_version):
             return found
         places = [place_of(name, key) for key in self._keys(name)]
@@ -437,6 +444,7 @@ class RegistryModel:
             self.revision + 1,
             self.time_ms,
             expire_ms,
+            wanted.database,
         )
         return self._say(
             "GRANTED", self._begin(holding, "REGISTERED", asked(wanted), wanted.override)
@@ -450,6 +458,10 @@ class RegistryModel:
             return old
         match command:
             case Release():
+                if command.reconciling:
+                    before = self.interrupted[old.name] or Left(None, 0, 0, "", 0)
+                    until_ms = max(before.until_ms, self.time_ms + 30 * DAY_MS)
+                    self.interrupted[old.name] = before._replace(until_ms=until_ms, reconciled=True)
                 self._end(old, "RELEASED", skip=command.skip_hold_back)
                 return self._say("RELEASED", old)
             case Confirm():
@@ -458,6 +470,8 @@ class RegistryModel:
                 return self._say("CONFIRMED", old)
             case Update(name=name, payload=payload, new_owner=new_owner):
                 new = old if payload is None else old._replace(payload=payload)
+                if command.database is not None:
+                    new = new._replace(database=command.database, moving_from="")
                 if new_owner is not None and new_owner != old.owner:
                     if refused := self._too_many(name, new_owner, 0):
                         return refused
@@ -548,6 +562,12 @@ class RegistryModel:
         if old is not None:
             owners = [old.owner, *(mark.claim.owner for mark in self._marks(old.name))]
             old = old if command.owner in owners and not old.expire_ms else None
+        if old is not None and command.from_database:
+            moves = [{m.claim.from_database, m.claim.database} for m in self._marks(old.name)]
+            moves.append({old.moving_from, old.database})
+            own = {command.from_database, command.database}
+            if any("" not in move and move != own for move in moves):
+                return self._say("PENDING")
         refusals = []
         for candidate in allowed:
             refusal = self._refusal_of_claim(command, candidate.name, old)
@@ -560,10 +580,14 @@ class RegistryModel:
 
     def _refusal_of_claim(self, command: Claim, name: str, old: Holding | None) -> Answer | None:
         owner = command.owner
-        if old is not None and old.name == name:
+        there = self.standing(name)
+        owners = [row[0] for row in self._possible_rows(old, command)] if old else []
+        is_reserved = there and there.expire_ms and owner and there.owner == owner
+        if is_reserved or (old and old.name == name and {*owners} <= {owner}):
             keys = self._keys(name) if name in self.pending else self._new_keys(name)
             return self._any_twin(command, name, keys)
-        there = self.standing(name)
+        if owners.count(owner) > 1 or (old and old.name == name):
+            old = None  # another row keeps it
         if there is not None and not self._is_vacated(there, command):
             return self._say("TAKEN", there)
         leaving = old.name if old else ""
@@ -577,18 +601,22 @@ class RegistryModel:
             name, keys, leaving, command
         )
 
+    def _possible_rows(self, there: Holding, command: Claim) -> list[tuple[str, str]]:
+        worst = [
+            m
+            for m in self._marks(there.name)
+            if m.rows >= 0
+            or m.committed
+            or (m.claim.claim_id in command.follows and m.claim.database == command.database)
+        ]
+        was_held = there.name not in self.pending or self.pending[there.name].was_held
+        return _rows(there, was_held, worst)
+
     def _is_vacated(self, there: Holding, command: Claim) -> bool:
         marks = self._marks(there.name)
         if not marks:
             return False
-        worst = [
-            m
-            for m in marks
-            if m.rows > 0
-            or m.committed
-            or (m.claim.claim_id in command.follows and m.claim.database == command.database)
-        ]
-        has_row = _has_row(there, self.pending[there.name].was_held, worst)
+        has_row = self._possible_rows(there, command)
         period_ms = self.space(there.name).in_force.hold_back.period_ms(
             self.time_ms - there.time_ms
         )
@@ -617,14 +645,23 @@ class RegistryModel:
         if name in self.held:
             self._mark(name, mark)
             self._give_keys(name, self._new_keys(name))
-            return _taken_by(self.held[name], mark)
+            holding = self.held[name]
+            return _placed(_taken_by(holding, mark), self._possible_rows(holding, claim))
         self.pending[name] = Pending([mark], False, self.left.get(name))
         if old is not None:
             self.uncounted.add(name)
         payload = old.payload if old and old.owner == claim.owner else b""
         start = self.revision + 1, self.revision + 1, self.time_ms
         holding = Holding(
-            name, mark.display_name, claim.owner, payload, claim.request_id, *start, 0
+            name,
+            mark.display_name,
+            claim.owner,
+            payload,
+            claim.request_id,
+            *start,
+            0,
+            claim.database,
+            claim.from_database,
         )
         return self._begin(holding, "REGISTERED", claim, override=False)
 
@@ -633,8 +670,9 @@ class RegistryModel:
 
     def _mark(self, name: str, mark: Mark) -> None:
         if name not in self.pending:
-            self.pending[name] = Pending([], was_held=True)
-            self._replace(self.held[name], "UPDATED")
+            until_ms = self.held[name].expire_ms
+            self.pending[name] = Pending([], not until_ms, reserved_until_ms=until_ms)
+            self._replace(self.held[name]._replace(expire_ms=0), "UPDATED")
         self.pending[name].marks.append(mark)
 
     def _settle_all(self, command: Settle) -> list[Answer]:
@@ -670,7 +708,12 @@ class RegistryModel:
 
     def _finish(self, holding: Holding) -> None:
         name = holding.name
-        marks, was_held, left = self.pending[name]
+        marks, was_held, left, reserved_until_ms = self.pending[name]
+        if not marks and reserved_until_ms:
+            del self.pending[name]
+            self._give_keys(name, self.keys_of[name])
+            self._replace(holding._replace(expire_ms=reserved_until_ms), "UPDATED")
+            return
         if not marks and not was_held:
             self._end(holding, "RELEASED")
             if left is not None and left.redirect:
@@ -683,7 +726,8 @@ class RegistryModel:
         if name not in self.held:
             return
         taken = [mark for mark in marks if mark.rows >= 0]
-        if not _has_row(holding, was_held, marks):
+        rows_now = _rows(holding, was_held, marks)
+        if not rows_now:
             last, self.by = marks[-1], marks[-1].claim.by
             if last.to_name and last.claim.owner == holding.owner:
                 self._end(holding, "RENAMED_AWAY", last.to_name, last.to_revision)
@@ -691,7 +735,7 @@ class RegistryModel:
                 self._end(holding, "RELEASED")
             return
         self._give_keys(name, self.keys_of[name])
-        new = _taken_by(holding, taken[-1]) if taken else holding
+        new = _placed(_taken_by(holding, taken[-1]) if taken else holding, rows_now)
         if new.owner != holding.owner:
             self.by = taken[-1].claim.by
             self._note_past(holding, self.by)
@@ -775,10 +819,12 @@ class RegistryModel:
     def _hold_back_as(self, name: str, canonical: str, keys: Keys) -> None:
         self._give_keys(name, tuple(key for key in keys if key not in self.keys_of[name]))
         plain = Left(self.left[name].owner, self.left[name].until_ms, 0, "", 0)
+        plain = plain._replace(reconciled=self.left[name].reconciled)
         is_held = self.standing(canonical) is not None
         hold_backs: Any = self.interrupted if is_held else self.left
         other = hold_backs.get(canonical)
         if other and other.until_ms > self.time_ms:
+            other = other._replace(reconciled=other.reconciled or (is_held and plain.reconciled))
             hold_backs[canonical] = other._replace(until_ms=max(other.until_ms, plain.until_ms))
         else:
             hold_backs[canonical] = plain
@@ -814,7 +860,7 @@ class RegistryModel:
         elif kind == b"b":
             left = self.left.get(name := rest.decode())
             if left and _is_erased(command, name, left.owner):
-                self.left[name] = Left(None, left.until_ms, 0, "", 0)
+                self.left[name] = Left(None, left.until_ms, 0, "", 0, reconciled=left.reconciled)
         elif kind == b"h":
             name, revision = rest[:-9].decode(), int.from_bytes(rest[-8:])
             owners = (each.owner for each in self.past[name] if each.end_revision == revision)
@@ -868,22 +914,30 @@ class RegistryModel:
     def _new_keys(self, name: str) -> Keys:
         return tuple(key for key in self._keys(name) if key not in self.keys_of[name])
 
-    def _waits(self, name: str, owner: str) -> Answer | None:
+    def _waits(self, name: str, owner: str, reconciling: bool = False) -> Answer | None:
         left = self.left.get(name)
+        if left and reconciling and left.reconciled:
+            return None
         if left is None or left.until_ms <= self.time_ms or left.owner == owner:
             return None
         return Answer("HELD_BACK", self.revision, until_ms=left.until_ms)
 
-    def _twin(self, name: str, owner: str | None, keys: Keys, leaving: str = "") -> Answer | None:
-        return self._newest_twin(name, owner, keys, leaving) or self._held_twin(name, keys, leaving)
+    def _twin(
+        self, name: str, owner: str | None, keys: Keys, leaving: str = "", reconciling: bool = False
+    ) -> Answer | None:
+        return self._newest_twin(name, owner, keys, leaving, reconciling) or self._held_twin(
+            name, keys, leaving
+        )
 
-    def _newest_twin(self, name: str, owner: str | None, keys: Keys, leaving: str) -> Answer | None:
+    def _newest_twin(
+        self, name: str, owner: str | None, keys: Keys, leaving: str, reconciling: bool = False
+    ) -> Answer | None:
         for key in keys:
             for other in takewhile(leaving.__ne__, self._names_with(name, key)):
                 if other != name and (holding := self.standing(other)) is not None:
                     return self._say(_exclusion(name, other), holding)
                 left = self.left.get(other)
-                if not left or left.until_ms <= self.time_ms:
+                if not left or left.until_ms <= self.time_ms or (reconciling and left.reconciled):
                     continue
                 if left.owner is None:
                     return Answer("HELD_BACK", self.revision, None, left.until_ms)
@@ -924,7 +978,9 @@ class RegistryModel:
         # One whose reservation is over counts until it is removed.
         counted = (each for each in self.held.values() if each.name not in self.uncounted)
         has = sum(each.name.startswith(namespace) and each.owner == owner for each in counted)
-        return self._say("OWNER_LIMIT") if most and has + more >= most else None
+        return (
+            self._say("OWNER_LIMIT") if most and has + more >= most and not self.is_closed else None
+        )
 
     def _held(self, command: Change) -> Holding | Answer:
         name = command.name
@@ -994,13 +1050,21 @@ class RegistryModel:
         if before is not None:
             until_ms, held_ms = max(until_ms, before.until_ms), max(held_ms, before.held_ms)
         redirect = to_name if policy.redirect_after_rename else ""
-        most = policy.held_back_per_owner_max
+        reconciled = bool(before and before.reconciled and before.until_ms > self.time_ms)
+        most = 0 if reconciled else policy.held_back_per_owner_max
         if until_ms <= self.time_ms:
             until_ms = most = 0
         if until_ms or redirect:
             to_revision = to_revision if redirect else 0
             self.left[name] = Left(
-                holding.owner, until_ms, holding.revision, redirect, to_revision, held_ms, most > 0
+                holding.owner,
+                until_ms,
+                holding.revision,
+                redirect,
+                to_revision,
+                held_ms,
+                most > 0,
+                reconciled,
             )
         counted = [
             other
@@ -1052,10 +1116,28 @@ class RegistryModel:
         return Answer(verdict, self.revision, holding)
 
 
-def _has_row(holding: Holding, was_held: bool, marks: list[Mark]) -> bool:
-    """Whether the last move of some owner was to take the name."""
-    last = {holding.owner: int(was_held)} | {m.claim.owner: m.rows for m in marks if m.rows}
-    return 1 in last.values()
+def _rows(holding: Holding, was_held: bool, marks: list[Mark]) -> list[tuple[str, str]]:
+    """The owners and databases of the rows with the name. A row's copy comes after it."""
+    places: dict[str, list[str]] = {}
+    if was_held:
+        places[holding.owner] = [holding.moving_from] * bool(holding.moving_from)
+        places[holding.owner].append(holding.database)
+    seen = {(owner, database) for owner, own in places.items() for database in own}
+    for claim, change, *_ in marks:
+        own, source = places.setdefault(claim.owner, []), claim.from_database or claim.database
+        if change < 1 and (claim.owner, source) not in seen:
+            del own[-1:]  # the same row, under another name of its database
+        seen |= {(claim.owner, source), (claim.owner, claim.database)}
+        if claim.database in own and (change < 0 or claim.from_database):
+            own.remove(claim.database)
+        for database in (source, claim.database) if change >= 0 else ():
+            own += [database] * (database not in own)
+    return [(owner, database) for owner, own in places.items() for database in own]
+
+
+def _placed(holding: Holding, rows_now: list[tuple[str, str]]) -> Holding:
+    own = [database for owner, database in rows_now if owner == holding.owner] or [""]
+    return holding._replace(database=own[-1], moving_from=own[0] if len(own) > 1 else "")
 
 
 def _taken_by(holding: Holding, mark: Mark) -> Holding:
@@ -1120,6 +1202,8 @@ def as_holding(record: Record | None) -> Holding | None:
         record.mod_revision,
         record.create_time_ms,
         record.expire_time_ms,
+        record.database,
+        record.moving_from,
     )
 
 

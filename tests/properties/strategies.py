@@ -100,7 +100,8 @@ def _wanted(draw: st.DrawFn) -> Wanted:
     payload = draw(st.sampled_from((b"", b"pay")))
     ttl_ms = draw(st.sampled_from((PERMANENT, PERMANENT, 0, 60_000, 10**12)))
     written = "" if shown == name else shown
-    return Wanted(name, b"", draw(_owners), payload, written, ttl_ms, override=draw(_rarely))
+    wanted = Wanted(name, b"", draw(_owners), payload, written, ttl_ms, override=draw(_rarely))
+    return replace(wanted, database="us", reconciling=True) if draw(_rarely) else wanted
 
 
 _one = st.lists(_wanted(), min_size=1, max_size=1)
@@ -197,9 +198,11 @@ def _rename(target: Target, to_name: str, title: bool, **exceptions: bool) -> Ma
     )
 
 
-def _update(target: Target, payload: bytes | None, new_owner: str | None) -> Make:
+def _update(
+    target: Target, payload: bytes | None, new_owner: str | None, database: str | None = None
+) -> Make:
     return lambda request_id, model: Update(
-        **target.fields(model, request_id), payload=payload, new_owner=new_owner
+        **target.fields(model, request_id), payload=payload, new_owner=new_owner, database=database
     )
 
 
@@ -207,7 +210,9 @@ def _owned(kind: type[Release] | type[Confirm], target: Target, **more: Any) -> 
     return lambda request_id, model: kind(**target.fields(model, request_id), **more)
 
 
-def _claim(target: Target | None, names: list[str], owner: str, follow: bool) -> Make:
+def _claim(
+    target: Target | None, names: list[str], owner: str, follow: bool, database: str = "eu"
+) -> Make:
     """`target` is the old name, and decides the owner. Names of other namespaces are left out."""
 
     def make(request_id: bytes, model: RegistryModel) -> Command:
@@ -220,7 +225,7 @@ def _claim(target: Target | None, names: list[str], owner: str, follow: bool) ->
         )
         return Claim(
             request_id.decode(),
-            "eu",
+            database,
             its_owner,
             candidates,
             old_name,
@@ -228,6 +233,16 @@ def _claim(target: Target | None, names: list[str], owner: str, follow: bool) ->
             policy_version=model.space(first).version + bool(target and target.policy == "wrong"),
             by=_caller(model),
         )
+
+    return make
+
+
+def _copy(target: Target, databases: tuple[str, str]) -> Make:
+    """The claim of a row's copy. The second database, which may be empty, has the original."""
+
+    def make(request_id: bytes, model: RegistryModel) -> Command:
+        claim = _claim(target, [target.found(model)[0]], "", True, databases[0])
+        return replace(claim(request_id, model), from_database=databases[1])
 
     return make
 
@@ -309,6 +324,7 @@ _kept = st.builds(
     st.sampled_from((1, 100)),
     st.sampled_from((0, 3_600_000)),
 )
+_databases = st.sampled_from(("eu", "eu", "us"))
 _outcomes = st.lists(st.tuples(st.integers(0, 3), _mostly), min_size=1, max_size=3)
 _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_register, _one, _mostly, st.just(Mode.INDEPENDENT)),
@@ -318,11 +334,13 @@ _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_register, _several, _mostly, st.just(Mode.FIRST)),
     st.builds(_owned, st.sampled_from((Release, Confirm)), _targets),
     st.builds(_owned, st.just(Release), _targets, skip_hold_back=_rarely),
+    st.builds(_owned, st.just(Release), _targets, reconciling=_mostly),
     st.builds(
         _update,
         _targets,
         st.sampled_from((None, b"new")),
         st.sampled_from((None, "ann", "bob")),
+        st.sampled_from((None, None, "us", "")),
     ),
     st.builds(_rename, _targets, _names, st.booleans()),
     st.builds(
@@ -333,8 +351,11 @@ _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_index, _spaces, st.sampled_from((9, 9, 1, 0)), _mostly),
     st.builds(_index, _spaces, st.sampled_from((9, 9, 1, 0)), _mostly),
     st.builds(_claim, st.none(), st.lists(_names, min_size=1, max_size=2), _owners, _mostly),
-    st.builds(_claim, _targets, st.lists(_names, max_size=2), _owners, _mostly),
-    st.builds(_settle, _outcomes, st.sampled_from(("eu", "eu", "eu", "us"))),
+    st.builds(_claim, _targets, st.lists(_names, max_size=2), _owners, _mostly, _databases),
+    st.builds(
+        _copy, _targets, st.sampled_from((("us", "eu"), ("eu", "us"), ("us", "jp"), ("us", "")))
+    ),
+    st.builds(_settle, _outcomes, st.sampled_from(("eu", "us", "us"))),
     st.builds(_settle, _outcomes, st.just("eu"), st.builds(Reach, _prefixes, _prefixes)),
     _spaces.map(_abandon),
     _mostly.map(_expire),

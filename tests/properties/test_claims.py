@@ -1,8 +1,8 @@
 """The real registry against applications that follow the protocol of claims, under a full policy.
 
 `test_claims_protocol.py` explores every interleaving of a model. This test runs long random
-histories, with spellings, look-alikes, limits and savepoints. It knows only the rows, and nothing
-of how the registry keeps claims.
+histories, with spellings, look-alikes, limits, moves and savepoints. It knows only the rows, and
+nothing of how the registry keeps claims.
 """
 
 from __future__ import annotations
@@ -23,17 +23,20 @@ from tests.support.registry_driver import RegistryDriver
 
 # The first four look alike. "Il" and "il" are spellings of one name, but only one looks like "ll".
 LABELS = ("ll", "l1", "1l", "Il", "il", "xy")
-ROWS = ("eu1", "eu2", "eu3", "us1")
+# A database and an owner. The first two can move to the other database.
+ROWS = ("eu1", "us1", "eu2", "eu3", "us4")
+TWINS = {"eu1": "us1", "us1": "eu1"}
 TRANSACTIONS = ("eu-a", "eu-b", "us-a")
 
 
 @dataclass
 class Write:
-    """A change in an open transaction. An empty label deletes the row."""
+    """A change in an open transaction. An empty label deletes the row. A copy locks its twin."""
 
     claim_id: str
     row: str
     label: str
+    copy_of: str = ""
 
 
 @dataclass
@@ -70,27 +73,37 @@ class Applications(RuleBasedStateMachine):
         for row, label in changes:
             self._write(transaction, row, label)
 
-    def _write(self, transaction: str, row: str, label: str) -> None:
+    @rule(transaction=st.sampled_from(TRANSACTIONS))
+    def copy(self, transaction: str) -> None:
+        """Begins a move, which any deletion of the original finishes."""
+        row, rows = f"{transaction[:2]}1", self.databases.rows
+        is_locked = any(w.row in TWINS for writes in self.databases.open.values() for w in writes)
+        if TWINS[row] in rows and row not in rows and not is_locked:
+            self._write(transaction, row, rows[TWINS[row]], TWINS[row])
+
+    def _write(self, transaction: str, row: str, label: str, copy_of: str = "") -> None:
         databases, database = self.databases, transaction[:2]
         own = databases.open[transaction]
-        others = [w.row for writes in databases.open.values() if writes is not own for w in writes]
+        others = [w for writes in databases.open.values() if writes is not own for w in writes]
+        locked = [each for write in others for each in (write.row, write.copy_of)]
         old = (databases.rows | {write.row: write.label for write in own}).get(row, "")
-        if not row.startswith(database) or row in others or old == label:
+        if not row.startswith(database) or row in locked or old == label:
             return
         visible = [each for each in sorted(databases.ids) if each.startswith(database)]
         claim = Claim(
             f"{database}{next(self.numbers)}",
             database,
-            row,
+            row[2:],
             (Candidate(f"user:{label}"),) if label else (),
-            old and f"user:{old}",
+            f"user:{label}" if copy_of else old and f"user:{old}",
             (*visible, *(write.claim_id for write in own)),
+            from_database=copy_of[:2],
         )
         book = policy_check.rulebook(self.registry.view(), [claim.any_name])
         self.registry.clock_ms += 1
         (outcome,) = self.registry.decide(policy_check.check(book, claim, 0).command)
         if outcome.verdict is Verdict.CLAIMED:
-            own.append(Write(claim.claim_id, row, label))
+            own.append(Write(claim.claim_id, row, label, copy_of))
         else:
             self._check_refusal(outcome, row, label)
 
@@ -98,7 +111,10 @@ class Applications(RuleBasedStateMachine):
         """Without open claims or hold-backs, only the name of another row is a reason."""
         if outcome.verdict is not Verdict.HELD_BACK and not self.registry.meta.claim_count:
             rows = self.databases.rows
-            assert any(self._conflict(label, rows[each]) for each in rows if each != row)
+            is_twice = TWINS.get(row) in rows and outcome.verdict is Verdict.OWNER_LIMIT
+            assert is_twice or any(
+                self._conflict(label, rows[each]) for each in rows if each != row
+            )
 
     @rule(transaction=st.sampled_from(TRANSACTIONS), kept=st.integers(0, 3))
     def roll_back(self, transaction: str, kept: int) -> None:
@@ -133,12 +149,17 @@ class Applications(RuleBasedStateMachine):
     @invariant()
     def rows_differ_and_settled_names_equal_them(self) -> None:
         rows, view = self.databases.rows, self.registry.view()
-        assert not any(self._conflict(*pair) for pair in combinations(rows.values(), 2))
+        for one, other in combinations(rows, 2):
+            assert one[2:] == other[2:] or not self._conflict(rows[one], rows[other])
         records = {record.name: record for record in queries.records(view, "")}
         assert {f"user:{label.lower()}" for label in rows.values()} <= records.keys()
         for record in records.values():
             if not record.pending:
-                assert f"user:{rows.get(record.owner)}" == record.display_name
+                own = {row for row in rows if f"user:{rows[row].lower()}" == record.name}
+                places = {record.database, record.moving_from} - {""}
+                assert own == {database + record.owner for database in places}
+                if not TWINS.keys() & own:  # else, it may have the spelling of a former twin
+                    assert record.display_name == f"user:{rows[own.pop()]}"
                 assert record.counts_for_owner
 
     @invariant()
@@ -158,7 +179,8 @@ class Applications(RuleBasedStateMachine):
             while self.registry.meta.claim_count:
                 self.settle([7])
                 self.rows_differ_and_settled_names_equal_them()
-            assert len(self.registry.names()) == len(self.databases.rows)
+            labels = {label.lower() for label in self.databases.rows.values()}
+            assert len(self.registry.names()) == len(labels)
 
 
 TestApplications = Applications.TestCase

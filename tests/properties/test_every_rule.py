@@ -110,6 +110,21 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     "ann",
     -3,
     take("user:d"),
+    take("user:r", owner="eve", ttl_ms=60_000),
+    make._claim(None, ["user:r"], "eve", follow=False),
+    make._settle([(0, False)], "eu"),
+    make._claim(None, ["user:r"], "eve", follow=False),
+    make._settle([(0, True)], "eu"),
+    make._copy(held("user:r"), ("us", "eu")),
+    make._copy(held("user:r"), ("jp", "eu")),
+    make._settle([(0, True)], "us"),
+    make._claim(held("user:r"), [], "", follow=False, database="us"),
+    make._settle([(0, True)], "us"),
+    make._update(held("user:r"), None, None, "us"),
+    make._owned(Release, held("user:r"), reconciling=True),
+    "eve",
+    take("user:r"),
+    make._register([Wanted("user:r", b"", "kim", reconciling=True)], True, Mode.INDEPENDENT),
 )
 
 

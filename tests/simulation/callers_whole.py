@@ -264,7 +264,7 @@ class Wishes:
         self._versions: dict[str, int] = dict.fromkeys(NAMESPACES, 0)
         # The current page of a list: prefix, token of the next page, last name.
         self._reached = ("", "", "")
-        self._claims: list[str] = []  # perhaps not settled
+        self._claims: list[str] = []  # perhaps not settled; each begins with its database
         self._writes: list[Wish] = []
         self._first = [*NAMESPACES] if first and lives.policy >= 0 else []
 
@@ -356,6 +356,8 @@ class Wishes:
             request_id=self._identity(),
             mode=mode,
             short_answer=len(names) % 2 == 1,
+            database=self._rng.choice(["", "us"]),
+            reconciling=self._rng.random() < 0.5,
         )
 
     def _wanted(self, name: str, reserved: float) -> pb.RegisterRequest:
@@ -381,11 +383,11 @@ class Wishes:
 
     def _release(self) -> Wish:
         name, owner, fence = self._held()
-        identity = self._identity()
-        return Wish(
-            methods.METHODS[pb.ReleaseRequest],
-            pb.ReleaseRequest(name=name, owner=owner, request_id=identity, create_revision=fence),
+        request = pb.ReleaseRequest(
+            name=name, owner=owner, request_id=self._identity(), create_revision=fence
         )
+        request.reconciling = self._rng.random() < 0.1
+        return Wish(methods.METHODS[pb.ReleaseRequest], request)
 
     def _update(self) -> Wish:
         name, owner, fence = self._held()
@@ -397,6 +399,8 @@ class Wishes:
             request.payload = self._bytes()
         if rng.random() < 0.5:
             request.new_owner = rng.choice(_OWNERS)
+        if rng.random() < 0.2:
+            request.database = "us"
         return Wish(methods.METHODS[pb.UpdateRequest], request)
 
     def _rename(self) -> Wish:
@@ -416,29 +420,34 @@ class Wishes:
         )
 
     def _claim(self) -> Wish:
-        """Returns a sign-up, a rename or a deletion."""
+        """Returns a sign-up, a rename, a deletion or the copy of a row that moves."""
         rng = self._rng
         old_name, owner, _ = self._held()
         namespace = old_name.partition(":")[0]
         labels = rng.sample(_LABELS[: self._lives.labels], rng.choice([0, 1, 1, 1]))
+        database, other = rng.sample(["eu", "us"], 2)
         request = pb.ClaimRequest(
-            claim_id=self._identity().hex(),
-            database="eu",
+            claim_id=database + self._identity().hex(),
+            database=database,
             owner=owner,
             names=[f"{namespace}:{label}" for label in (*labels, *["l1"] * (rng.random() < 0.3))],
             old_name=old_name if not labels or rng.random() < 0.5 else "",
             follows=self._claims,
         )
+        if rng.random() < 0.2:
+            request.names[:], request.old_name, request.from_database = [old_name], old_name, other
         self._claims.append(request.claim_id)
         return Wish(methods.METHODS[pb.ClaimRequest], request)
 
     def _settle(self) -> Wish:
-        """Settles this caller's claims, of which the first few have committed."""
+        """Settles this caller's claims of one database, of which the first few have committed."""
         if not self._claims:
             return self._lookup()
-        count = self._rng.choice([len(self._claims), self._rng.randrange(len(self._claims))])
+        database = self._claims[0][:2]
+        ids = [each for each in self._claims if each.startswith(database)]
+        count = self._rng.choice([len(ids), self._rng.randrange(len(ids))])
         request = pb.SettleRequest(
-            database="eu", committed=self._claims[:count], rolled_back=self._claims[count:]
+            database=database, committed=ids[:count], rolled_back=ids[count:]
         )
         return Wish(methods.METHODS[pb.SettleRequest], request)
 

@@ -549,7 +549,7 @@ class PagesSkip(Planted):
 class HoldBackForgotten(Planted):
     """A name that is held back for its last owner is granted to another one."""
 
-    replaced = ((conflicts, "held_back", lambda *arguments: None),)
+    replaced = ((conflicts, "_held_back", lambda *arguments: None),)
 
 
 class LooksUnchecked(Planted):

@@ -548,6 +548,8 @@ def as_shown(holding: Holding | None) -> Shown | None:
         holding.changed,
         holding.time_ms,
         holding.expire_ms,
+        holding.database,
+        holding.moving_from,
     )
 
 

@@ -557,13 +557,15 @@ def wishes(request: Any) -> dict[bytes, object]:
             return {}
         case pb.ClaimRequest():
             names, follows = tuple(request.names), tuple(request.follows)
-            content = "claim", request.database, request.owner, names, request.old_name, follows
+            databases = request.database, request.from_database
+            content = "claim", databases, request.owner, names, request.old_name, follows
             return {claim_request_id(request.claim_id): content}
         case pb.RegisterRequest():
             wish: object = ("register", _wanted(request))
         case pb.ReleaseRequest():
             fence = request.create_revision
-            wish = ("release", request.name, request.owner, fence, request.skip_hold_back)
+            flags = request.skip_hold_back, request.reconciling
+            wish = ("release", request.name, request.owner, fence, *flags)
         case pb.EraseRequest():
             wish = ("erase", request.owner, request.namespace)
         case pb.ConfirmRequest():
@@ -571,8 +573,8 @@ def wishes(request: Any) -> dict[bytes, object]:
         case pb.UpdateRequest():
             payload = request.payload if request.HasField("payload") else None
             new_owner = request.new_owner if request.HasField("new_owner") else None
-            fence = request.create_revision
-            wish = ("update", request.name, request.owner, payload, new_owner, fence)
+            changes = payload, new_owner, request.database if request.HasField("database") else None
+            wish = ("update", request.name, request.owner, *changes, request.create_revision)
         case pb.RenameRequest():
             fence = request.create_revision
             flags = request.override, request.skip_hold_back
@@ -595,13 +597,14 @@ def wished(command: Command) -> object:
             return "register", _as_wanted(next(rows(command)))
         case Release():
             fence = command.create_revision
-            return "release", written(command), command.owner, fence, command.skip_hold_back
+            flags = command.skip_hold_back, command.reconciling
+            return "release", written(command), command.owner, fence, *flags
         case Erase():
             return "erase", command.owner, command.namespace
         case Confirm():
             return "confirm", written(command), command.owner, command.create_revision
         case Update():
-            changes = command.payload, command.new_owner
+            changes = command.payload, command.new_owner, command.database
             return "update", written(command), command.owner, *changes, command.create_revision
         case Rename():
             fence = command.create_revision
@@ -640,6 +643,8 @@ class Shown(NamedTuple):
     mod_revision: int
     create_ms: int
     expire_ms: int
+    database: str
+    moving_from: str
 
 
 def shown(record: pb.NameRecord) -> Shown:
@@ -653,4 +658,6 @@ def shown(record: pb.NameRecord) -> Shown:
         record.mod_revision,
         milliseconds(record.create_time),
         milliseconds(record.expire_time) if record.HasField("expire_time") else 0,
+        record.database,
+        record.moving_from,
     )

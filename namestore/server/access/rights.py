@@ -240,6 +240,16 @@ def _exception(flag: str, field: str) -> Rule:
     return Rule(("override",), names, are_names=True)
 
 
+def _reconciling(names: Callable[[Any], Sequence[str]]) -> Rule:
+    """Returns the rule for the flag `reconciling`, whose hold-backs are exempt from limits."""
+    return Rule(
+        ("list",),
+        lambda request: names(request) if request.reconciling else (),
+        are_names=True,
+        spans_owners=True,
+    )
+
+
 _REGISTER, _LOOK_UP = ("register",), ("read", "check")
 _CHANGE = Rule(("change",), _name, are_names=True, owners=_owner)
 _OVERRIDE_BATCH = Rule(("override",), _overridden_in_batch, are_names=True)
@@ -250,6 +260,10 @@ _KEEP_LOOK_ALIKES = Rule(
 # A database has the claims of all owners, and `follows` can name any of them. The names of open
 # claims are not in the request: `Rights.claims` restricts them.
 _CLAIM = Rule(("claim",), _database, spans_owners=True)
+# Reconciling takes the database of a record for the place of its row.
+_SET_DATABASE = Rule(
+    ("claim",), lambda request: _database(request) if request.database else (), spans_owners=True
+)
 _GIVE_UP = Rule(("change",), lambda request: [*filter(None, [request.old_name])], are_names=True)
 # For a caller that is bound to an owner, and lists only the names of that owner.
 _LIST_OWN = Rule(("list", "read", "register", "change"), _prefix, is_folded=True)
@@ -261,7 +275,11 @@ RULES = {
         _REGISTER, _name, are_names=True, owners=_owner, also=(_exception("override", "name"),)
     ),
     "register_many": Rule(
-        _REGISTER, _batch_names, are_names=True, owners=_batch_owners, also=(_OVERRIDE_BATCH,)
+        _REGISTER,
+        _batch_names,
+        are_names=True,
+        owners=_batch_owners,
+        also=(_OVERRIDE_BATCH, _SET_DATABASE, _reconciling(_batch_names)),
     ),
     "check": Rule(
         ("check", "read", "register"),
@@ -276,9 +294,11 @@ RULES = {
         _name,
         are_names=True,
         owners=_owner,
-        also=(_exception("skip_hold_back", "name"),),
+        also=(_exception("skip_hold_back", "name"), _reconciling(_name)),
     ),
-    "update": Rule(("change",), _name, are_names=True, owners=_update_owners),
+    "update": Rule(
+        ("change",), _name, are_names=True, owners=_update_owners, also=(_SET_DATABASE,)
+    ),
     "confirm": _CHANGE,
     "rename": Rule(
         ("change",),
@@ -477,7 +497,9 @@ class GuardedNode:
         if len(names) > BATCH_REQUESTS_MAX:  # before any work is done for them
             raise InvalidRequest(f"a call can have at most {BATCH_REQUESTS_MAX} names")
         if caller.owner is not None:
-            if rule.spans_owners:
+            if rule.spans_owners or any(
+                other.spans_owners and other.names(request) for other in rule.also
+            ):
                 raise self._denied(f"may not act for other owners, as the call {call} does")
             for owner in rule.owners(request):
                 if owner != caller.owner:

@@ -245,11 +245,32 @@ async def test_an_exception_needs_the_right_override_for_its_name(call: str, req
         await getattr(guarded(node, *others, "override:user:"), call)(request_, 5)
 
 
+_FOR_RECONCILING = (
+    ("release", pb.ReleaseRequest(name="user:a", reconciling=True), "list:user:"),
+    ("register_many", pb.RegisterManyRequest(names=["user:a"], reconciling=True), "list:user:"),
+    ("register_many", pb.RegisterManyRequest(names=["user:a"], database="eu"), "claim:eu:"),
+    ("update", pb.UpdateRequest(name="user:a", database="eu"), "claim:eu:"),
+)
+
+
+@pytest.mark.parametrize(("call", "request_", "right"), _FOR_RECONCILING)
+async def test_reconciling_needs_its_rights_and_is_not_for_end_users(
+    call: str, request_: Any, right: str
+) -> None:
+    node: Any = Reached()
+    others = ["register", "change", "list:post:", "claim:us:"]
+    for refused in (guarded(node, *others), guarded(node, *others, right, owner="")):
+        with pytest.raises(PermissionDenied):
+            await getattr(refused, call)(request_, 5)
+    with pytest.raises(NameNotFound):
+        await getattr(guarded(node, *others, right), call)(request_, 5)
+
+
 def test_every_flag_of_a_write_has_a_test_of_its_right() -> None:
     """A new flag that makes an exception must not be open to every caller."""
     tested = {
         (message.DESCRIPTOR.name, field.name)
-        for _, request in _EXCEPTIONS
+        for _, request, *_ in (*_EXCEPTIONS, *_FOR_RECONCILING)
         for message in (request, *getattr(request, "requests", ()))
         for field, _ in message.ListFields()
     }
