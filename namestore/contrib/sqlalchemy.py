@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 from uuid import UUID
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
 from sqlalchemy import event, orm
@@ -50,7 +50,7 @@ if TYPE_CHECKING:  # it needs greenlet
 
 __all__ = ["AsyncDatabase", "Database", "NameRefused", "attach", "unique_name", "unique_slug"]
 
-# The key in the `info` of columns, tables, sessions and connections, and in execution options.
+# The key in the `info` of columns, sessions and connections, and in execution options.
 _KEY = "namestore"
 # Spares most queries the search for writes inside them.
 _WRITES = re.compile("INSERT|UPDATE|DELETE")
@@ -281,8 +281,22 @@ def _as_stored(kind: Any, value: Any) -> Any:
     return int(value) if isinstance(value, str) and isinstance(kind, sa.Integer) else value
 
 
-# The fields that have a column in a table, by the table's name in lower case.
-_fields: dict[str, WeakSet[_Field]] = {}
+# The fields that have a column in a table, oldest first, by the table's name in lower case. They
+# are not in `Table.info`, because Alembic writes that into migrations.
+_fields: dict[str, WeakKeyDictionary[_Field, None]] = {}
+
+
+def _fields_named(table: Any) -> list[_Field]:
+    return list(_fields.get(table.name.lower(), ()))
+
+
+def _fields_in(table: sa.Table) -> dict[Any, _Field]:
+    """Returns the unique columns of a table, each with the field of its first class."""
+    found: dict[Any, _Field] = {}
+    for own in _fields_named(table):
+        if own.columns[0].table is table:
+            found.setdefault(own.columns[0], own)
+    return found
 
 
 @event.listens_for(orm.Mapper, "after_mapper_constructed")
@@ -325,14 +339,13 @@ def _prepare(mapper: Any, columns: Any) -> None:
     for column in columns:
         if not isinstance(column, sa.Column) or _KEY not in column.info or _is_version(column):
             continue
-        known = list(_fields.get(column.table.name.lower(), ()))
+        known = _fields_named(column.table)
         if any(each.mapper is mapper and each.columns[0] is column for each in known):
             continue
         column.info[_KEY] = replace(column.info[_KEY], table=column.table)
         own = _Field(mapper, column)
         for each in own.columns:
-            each.table.info.setdefault(_KEY, {}).setdefault(column, own)
-            _fields.setdefault(each.table.name.lower(), WeakSet()).add(own)
+            _fields.setdefault(each.table.name.lower(), WeakKeyDictionary())[own] = None
         if TABLE not in column.table.metadata.tables:
             key = sa.Column("id", sa.String(64), primary_key=True)
             sa.Table(TABLE, column.table.metadata, key, schema=sa.BLANK_SCHEMA)
@@ -426,7 +439,7 @@ def _after_delete(own: _Field, _mapper: Any, connection: sa.Connection, target: 
     """Gives up the name if the row is gone. A trigger can keep it."""
     state, column = sa.inspect(target), own.columns[0]
     stored = state.info.pop(own)
-    first: _Field = column.table.info[_KEY][column]  # its query joins no table of a subclass
+    first = _fields_in(column.table)[column]  # its query joins no table of a subclass
     if stored and stored[0] is not None and first.stored(connection, state.identity) is None:
         _claim(own, connection, target, spelled(stored[1]), own.name(stored[0], stored[2:]), [])
 
@@ -532,7 +545,7 @@ def _refuse_bulk(
         return
     work: _Work | None = connection.info.get(_KEY)
     for statement, table in _written_tables(root):
-        named = list(_fields.get(table.name.lower(), ()))
+        named = _fields_named(table)
         declared = [own for own in named if table in {each.table for each in own.columns}]
         if work is not None and any(own.mapper.base_mapper is work.writing for own in declared):
             continue
@@ -677,9 +690,8 @@ class AsyncDatabase:
 def _by_namespace(metadata: sa.MetaData) -> dict[str, list[_Field]]:
     found: dict[str, list[_Field]] = {}
     for table in metadata.tables.values():
-        for column, own in table.info.get(_KEY, {}).items():
-            if column.table is table:
-                found.setdefault(own.options.namespace, []).append(own)
+        for own in _fields_in(table).values():
+            found.setdefault(own.options.namespace, []).append(own)
     return found
 
 

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 from typing import Any
 
 import pytest
+import sqlalchemy as sa
 
 from tests.support.mysql import MySQL
 from tests.support.postgres import Postgres
@@ -16,6 +17,24 @@ MYSQLS = tuple(
 )
 SERVERS = (pytest.param("postgresql", marks=pytest.mark.slow), *MYSQLS)
 VENDORS = ("sqlite", *SERVERS)
+
+# Values of a scope, and how every framework spells them in a name.
+SCOPES = {"münchen": "münchen", "a b": "a b", "a/b": "a%2Fb", "a%2Fb": "a%252Fb", None: "%"}
+
+
+def keep_deleted_rows(url: str, table: str) -> None:
+    """Adds a trigger that skips each DELETE, as for a soft deletion."""
+    trigger = f"CREATE TRIGGER keep BEFORE DELETE ON {table} FOR EACH ROW"
+    statements = {
+        "sqlite": [f"{trigger} BEGIN SELECT RAISE(IGNORE); END"],
+        "postgresql": [
+            "CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'",
+            f"{trigger} EXECUTE FUNCTION keep()",
+        ],
+    }
+    with sa.create_engine(url, poolclass=sa.NullPool).begin() as connection:
+        for sql in statements.get(connection.dialect.name, [f"{trigger} SIGNAL SQLSTATE '45000'"]):
+            connection.exec_driver_sql(sql)
 
 
 class Databases:

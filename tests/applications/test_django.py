@@ -22,16 +22,29 @@ from django.db import IntegrityError, NotSupportedError, OperationalError, conne
 from django.db.migrations.state import ProjectState
 from django.db.models import Value
 from django.db.models.functions import Lower
+from django.db.models.signals import post_delete, pre_delete
 from django.db.transaction import atomic
 from django.forms import modelform_factory
 from django.test import override_settings
 
 from namestore.contrib.django import bypass
 from namestore.contrib.django.errors import NameRefused
+from namestore.errors import ConfigError
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications import django_site
-from tests.applications.django_site.models import Guest, Member, Note, Post, User
+from tests.applications.databases import SCOPES, keep_deleted_rows
+from tests.applications.django_site.models import (
+    Account,
+    Drawer,
+    Folder,
+    Guest,
+    Label,
+    Member,
+    Note,
+    Post,
+    User,
+)
 
 POLICIES = {
     "user": {"preset": "username", "names_per_owner_max": 1, "hold_back": "none"},
@@ -303,6 +316,11 @@ def test_fixtures_and_historical_models_use_the_registry(names: MemoryStore) -> 
         lambda user: User.objects.update_or_create(pk=user.pk, defaults={"uid": uuid4()}),
         lambda user: user.note_set.update(author=user),
         lambda user: rename(user, Lower("username")),
+        lambda user: Account.objects.create(login="bobby"),
+        lambda user: Account.objects.update(login="bobby"),
+        lambda user: Account.objects.update(uid=uuid4()),
+        lambda user: Folder.objects.update(path="a"),
+        lambda user: User._meta.get_field("username").get_db_prep_save("b", connections["default"]),
     ),
 )
 def test_no_operation_bypasses_the_registry_silently(operation: Callable[[User], Any]) -> None:
@@ -314,6 +332,58 @@ def test_no_operation_bypasses_the_registry_silently(operation: Callable[[User],
     assert User.objects.update(bio="other columns are free") == 1
     with bypass():
         operation(user)
+
+
+def test_fields_that_are_added_to_a_finished_class_are_registered(names: MemoryStore) -> None:
+    folder = Folder.objects.create(city="rome", path="home", code="a")
+    Label.objects.create(folder=folder)  # writes the name, but only as a reference
+    assert held(names) == ["code:a", "folder:rome/home"]
+    Drawer.objects.get().delete()
+    assert held(names) == []
+
+
+def test_scopes_are_spelled_as_in_other_frameworks(names: MemoryStore) -> None:
+    for city in SCOPES:
+        Folder.objects.create(city=city, path="home")
+    assert held(names) == sorted(f"folder:{each}/home" for each in SCOPES.values())
+    assert "exit" not in command("namestore_reconcile")
+
+
+def test_a_row_that_stays_keeps_its_name(names: MemoryStore, database_url: str) -> None:
+    user = sign_up("alice")
+    pre_delete.send(User, instance=user, using="default")
+    with atomic():
+        for signal in (pre_delete, post_delete):
+            signal.send(User, instance=user, using="default")
+    keep_deleted_rows(database_url, User._meta.db_table)
+    with suppress(OperationalError):  # MySQL's triggers can only fail
+        user.delete()
+    assert held(names) == ["user:alice"]
+
+
+def test_a_row_that_a_manager_hides_is_not_gone(
+    names: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    user = sign_up("alice")
+    with atomic():
+        pre_delete.send(User, instance=user, using="default")
+        monkeypatch.setattr(User._base_manager, "get_queryset", User.objects.none)
+        post_delete.send(User, instance=user, using="default")
+    assert held(names) == ["user:alice"]
+    assert "exit" not in command("namestore_reconcile")
+
+
+@pytest.mark.parametrize("username", ("alice", "bobby"))
+def test_a_row_that_differs_from_its_claim_is_not_saved(
+    names: MemoryStore, monkeypatch: pytest.MonkeyPatch, username: str
+) -> None:
+    user = sign_up("alice")
+    monkeypatch.setattr(User._meta.get_field("username"), "pre_save", lambda *_, **__: "other")
+    for save in (lambda: rename(user, username), lambda: sign_up("carol")):
+        with pytest.raises(ConfigError, match="the database has"), atomic():
+            save()
+    command("namestore_sweep")
+    assert (User.objects.get().username, held(names)) == ("alice", ["user:alice"])
 
 
 def test_a_save_during_another_one_uses_the_registry(

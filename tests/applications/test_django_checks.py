@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -17,6 +19,7 @@ from django.test.utils import isolate_apps
 
 from namestore.contrib.django.fields import UniqueNameField, UniqueSlugField
 from tests.applications.django_site.models import User
+from tests.support.programs import run_python
 
 SETTINGS = {"ENDPOINTS": "127.0.0.1:1", "DATABASE": "eu"}
 
@@ -46,6 +49,69 @@ def test_invalid_settings_are_reported(given: Any, advice: str) -> None:
     with override_settings(NAMESTORE=given):
         (error,) = checks.run_checks()
     assert advice in error.msg
+
+
+@pytest.mark.parametrize(
+    ("constraints", "is_late", "found"),
+    (
+        ([], False, ["namestore.W001"]),
+        (
+            [models.UniqueConstraint("uid", name="a", condition=models.Q(id=1))],
+            False,
+            ["namestore.W001"],
+        ),
+        ([models.UniqueConstraint(fields=["uid"], name="a")], False, []),
+        ([models.UniqueConstraint(fields=["uid"], name="a")], True, ["namestore.E004"]),
+    ),
+)
+def test_an_owner_that_could_be_shared_or_changed_is_reported(
+    constraints: list[Any], is_late: bool, found: list[str]
+) -> None:
+    with isolate_apps("tests.applications.django_site"):
+        meta = type("Meta", (), {"app_label": "django_site", "constraints": constraints})
+        model = type("Shop", (models.Model,), {"__module__": __name__, "Meta": meta})
+        name = UniqueNameField(namespace="shop", owner_field="uid", max_length=9)
+        fields = [("uid", models.UUIDField(default=uuid4)), ("name", name)]
+        for each in reversed(fields) if is_late else fields:
+            model.add_to_class(*each)
+        assert [each.id for each in name.check()] == found
+
+
+def test_a_copy_of_a_field_stays_registered_unless_its_table_keeps_versions() -> None:
+    def copied(key: str) -> Any:
+        given = {each.name: copy.copy(each) for each in User._meta.fields if each.name != "id"}
+        given |= {key: models.AutoField(primary_key=True), "__module__": User.__module__}
+        return type(f"With_{key}", (models.Model,), given)._meta.get_field("username")
+
+    with isolate_apps("tests.applications.django_site"):
+        assert type(copied("id")) is UniqueNameField
+        assert type(copied("version")) is models.CharField
+
+
+def test_tests_get_their_own_registry_if_their_database_has_the_real_name(tmp_path: Path) -> None:
+    program = """
+        import sys, django
+        from django.conf import settings
+        from django.core import mail
+        from django.test.utils import setup_databases, setup_test_environment
+
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}
+        settings.configure(
+            INSTALLED_APPS=["namestore.contrib.django"],
+            DATABASES={"default": database | {"TEST": {"NAME": sys.argv[1]}}},
+            NAMESTORE={"ENDPOINTS": "127.0.0.1:1", "DATABASE": "eu"},
+        )
+        django.setup()
+        from namestore.contrib.django import client
+
+        mail.get_connection("django.core.mail.backends.locmem.EmailBackend")  # not only in tests
+        print(type(client()).__name__)
+        setup_test_environment()
+        setup_databases(verbosity=0, interactive=False, serialized_aliases=())
+        print(type(client()).__name__)
+    """
+    result = run_python(program, tmp_path / "ci.db")
+    assert result.stdout.split() == ["NameStore", "MemoryStore"], result.stderr
 
 
 def test_a_save_to_an_unnamed_or_untested_database_is_refused(

@@ -22,16 +22,28 @@ from namestore.contrib.sqlalchemy import Database, NameRefused, attach, unique_n
 from namestore.errors import ConfigError, NoQuorum, OutcomeUnknown
 from namestore.policy import Policy, Profile
 from namestore.testing import MemoryStore
+from tests.applications.databases import SCOPES, keep_deleted_rows
+from tests.support.programs import run_python
 
 
 class Base(DeclarativeBase):
     pass
 
 
+class WithoutPlus(sa.TypeDecorator[str]):
+    """Stores another value than it was given."""
+
+    impl = sa.String(30)
+    cache_ok = True
+
+    def process_bind_param(self, value: str | None, _dialect: Any) -> str | None:
+        return value and value.removesuffix("+")
+
+
 class User(Base):
     __tablename__ = "users"
     id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
-    username: Mapped[str | None] = unique_name("user", sa.String(30))
+    username: Mapped[str | None] = unique_name("user", WithoutPlus)
     email: Mapped[str | None] = mapped_column(sa.String(50), unique=True)
     posts: Mapped[list[Post]] = relationship(cascade="all, delete-orphan")
 
@@ -50,6 +62,23 @@ class Post(Base):
     slug: Mapped[str] = unique_slug(
         "post", sa.String(50), populate_from="title", owner="uid", scope="author_id"
     )
+
+
+class Page(Base):
+    __tablename__ = "pages"
+    __mapper_args__ = {"polymorphic_on": "kind", "polymorphic_identity": "page"}  # noqa: RUF012
+    id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
+    kind: Mapped[str] = mapped_column(sa.String(20))
+    city: Mapped[str | None] = mapped_column(sa.String(20))
+
+
+class Folder(Page):
+    """It shares its table with a class without names, and gets its column late."""
+
+    __mapper_args__ = {"polymorphic_identity": "folder"}  # noqa: RUF012
+
+
+Folder.path = unique_name("folder", sa.String(20), scope="city")
 
 
 @pytest.fixture
@@ -325,6 +354,8 @@ def test_bulk_statements_are_refused_unless_they_leave_names_alone(
     session: Session, names: MemoryStore
 ) -> None:
     identity = saved(session, User(username="ann")).id
+    reflected = sa.Table("users", sa.MetaData(), autoload_with=session.connection())
+    light = sa.table("Users", sa.column("USERNAME"))
     session.add(User(username="bob"))
     session.flush()
     for statement in (
@@ -336,6 +367,12 @@ def test_bulk_statements_are_refused_unless_they_leave_names_alone(
         lambda: session.execute(sa.select(User).from_statement(sa.delete(User).returning(User))),
         lambda: session.execute(sa.delete(Base.metadata.tables["users"].alias())),
         lambda: session.query(User).delete(),
+        lambda: session.execute(sa.lambda_stmt(lambda: sa.update(User).values(username="cem"))),
+        lambda: session.execute(reflected.update().values(username="cem")),
+        lambda: session.execute(reflected.delete()),
+        lambda: session.execute(light.insert().values(USERNAME="cem")),
+        lambda: session.execute(light.update().values(USERNAME="cem")),
+        lambda: session.execute(sa.select(sa.literal(1)).add_cte(light.delete().cte())),
         lambda: session.bulk_save_objects([User(username="cem")]),
     ):
         with pytest.raises(InvalidRequestError, match="without the registry"):
@@ -344,6 +381,68 @@ def test_bulk_statements_are_refused_unless_they_leave_names_alone(
     session.execute(sa.update(User).where(User.username == "ann").values(email="a@example.org"))
     session.commit()
     assert settled(session, names) == ["ann", "bob"]
+
+
+@pytest.mark.parametrize("moment", ("after_insert", "after_flush"))
+def test_a_listener_s_statement_is_refused_during_a_flush(
+    session: Session, names: MemoryStore, moment: str
+) -> None:
+    def rename(*_: Any) -> None:
+        session.connection().execute(sa.update(User).values(username="cem"))
+
+    listening = (User if moment == "after_insert" else session, moment, rename)
+    sa.event.listen(*listening)
+    try:
+        with pytest.raises(InvalidRequestError, match="without the registry"):
+            saved(session, User(username="ann"))
+    finally:
+        sa.event.remove(*listening)
+    session.rollback()
+    assert settled(session, names) == []
+
+
+def test_another_table_with_the_same_name_is_not_refused(names: MemoryStore) -> None:
+    engine = sa.create_engine("sqlite://", poolclass=sa.NullPool)
+    attach(engine, names, database="eu")
+    other = sa.Table("users", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True))
+    with engine.begin() as connection:
+        other.create(connection)
+        assert connection.execute(other.insert()).rowcount == 1
+
+
+def test_scopes_are_spelled_as_in_other_frameworks(
+    session: Session, names: MemoryStore, database: Database
+) -> None:
+    saved(session, Page())
+    for city in SCOPES:
+        saved(session, Folder(city=city, path="home"))
+    assert {each.name for each in names.list()} == {f"folder:{s}/home" for s in SCOPES.values()}
+    assert not database.reconcile(Base.metadata)["folder"].differences
+
+
+@pytest.mark.filterwarnings("ignore:DELETE statement on table")
+@pytest.mark.parametrize("kind", (User, Admin))
+def test_a_row_that_stays_keeps_its_name(
+    session: Session, names: MemoryStore, database_url: str, kind: type[User]
+) -> None:
+    keep_deleted_rows(database_url, "users")
+    session.delete(saved(session, kind(username="ann")))
+    with suppress(sa.exc.OperationalError):  # MySQL's triggers can only fail
+        session.commit()
+    session.rollback()
+    assert settled(session, names) == ["ann"]
+
+
+def test_a_row_that_differs_from_its_claim_is_not_saved(
+    session: Session, names: MemoryStore
+) -> None:
+    user = saved(session, User(username="ann"))
+    for row in (user, User()):
+        row.username = "anna+"
+        with pytest.raises(ConfigError, match="the database has"):
+            saved(session, row)
+        session.rollback()
+    assert settled(session, names) == ["ann"]
 
 
 def test_an_existing_table_is_imported_and_its_rows_can_change_before(
@@ -424,6 +523,13 @@ def test_a_sweep_in_autocommit_never_keeps_the_id_of_a_probe(
             },
             "would change names",
         ),
+        (
+            {
+                "name": lambda: unique_name("user", sa.String, owner="uid", scope="parent"),
+                "parent": lambda: mapped_column(sa.ForeignKey("wrong.uid", onupdate="cascade")),
+            },
+            "ON UPDATE",
+        ),
     ),
 )
 def test_mistakes_in_a_class_are_refused_when_it_is_mapped(
@@ -440,6 +546,70 @@ def test_mistakes_in_a_class_are_refused_when_it_is_mapped(
             {"__tablename__": "wrong", **usual, **{k: v() for k, v in columns.items()}},
         )
     Own.registry.dispose()
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "finding"),
+    (
+        ({"owner": "uid"}, UserWarning, "a copy of a row would share it"),
+        ({"owner": "parent"}, ConfigError, "its own numbers"),
+        ({"owner": "uid", "scope": "parent"}, ConfigError, "its own numbers"),
+    ),
+)
+def test_an_owner_or_scope_that_does_not_identify_fails_the_first_flush(
+    names: MemoryStore, options: dict[str, str], error: type[Exception], finding: str
+) -> None:
+    class Own(DeclarativeBase):
+        pass
+
+    class Shop(Own):
+        __tablename__ = "shops"
+        id = mapped_column(sa.Integer, primary_key=True)
+        uid = mapped_column(sa.Uuid, default=uuid4)
+        parent = mapped_column(sa.ForeignKey("shops.id"))
+        name = unique_name("shop", sa.String, **options)
+
+    engine = sa.create_engine("sqlite://")
+    attach(engine, names, database="eu")
+    Own.metadata.create_all(engine)
+    with Session(engine) as session, pytest.raises(error, match=finding):
+        saved(session, Shop(name="acme", parent=1))
+    engine.dispose()
+
+
+def test_a_column_has_a_unique_index_unless_it_has_a_scope() -> None:
+    assert (User.username.unique, Post.slug.unique) == (True, None)
+
+
+def test_a_copy_of_a_column_stays_registered_unless_its_table_keeps_versions(
+    names: MemoryStore,
+) -> None:
+    own, engine = sa.orm.registry(), sa.create_engine("sqlite://")
+    attach(engine, names, database="eu")
+    rows = []
+    for name in ("shard", "versions"):
+        table = Base.metadata.tables["users"].to_metadata(own.metadata, name=name)
+        if name == "versions":
+            table.append_column(sa.Column("version", sa.Integer, primary_key=True, default=1))
+        rows.append(own.map_imperatively(type(name, (), {}), table).class_(username=name))
+    own.metadata.create_all(engine)
+    with Session(engine) as session, session.begin():
+        session.add_all(rows)
+    engine.dispose()
+    assert [each.name for each in names.list()] == ["user:shard"]
+
+
+def test_a_blocking_engine_needs_no_greenlet() -> None:
+    program = """
+        import sys
+        sys.modules["greenlet"] = None
+        import sqlalchemy
+        from namestore import NameStore
+        from namestore.contrib.sqlalchemy import attach
+        attach(sqlalchemy.create_engine("sqlite://"), NameStore("127.0.0.1:1"), database="eu")
+    """
+    result = run_python(program)
+    assert result.returncode == 0, result.stderr
 
 
 def test_mistakes_in_attaching_are_refused(names: MemoryStore) -> None:
@@ -478,7 +648,7 @@ async def test_an_async_session_behaves_the_same(database_url: str) -> None:
             await session.flush()
         assert await database.sweep() == Swept(committed=0, rolled_back=1, open=0)
         reports = await database.reconcile(Base.metadata, fix=True)
-        assert [(each.rows, each.matching) for each in reports.values()] == [(2, 1), (1, 1)]
+        assert [(each.rows, each.matching) for each in reports.values()] == [(2, 1), (1, 1), (0, 0)]
         held = [(each.name, each.pending) async for each in names.list("user:")]
         assert held == [("user:anna", False), ("user:old", False)]
     await engine.dispose()

@@ -7,7 +7,7 @@ from django.core import checks
 from django.core.signals import request_finished
 from django.db.models.signals import post_migrate
 
-from namestore.contrib.django import connections
+from namestore.contrib.django import connections, fields
 
 
 class NamestoreConfig(AppConfig):
@@ -19,6 +19,7 @@ class NamestoreConfig(AppConfig):
     def ready(self) -> None:
         """Connects the signals. It makes no call to the registry or a database."""
         connections.note_real_databases()
+        fields.guard_shared_tables()
         checks.register(connections.check_settings)
         request_finished.connect(connections.finish_request)
         post_migrate.connect(connections.empty_test_registry, sender=self)

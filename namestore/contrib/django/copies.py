@@ -6,6 +6,7 @@ claim fails loudly, but a missing one would go unnoticed.
 
 from __future__ import annotations
 
+import copy
 import sys
 from typing import Any
 
@@ -29,4 +30,5 @@ def replaced_by(field: Any) -> Any:
     settings = sys.modules.get("modeltranslation.settings")
     if original is None or settings is None:
         return None
+    field.translated_field = copy.copy(original)  # it describes the translation in migrations
     return original if field.language == settings.AVAILABLE_LANGUAGES[-1] else None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import os
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -85,7 +84,6 @@ class UniqueNameField(models.CharField):
         if _is_prepared(cls):  # a package adds the field to a finished class
             _connect(cls)
             if original := copies.replaced_by(self):
-                self.translated_field = copy.copy(original)  # describes this field in migrations
                 original._become_plain()
 
     def _become_plain(self) -> None:
@@ -141,7 +139,7 @@ class UniqueNameField(models.CharField):
     def stored_names(self, using: str) -> Iterator[tuple[str, str]]:
         """Yields the label in the registry and the owner of each row that has a name."""
         paths = [self.attname, *map(_identity_path, self.columns[1:])]
-        rows = self.model._base_manager.using(using).order_by("pk").values_list(*paths)
+        rows = _all_rows(self.model, using).order_by("pk").values_list(*paths)
         for label, owner, *scope in rows.iterator(_ROWS_AT_ONCE):
             if label:
                 yield "".join(map(scope_prefix, scope)) + label, spelled(owner)
@@ -372,7 +370,7 @@ class UniqueNameField(models.CharField):
             if column is None or not column.concrete:
                 text = f"{argument} must be a field in this model's table; {name!r} is not."
                 found.append(self._error(4, text))
-            elif not writes.refuses_updates(column):
+            elif not writes.is_guarded(column):
                 found.append(self._error(4, f"Add {name!r} to the model before this field."))
             elif not _identity_path(column):
                 text = (
@@ -455,6 +453,22 @@ def _connect(sender: type[models.Model], **_: Any) -> None:
         field._become_plain()
     if name_fields(sender):
         writes.connect(sender, partial(name_fields, sender))
+
+
+def guard_shared_tables() -> None:
+    """Refuses to write names through another model of their table, such as an unmanaged one."""
+    concrete = [model for model in apps.get_models() if not model._meta.proxy]
+    guarded = {
+        (model._meta.db_table, column.column): column is field
+        for model in concrete
+        for field in name_fields(model)
+        for column in field.columns
+    }
+    for model in concrete:
+        for column in model._meta.local_concrete_fields:
+            is_name = guarded.get((model._meta.db_table, column.column))
+            if is_name is not None:
+                writes.refuse_writes(column, inserts=is_name)
 
 
 def _is_prepared(model: type[models.Model]) -> bool:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from django.db import NotSupportedError, connections
 from django.db.models import Field, Model
 from django.db.models.signals import post_delete, pre_delete
-from django.db.models.sql import UpdateQuery
+from django.db.models.sql import InsertQuery, UpdateQuery
 
 from namestore.claims import lock_sqlite
 from namestore.contrib.django.connections import Database
@@ -74,7 +74,7 @@ def connect(model: type[Model], fields: Fields) -> None:
             _wrap_save(model, fields)
         for field in fields():
             for column in field.columns:
-                _refuse_updates(column)
+                refuse_writes(column)
 
 
 def _watch_deletions(model: type[Model], fields: Fields) -> None:
@@ -169,14 +169,17 @@ def _locked_rows(
     return [field.stored(instance, using, lock=True) for field in fields]
 
 
-def refuses_updates(column: Any) -> bool:
-    """Returns True if `connect` has seen the column. A copy of such a column does not count."""
+def is_guarded(column: Any) -> bool:
+    """Returns True if `refuse_writes` has seen the column itself, not only its original."""
     return getattr(column, "namestore_guards", None) is column
 
 
-def _refuse_updates(column: Any) -> None:
-    """Refuses an UPDATE of a column from any manager, at the moment when Django compiles it."""
-    if refuses_updates(column):
+def refuse_writes(column: Any, *, inserts: bool = False) -> None:
+    """Refuses an UPDATE of a column from any manager, when Django compiles it.
+
+    With `inserts`, it also refuses an INSERT. Only the first call for a column has an effect.
+    """
+    if is_guarded(column):
         return
     column.namestore_guards = column
 
@@ -185,10 +188,11 @@ def _refuse_updates(column: Any) -> None:
 
         def placeholder(value: Any, compiler: Any, connection: Any) -> Any:
             # A copy of the column has this function, too.
-            query = compiler.query
-            if isinstance(query, UpdateQuery) and any(
-                field is column for field, *_ in vars(query)["values"]
-            ):
+            query: Any = compiler.query
+            kind = type(query)
+            if inserts and issubclass(kind, InsertQuery) and query.model is column.model:
+                refuse_unless_bypassed(column, "An INSERT")
+            if issubclass(kind, UpdateQuery) and any(each[0] is column for each in query.values):
                 refuse_unless_bypassed(column, "update() or bulk_update()")
             return original(value, compiler, connection)
 

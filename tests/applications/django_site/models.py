@@ -50,3 +50,36 @@ class Note(models.Model):
     author = models.ForeignKey(User, models.CASCADE)
     title = models.TextField()
     slug = UniqueSlugField(namespace="note", populate_from="title", scope="author")
+
+
+class Folder(models.Model):
+    """Its fields come after its class and its proxy, as when a package adds them."""
+
+    id = models.UUIDField(primary_key=True, default=uuid4)
+    city = models.CharField(max_length=20, null=True)
+
+
+class Drawer(Folder):
+    class Meta:
+        proxy = True
+
+
+Folder.add_to_class("path", UniqueNameField(namespace="folder", scope="city", max_length=20))
+Folder.add_to_class("code", UniqueNameField(namespace="code", max_length=20, null=True))
+Drawer._meta._expire_cache()
+
+
+class Label(models.Model):
+    folder = models.ForeignKey(Folder, models.CASCADE, to_field="code")
+
+
+class Account(models.Model):
+    """Another model of the users' table."""
+
+    uid = models.UUIDField(default=uuid4)
+    login = models.CharField(max_length=40, db_column="username")
+    bio = models.TextField()
+
+    class Meta:
+        db_table = "django_site_user"
+        managed = False

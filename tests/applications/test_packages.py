@@ -1,0 +1,54 @@
+"""The packages in docs/guides/other-packages.md. `packages/` has an application for each."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.postgres import Postgres
+from tests.support.programs import run_program
+
+pytestmark = pytest.mark.full
+
+LANGUAGES = {"LANGUAGE_CODE": "en", "LANGUAGES": [("en", "English"), ("de", "German")]}
+# For each application: the modules that it needs, and Django's settings. None: SQLAlchemy.
+APPLICATIONS: dict[str, tuple[str, dict[str, Any] | None]] = {
+    "clone": ("model_clone", {"apps": []}),
+    "continuum": ("sqlalchemy_continuum", None),
+    "flask": ("flask_sqlalchemy alembic", None),
+    "model_utils": ("model_utils", {"apps": []}),
+    "modeltranslation": ("modeltranslation", {"apps": ["modeltranslation"], **LANGUAGES}),
+    "parler": ("parler", {"apps": ["parler"], **LANGUAGES}),
+    "pgbulk": ("pgbulk", {"apps": []}),
+    "pghistory": ("pghistory", {"apps": ["pghistory", "pgtrigger"]}),
+    "polymorphic": ("polymorphic", {"apps": ["polymorphic"]}),
+    "reversion": ("reversion", {"apps": ["reversion"]}),
+    "safedelete": ("safedelete", {"apps": ["safedelete"]}),
+    "simple_history": ("simple_history", {"apps": ["simple_history"]}),
+    "soft_delete": ("django_softdelete", {"apps": []}),
+    "sqlalchemy_utils": ("sqlalchemy_utils", None),
+    "sqlmodel": ("sqlmodel", None),
+}
+
+
+@pytest.mark.parametrize("application", APPLICATIONS)
+def test_a_package_keeps_the_registry_right_or_is_refused(
+    application: str, postgres: Postgres, tmp_path: Path
+) -> None:
+    modules, settings = APPLICATIONS[application]
+    if missing := [each for each in modules.split() if find_spec(each) is None]:
+        pytest.skip(f"{missing[0]} is not installed")
+    url = postgres.new_database().replace("postgresql:", "postgresql+psycopg:")
+    result = run_program(
+        *(sys.executable, "-m", "tests.applications.packages"),
+        *(f"with_{application}", url, json.dumps(settings)),
+        cwd=tmp_path,
+        env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])},
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
