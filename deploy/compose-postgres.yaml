@@ -1,5 +1,6 @@
 # Two nodes on PostgreSQL, to try the database engine in containers:
 #
+#     docker compose --file deploy/compose-postgres.yaml run --build --rm init    # only the first time
 #     docker compose --file deploy/compose-postgres.yaml up --wait
 #     docker compose --file deploy/compose-postgres.yaml exec n1 namestore-cli --endpoints n1:7101,n2:7101 status
 #
@@ -8,7 +9,7 @@ name: namestore-postgres
 
 x-node: &node
   image: namestore
-  pull_policy: never # n1 builds it
+  pull_policy: never # init and n1 build it
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]
@@ -23,12 +24,20 @@ x-node: &node
     postgres: {condition: service_healthy}
 
 services:
+  # Creates the tables. `up` does not run it: if the volume were lost, every name would be free again.
+  init:
+    <<: *node
+    profiles: [install]
+    pull_policy: build
+    build: &build
+      context: ..
+      dockerfile: deploy/Containerfile
+    restart: "no"
+    command: [--config, /etc/namestore/postgres.toml, --node, n1, --init]
   n1:
     <<: *node
     pull_policy: build
-    build:
-      context: ..
-      dockerfile: deploy/Containerfile
+    build: *build
     hostname: n1
     command: [--config, /etc/namestore/postgres.toml, --node, n1]
     ports: ["127.0.0.1:7101:7101", "127.0.0.1:7301:7301"]

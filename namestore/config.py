@@ -286,6 +286,7 @@ class DatabaseConfig:
         connections_max: Connections of each node.
         failover: "stop" closes the registry when a standby was promoted. "lossless" declares that
             such a standby has every commit.
+        durable_storage: Declares that the storage keeps every commit, whatever the settings say.
         url: The URL itself, with `--dev`.
     """
 
@@ -293,6 +294,7 @@ class DatabaseConfig:
     schema: str = "namestore"
     connections_max: int = 8
     failover: str = "stop"
+    durable_storage: bool = False
     url: str = field(default="", repr=False)
 
     @property
@@ -624,6 +626,7 @@ def _database(top: Table) -> DatabaseConfig | None:
         schema=table.text("schema", default.schema),
         connections_max=table.integer("connections_max", default.connections_max, 4, 64),
         failover=table.text("failover", default.failover),
+        durable_storage=table.boolean("durable_storage", default.durable_storage),
     )
     if "://" in table.text("url_file", ""):
         table.refuse("url_file", remedy)

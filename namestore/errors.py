@@ -23,7 +23,7 @@ The first level says whether the request was applied:
     ├── Unavailable             not applied; retry
     │   ├── NoQuorum
     │   ├── NoLeader
-    │   ├── ClusterClosed       restored, and not opened by an operator yet
+    │   ├── ClusterClosed       may lack names, and no operator has opened it yet
     │   ├── NoDatabase          the node cannot use its database
     │   ├── Overloaded          wait first
     │   ├── ShuttingDown        retry at another node
@@ -204,7 +204,7 @@ class NoLeader(Unavailable):
 
 
 class ClusterClosed(Unavailable):
-    """The cluster was restored, and refuses writes until an operator opens it: retry later."""
+    """The cluster may lack names, and refuses writes until an operator opens it: retry later."""
 
     REASON = "CLUSTER_CLOSED"
 

@@ -100,6 +100,7 @@ def status_command(session: Session, scores: bool) -> int:
         if newest is not None:
             emit(_databases(answers) or _readiness(answers))
         print_warnings(answers)
+        _warn_of_two_leaders(answers)
     if any(node.has_quorum for node in _nodes(answers)):
         return DONE
     if error := _why_unknown(answers):
@@ -113,6 +114,22 @@ def status_command(session: Session, scores: bool) -> int:
             "  start the nodes that are not running, or repair the network between them"
         )
     return UNAVAILABLE
+
+
+def _warn_of_two_leaders(answers: Sequence[EndpointStatus]) -> None:
+    """Each primary of a database has its own leader. Nodes cannot see this if their URLs differ."""
+    leaders = {
+        node.database.address: node.node_id
+        for node in _nodes(answers)
+        if node.database is not None and node.role is NodeRole.LEADER
+    }
+    if len(leaders) > 1:
+        both = " and ".join(f"{shown(node)} on {shown(at)}" for at, node in sorted(leaders.items()))
+        tell(
+            f"there are two leaders, which can grant the same name: {both}\n"
+            "  stop the old primary, or correct the URL of the database; then restart a node with "
+            "--closed, and register the missing names"
+        )
 
 
 def _why_unknown(answers: Sequence[EndpointStatus]) -> NamestoreError | None:
@@ -429,7 +446,7 @@ def cluster_command() -> None:
 @command("open", group=cluster_command)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def open_cluster(session: Session, yes: bool) -> int:
-    """Let a restored or recovered cluster accept writes.
+    """Let a closed cluster accept writes, for example after a restore.
 
     Such a cluster may lack names that were granted. Register them first, with reconcile --fix or
     import. Otherwise it grants them a second time.
@@ -446,7 +463,8 @@ def open_cluster(session: Session, yes: bool) -> int:
             session.result("the cluster is already open", {"opened": False})
             return DONE
         tell(
-            f"The cluster may lack the changes after {time_text(closure.missing_after)} (revision "
+            f"The cluster is closed, because {shown(closure.cause)}. "
+            f"It may lack the changes after {time_text(closure.missing_after)} (revision "
             f"{closure.missing_after_revision}). Once it is open, others can take the names "
             "that are missing."
         )

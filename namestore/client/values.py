@@ -693,10 +693,12 @@ class Closure:
     Attributes:
         missing_after: Changes after this time may be missing.
         missing_after_revision: The last revision before those changes.
+        cause: Why it is closed, for people, such as "it was restored from a backup".
     """
 
     missing_after: datetime
     missing_after_revision: int
+    cause: str
 
 
 @value
@@ -800,7 +802,9 @@ def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
     heard = message.HasField("last_heartbeat")
     expires = message.HasField("certificate_expire_time")
     closure = Closure(
-        time_from(message.closure.missing_after), message.closure.missing_after_revision
+        time_from(message.closure.missing_after),
+        message.closure.missing_after_revision,
+        message.closure.cause,
     )
     return NodeStatus(
         node_id=message.node_id,

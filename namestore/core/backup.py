@@ -24,6 +24,7 @@ from namestore.core.integrity import KINDS, Row
 from namestore.core.keys import StateReader
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
+    Cause,
     Outcome,
     StateMeta,
     Verdict,
@@ -87,10 +88,10 @@ def read_chunk(chunk: bytes) -> tuple[Sequence[Row], StateMeta, bool]:
         ) from error
 
 
-def restore_command(chunk: bytes) -> Restore:
+def restore_command(chunk: bytes, cause: Cause = Cause.RESTORED) -> Restore:
     """Creates the command that restores a chunk. Raises the same errors as `read_chunk`."""
     rows, meta, is_last = read_chunk(chunk)
-    return Restore(tuple(rows), encode_meta(meta), is_last)
+    return Restore(tuple(rows), encode_meta(meta), is_last, cause)
 
 
 def restore(txn: Transaction, command: Restore) -> Outcome:
@@ -106,5 +107,5 @@ def restore(txn: Transaction, command: Restore) -> Outcome:
     txn.put(keys.RESTORE_KEY, command.meta)
     if command.is_last:
         txn.adopt(decode_meta(command.meta))
-        close(txn)
+        close(txn, command.cause)
     return Outcome(Verdict.ACCEPTED, txn.revision)

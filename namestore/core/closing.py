@@ -25,12 +25,25 @@ from namestore.core.commands import (
     Settle,
 )
 from namestore.core.transaction import Transaction
-from namestore.core.values import EventChunk, Outcome, Restored, StateMeta, Verdict, encode
+from namestore.core.values import Cause, EventChunk, Outcome, Restored, StateMeta, Verdict, encode
 
 # No registry keeps up a million changes per second. So one that continues at the microseconds since
 # the epoch is ahead of the original, and of all earlier restores. These revisions stay below 2**53,
 # which JavaScript can represent, until the year 2255.
 _REVISIONS_PER_MS = 1000
+
+# Each completes the sentence "the cluster is closed, because".
+CAUSES = {
+    Cause.RESTORED: "it was restored from a backup",
+    Cause.RECOVERED_ALONE: "one node recovered it alone",
+    Cause.REQUESTED: "a node was started with --closed",
+    Cause.PROMOTED: "a standby of its database was promoted",
+    Cause.PROMOTED_TOO_EARLY: "a standby of its database was promoted that lacked commits",
+    Cause.DATABASE_RECOVERED: "its database was recovered from an archive",
+    Cause.TABLES_COPIED: "its tables were loaded from a dump, or copied from another database",
+    Cause.ROWS_REPLACED: "rows of its tables were replaced, for example from a dump",
+    Cause.COMMITS_LOST: "its database has lost commits that a node had seen",
+}
 
 # The commands that a closed registry applies. Any other one, such as a new command, is refused.
 _WHILE_CLOSED = (
@@ -59,7 +72,7 @@ def is_refused(txn: Transaction, command: Command) -> bool:
     return txn.restored.is_closed and needs_open_registry(command)
 
 
-def close(txn: Transaction) -> Outcome:
+def close(txn: Transaction, cause: Cause) -> Outcome:
     """Closes the registry. `skip_revisions` completes this at the end of the entry."""
     before = txn.restored
     missing_after = txn.meta.time_ms, txn.revision
@@ -67,7 +80,9 @@ def close(txn: Transaction) -> Outcome:
         missing_after = before.missing_after_ms, before.missing_after_revision
     revision = max(txn.time_ms * _REVISIONS_PER_MS, txn.revision + 1)
     skipped = 0 if before is None else before.skipped
-    txn.restored = Restored(txn.time_ms, revision, *missing_after, skipped, is_closed=True)
+    txn.restored = Restored(
+        txn.time_ms, revision, *missing_after, skipped, is_closed=True, cause=cause
+    )
     return Outcome(Verdict.ACCEPTED, txn.revision)
 
 

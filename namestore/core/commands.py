@@ -18,7 +18,7 @@ from msgspec import Meta, MsgspecError, Struct, structs
 from msgspec.msgpack import Decoder
 
 from namestore.core.limits import BATCH_REQUESTS_MAX, CANDIDATES_MAX, REQUEST_ID_BYTES_MAX
-from namestore.core.values import decode_policy, encode
+from namestore.core.values import Cause, decode_policy, encode
 from namestore.errors import InvariantViolation
 
 # The `ttl_ms` of a name that never expires.
@@ -500,11 +500,13 @@ class Restore(Command, frozen=True, tag=11):
         rows: Keys and values of the state.
         meta: The encoded `StateMeta` of the whole backup.
         is_last: Whether this is the last chunk.
+        cause: Why the registry is closed afterwards.
     """
 
     rows: Annotated[tuple[tuple[bytes, bytes], ...], Meta(max_length=BATCH_REQUESTS_MAX)]
     meta: bytes
     is_last: bool
+    cause: Cause = Cause.RESTORED
 
 
 class Repair(Command, frozen=True, tag=14):
@@ -515,6 +517,8 @@ class Repair(Command, frozen=True, tag=14):
 
 class Close(Command, frozen=True, tag=15):
     """Closes a registry that may have lost changes, as a restore does. Repeating it is harmless."""
+
+    cause: Cause = Cause.REQUESTED
 
 
 class Open(Command, frozen=True, tag=16):

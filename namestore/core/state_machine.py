@@ -167,7 +167,7 @@ def _decide(txn: Transaction, command: Command) -> Decision:
         case Open():
             return (reopen(txn, command),)
         case Close():
-            return (close(txn),)
+            return (close(txn, command.cause),)
         case Settle():
             return settle(txn, command)
         case Erase():

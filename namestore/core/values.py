@@ -433,7 +433,7 @@ class Verdict(IntEnum):
     ACCEPTED = 22
     EXCLUDED = 23  # held in another namespace of its exclusion group
     NAMESPACE_FULL = 24
-    CLOSED = 25  # the registry was restored, and is not open yet; never remembered
+    CLOSED = 25  # the registry may lack changes, and is not open yet; never remembered
     CLAIMED = 30
     SETTLED = 31
     PENDING = 32  # the name cannot change before its claims are settled
@@ -599,6 +599,20 @@ class NamespaceState(Value, frozen=True):
 decode_namespace: Callable[[bytes], NamespaceState] = decoder(NamespaceState, "a namespace")
 
 
+class Cause(IntEnum):
+    """Why a registry was closed. The numbers are stored: never reuse one."""
+
+    RESTORED = 1
+    RECOVERED_ALONE = 2
+    REQUESTED = 3
+    PROMOTED = 4
+    PROMOTED_TOO_EARLY = 5
+    DATABASE_RECOVERED = 6
+    TABLES_COPIED = 7
+    ROWS_REPLACED = 8
+    COMMITS_LOST = 9
+
+
 class Restored(NamedTuple):
     """How a registry continued after it may have lost changes; see `closing`.
 
@@ -609,6 +623,7 @@ class Restored(NamedTuple):
         missing_after_revision: The last revision before those changes.
         skipped: The sum of `EventChunk.skipped` over the chunks that are kept.
         is_closed: Whether the registry still refuses the writes of applications.
+        cause: Why it was closed.
     """
 
     time_ms: int
@@ -617,6 +632,7 @@ class Restored(NamedTuple):
     missing_after_revision: int
     skipped: int
     is_closed: bool
+    cause: Cause
 
 
 class StateMeta(NamedTuple):

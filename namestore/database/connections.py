@@ -2,6 +2,9 @@
 
 Connections keep no state between transactions, so that a pooler such as PgBouncer can be in
 between. Errors of the driver do not leave this module.
+
+Invariant: a connection is closed after every error but a conflict. Its server may no longer be the
+right one, and the next connection chooses anew.
 """
 
 from __future__ import annotations
@@ -29,6 +32,9 @@ STATEMENT_S_MAX = 15.0
 _WAIT_S_MAX = 5.0
 _WATCH_EVERY_S = 0.5
 
+# Serialization failure, deadlock, lock timeout (PostgreSQL, appendix A).
+CONFLICTS = ("40001", "40P01", "55P03")
+
 # Since release 21.2, CockroachDB refuses to change one table twice in a statement, unless it is
 # told that the rows differ.
 _ON_COCKROACH = """
@@ -41,7 +47,7 @@ class Failed(Exception):
     """The database cannot be used now. The message is for operators, not for callers.
 
     Attributes:
-        sqlstate: The database's code for the error. Empty: it did not send one.
+        sqlstate: The database's code for an error that undid the statement. Otherwise empty.
     """
 
     def __init__(self, message: str, sqlstate: str = "") -> None:
@@ -118,7 +124,7 @@ class Connection:
             rows = cursor.fetchall() if cursor.rownumber is not None else []
         except psycopg.Error as error:
             is_late = time.monotonic() > self._deadline
-            if error.sqlstate is None or self._driver.closed:
+            if error.sqlstate not in CONFLICTS or self._driver.closed:
                 self.close()
             late = Failed(f"there was no answer within {STATEMENT_S_MAX:g} s")
             raise late if is_late else _failed(error) from None
@@ -151,7 +157,7 @@ class Connection:
             self._driver = self._socket = None
 
     def _noticed(self, notice: Diagnostic) -> None:
-        if (notice.severity_nonlocalized or notice.severity) == "WARNING":
+        if _severity(notice) == "WARNING":
             self._warning = f"it warns: {notice.message_primary}"
 
 
@@ -233,7 +239,14 @@ def _is_readable(connection: socket.socket) -> bool:
     return bool(poll.poll(0))
 
 
+def _severity(report: Diagnostic) -> str | None:
+    return report.severity_nonlocalized or report.severity
+
+
 def _failed(error: Exception) -> Failed:
     """Keeps only the first line of the message, because the details can contain rows."""
-    sqlstate = error.sqlstate if isinstance(error, psycopg.Error) else None
+    sqlstate = None
+    # An error that ends the session or the server can come after the commit, whatever its code.
+    if isinstance(error, psycopg.Error) and _severity(error.diag) == "ERROR":
+        sqlstate = error.sqlstate
     return Failed(" ".join(str(error).partition("\n")[0].split()), sqlstate or "")

@@ -4,6 +4,7 @@
 |---------------------|----------------------------------------------------------------------|
 | `database-write`    | commits, and renews the lease                                        |
 | `database-poll`     | reads the head for barriers and feeds; closes the registry at a loss |
+| `database-hosts`    | asks all hosts of the URL which of them is the primary               |
 | `database-deadline` | answers overdue calls; it never waits for the database               |
 
 Reads run on the threads of their callers.
@@ -17,16 +18,16 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from namestore.config import ClusterConfig, DatabaseConfig
 from namestore.core.values import StateMeta
 from namestore.database.calls import Call, Calls
 from namestore.database.connections import Connection, Failed, Pool
+from namestore.database.opening import hosts_of, open_tables
 from namestore.database.snapshot import Snapshot, for_callers
-from namestore.database.state import Lost, State, log_time_ms, unsafe_setting
-from namestore.database.tables import Head, Tables
-from namestore.database.url import connection_parameters
+from namestore.database.state import Lost, State, log_time_ms
+from namestore.database.tables import Head
 from namestore.database.writer import Writer
 from namestore.engine import (
     BarrierDone,
@@ -37,7 +38,7 @@ from namestore.engine import (
     Role,
     Step,
 )
-from namestore.errors import ConfigError, NoDatabase
+from namestore.errors import NoDatabase
 from namestore.storage.interfaces import StateView
 
 T = TypeVar("T")
@@ -47,6 +48,8 @@ POLL_S = 0.1
 # A node stops serving if the database has been silent for this long.
 _SILENT_S_MAX = 3.0
 _DEADLINES_EVERY_S = 0.05
+# How often a node asks all hosts, and looks for long transactions.
+SURVEY_S = 2.0
 _CLOCK_OFFSET_MS_MAX = 2000
 _STUCK = "commits do not end; check its disk and its synchronous standbys"
 
@@ -76,27 +79,22 @@ class DatabaseEngine:
         self._heard_at = self._round_trip_s = 0.0
         self._clock_ahead_ms = 0
         self._problem = ""
+        self._long_transaction = ""
 
     # -- starting and stopping -------------------------------------------------------------------
 
     def start(self) -> None:
-        """Connects, and creates the tables if they are missing.
-
-        Raises:
-            ConfigError: The URL, a privilege or a setting of the database is wrong.
-            NoDatabase: The database cannot be reached, or refuses the connection.
-            StorageError: Another version of namestore created the tables.
-        """
-        database = self._database
-        self._pool = Pool(_parameters(self._config), database.connections_max)
+        """Connects. Raises the errors of `open_tables`, for example if the tables are missing."""
+        self._hosts = hosts_of(self._config)
+        self._pool = Pool(self._hosts.parameters, self._database.connections_max)
         self._polling, self._writing = self._pool.take(), self._pool.take()
         try:
-            tables, head = _prepare(self._polling, self._config, keep=True)
+            tables, head = open_tables(self._polling, self._hosts, self._config.name)
         except BaseException:
             self._polling.close()
             self._pool.close()
             raise
-        self._state = State(tables, head, is_lossless=database.is_lossless)
+        self._state = State(tables, head, self._hosts)
         bytes_max = self._config.limits.entry_bytes_max
         self._writer = Writer(self._state, self._writing, self._proposals, self._holder, bytes_max)
         self._head = head
@@ -106,6 +104,7 @@ class DatabaseEngine:
         for name, work, connection in (
             ("write", self._writer.run, self._writing),
             ("poll", self._keep_polling, self._polling),
+            ("hosts", self._keep_surveying, None),
             ("deadline", self._keep_deadlines, None),
         ):
             run = partial(self._run, work, connection)
@@ -177,10 +176,14 @@ class DatabaseEngine:
                 for call in calls.waiting(time.monotonic()):
                     calls.answer(call, NoDatabase.now())
 
+    def _keep_surveying(self) -> None:
+        while not self._stopped.wait(SURVEY_S) and not self._polling.is_cockroach:
+            self._hosts.survey()
+
     # -- following the head ----------------------------------------------------------------------
 
     def _keep_polling(self) -> None:
-        barriers = self._barriers
+        barriers, looked_at = self._barriers, time.monotonic()
         while not barriers.is_stopped:
             barriers.arrived.wait(POLL_S)
             barriers.arrived.clear()
@@ -190,6 +193,10 @@ class DatabaseEngine:
                 barriers.answer(barrier, NoDatabase.now() if self._problem else None)
             if self._problem:  # callers must not make the node dial without a pause
                 self._stopped.wait(POLL_S)
+            elif time.monotonic() > looked_at + SURVEY_S:
+                looked_at = time.monotonic()
+                with suppress(Failed):
+                    self._long_transaction = self._state.tables.long_transaction(self._polling)
 
     def _poll(self) -> None:
         try:
@@ -201,6 +208,7 @@ class DatabaseEngine:
                 self._state.close_registry(self._polling)
                 head = self._state.head(self._polling)
         except Failed as error:
+            self._polling.close()  # the URL may name a better server by now
             self._problem = str(error)
             return
         self._head, self._heard_at, self._problem = head, time.monotonic(), ""
@@ -234,7 +242,7 @@ class DatabaseEngine:
             does_housekeeping=leads,
             log_time_ms=log_time_ms(database_ms) if leads else None,
             meta=meta,
-            warnings=() if head is None else tuple(self._warnings(serving=serving)),
+            warnings=() if head is None else tuple(self._warnings(head, serving=serving)),
             database=self._info(),
             role=Role.LEADER if leads else Role.FOLLOWER,
             term=meta.applied_term,
@@ -258,51 +266,20 @@ class DatabaseEngine:
             commits=self._writer.commits,
         )
 
-    def _warnings(self, *, serving: bool) -> Iterator[str]:
+    def _warnings(self, head: Head, *, serving: bool) -> Iterator[str]:
         node = self._node_id
         if not serving:
             yield f"this node cannot use the database: {self._problem or 'it does not answer'}"
         elif problem := _STUCK if self._writer.is_stuck else self._writer.problem:
             yield f"this node cannot write to the database: {problem}"
+        yield from self._hosts.warnings(head.server)
+        if self._long_transaction:
+            yield (
+                f"a long transaction in the database slows down every commit; end "
+                f"{self._long_transaction}"
+            )
         if abs(self._clock_ahead_ms) > _CLOCK_OFFSET_MS_MAX:
             yield (
                 f"the clocks of {node} and of the database differ by more than "
                 f"{_CLOCK_OFFSET_MS_MAX // 1000} s; synchronise both, with NTP for example"
             )
-
-
-def check_database(config: ClusterConfig) -> str:
-    """Checks whether a node could start on its database, and changes nothing there.
-
-    Returns a description of the database. Raises the same errors as `DatabaseEngine.start`.
-    """
-    pool = Pool(_parameters(config), 1)
-    connection = pool.take()
-    try:
-        _prepare(connection, config, keep=False)
-    finally:
-        connection.close()
-        pool.close()
-    return f"{connection.product} at {connection.address}"
-
-
-def _parameters(config: ClusterConfig) -> Callable[[], dict[str, Any]]:
-    """Checks the URL, and returns a function that reads it again for each connection."""
-    database, insecure = config.database or DatabaseConfig(), config.allow_insecure_network
-    parameters = partial(connection_parameters, database, allow_insecure=insecure)
-    parameters()
-    return parameters
-
-
-def _prepare(connection: Connection, config: ClusterConfig, *, keep: bool) -> tuple[Tables, Head]:
-    """Connects, and checks the tables and the settings. For `keep` see `Tables.prepare`."""
-    database = config.database or DatabaseConfig()
-    try:
-        connection.open()
-        tables = Tables(database.schema, is_cockroach=connection.is_cockroach)
-        head = tables.prepare(connection, config.name, keep=keep)
-    except Failed as error:
-        raise NoDatabase(f"the database cannot be used: {error}") from None
-    if setting := unsafe_setting(head, is_lossless=database.is_lossless):
-        raise ConfigError(f"the database is not safe: {setting}")
-    return tables, head

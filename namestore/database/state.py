@@ -17,6 +17,7 @@ from typing import TypeVar
 
 from msgspec import structs
 
+from namestore.core.closing import CAUSES
 from namestore.core.commands import (
     Close,
     Command,
@@ -29,8 +30,9 @@ from namestore.core.commands import (
     picked,
 )
 from namestore.core.state_machine import Applied, apply_entry
-from namestore.core.values import StateMeta
+from namestore.core.values import Cause, StateMeta
 from namestore.database.connections import Connection, Failed
+from namestore.database.hosts import Hosts
 from namestore.database.rounds import Rounds, Rows
 from namestore.database.tables import Fetched, Head, Span, Tables
 from namestore.engine import Changed
@@ -53,26 +55,13 @@ class Overtaken(Exception):
     """Other nodes keep committing while this one reads."""
 
 
-def unsafe_setting(head: Head, *, is_lossless: bool) -> str:
-    """Returns why the database may lose a commit that it has confirmed, with the remedy, or ""."""
-    if head.fsync != "on":
-        return "fsync is off, so a crash can lose names; run: ALTER SYSTEM SET fsync = on"
-    if head.synchronous_commit == "off" or (is_lossless and head.synchronous_commit == "local"):
-        event = "crash" if head.synchronous_commit == "off" else "failover"
-        return (
-            f"synchronous_commit is {head.synchronous_commit}, so a {event} can lose names; as the "
-            "role of the URL, run: ALTER ROLE CURRENT_USER SET synchronous_commit = on"
-        )
-    return ""
-
-
 class State:
     """Reads and changes the state. Thread-safe. Its methods raise `Failed`.
 
     Args:
         tables: The tables.
         head: A head that was read from them.
-        is_lossless: Whether the promotion of a standby loses no commit.
+        hosts: Judges the servers that answer.
 
     Attributes:
         tables: As given.
@@ -80,11 +69,11 @@ class State:
         changed: Called when the revision has grown.
     """
 
-    def __init__(self, tables: Tables, head: Head, *, is_lossless: bool) -> None:
+    def __init__(self, tables: Tables, head: Head, hosts: Hosts) -> None:
         self.tables = tables
         self.meta = StateMeta()
         self.changed: Changed | None = None
-        self._is_lossless = is_lossless
+        self._hosts = hosts
         self._rounds = Rounds()
         self._lock = threading.Lock()
         self._last = head
@@ -95,6 +84,10 @@ class State:
     def head(self, connection: Connection) -> Head:
         """Reads the head."""
         return self._fetch(connection, (), {}).head
+
+    def check_server(self, connection: Connection) -> None:
+        """Checks the server of a connection that reads nothing. See `Hosts.check`."""
+        self._hosts.check(connection, self.tables.questions.ask(connection))
 
     def read(self, connection: Connection, function: Callable[[Rows], T]) -> T:
         """Runs a function without side effects on the present state."""
@@ -109,6 +102,7 @@ class State:
         floor = self._floor
         for _ in range(_SNAPSHOT_ATTEMPTS):
             head = self.tables.begin_snapshot(connection)
+            self._hosts.check(connection, head.server)
             if head.position >= floor:
                 return self._accept(head, floor)
             connection.run("ROLLBACK")
@@ -143,6 +137,8 @@ class State:
         """Stores the changes. Returns False, without effect, if another node was faster."""
         is_done = self.tables.commit(connection, head, applied.changes)
         if is_done:
+            # The commit may have waited for long, and a newer primary may be known by now.
+            self._hosts.check(connection, head.server)
             self._advance(applied.meta)
         return is_done
 
@@ -150,20 +146,32 @@ class State:
         """Closes the registry in a new term, unless another node has done so."""
         floor = self._floor
 
-        def close(rows: Rows) -> tuple[Head, Applied]:
+        def close(rows: Rows) -> tuple[Head, Applied, Cause] | None:
+            if (cause := self._loss(rows.head, floor)) is None:
+                return None
             term = max(rows.meta.applied_term + 1, floor[0])
-            return _apply(rows, [encode_command(Close())], term)
+            return *_apply(rows, [encode_command(Close(cause))], term), cause
 
-        fetch = partial(self.tables.fetch, connection)
-        head, applied = self._rounds.run(close, self._guessed_head(), fetch)
-        if (loss := self._loss(head, floor)) and self.commit(connection, head, applied):
-            _log.error("database.may_have_lost_commits", reason=loss, revision=head.meta.revision)
+        closing = self._rounds.run(close, self._guessed_head(), partial(self._read, connection))
+        if closing is not None:
+            head, applied, cause = closing
+            if self.commit(connection, head, applied):
+                reason, revision = CAUSES[cause], head.meta.revision
+                _log.error("database.may_have_lost_commits", reason=reason, revision=revision)
+
+    def _read(
+        self, connection: Connection, keys: Collection[bytes], spans: Mapping[Span, int]
+    ) -> Fetched:
+        """Reads from a server that may be used. Its state may still lack commits."""
+        fetched = self.tables.fetch(connection, keys, spans)
+        self._hosts.check(connection, fetched.head.server)
+        return fetched
 
     def _fetch(
         self, connection: Connection, keys: Collection[bytes], spans: Mapping[Span, int]
     ) -> Fetched:
         floor = self._floor
-        fetched = self.tables.fetch(connection, keys, spans)
+        fetched = self._read(connection, keys, spans)
         self._accept(fetched.head, floor)
         return fetched
 
@@ -172,23 +180,24 @@ class State:
         if head.position < floor and floor[1]:
             with self._lock:  # later commits of other nodes must not hide this
                 self._floor = max(self._floor, (floor[0] + 1, 0))
-        if loss := self._loss(head, floor):
-            raise Lost(loss)
-        if setting := unsafe_setting(head, is_lossless=self._is_lossless):
-            raise Failed(setting)
+        if cause := self._loss(head, floor):
+            raise Lost(f"the registry is being closed, because {CAUSES[cause]}")
         self._last = head
         self._advance(head.meta)
         return head
 
-    def _loss(self, head: Head, floor: Position) -> str:
-        """Returns why the state may lack commits, or ""."""
-        if head.position < floor:
-            return "it lacks changes that this node has seen"
+    def _loss(self, head: Head, floor: Position) -> Cause | None:
+        """Returns why the state may lack commits, or None."""
+        is_behind, is_new_timeline = head.position < floor, head.place != head.written_at
         if head.place.rpartition("/")[0] != head.written_at.rpartition("/")[0]:
-            return "its tables were restored, or copied from another database"
-        if head.place != head.written_at and not self._is_lossless:
-            return "a standby was promoted, or a backup was restored"
-        return ""
+            return Cause.TABLES_COPIED
+        if head.row_version != head.written_by or head.seal != head.token.hex():
+            return Cause.ROWS_REPLACED
+        if is_new_timeline and head.server.is_recovered:
+            return Cause.DATABASE_RECOVERED
+        if is_behind:
+            return Cause.PROMOTED_TOO_EARLY if is_new_timeline else Cause.COMMITS_LOST
+        return Cause.PROMOTED if is_new_timeline and not self._hosts.config.is_lossless else None
 
     def _advance(self, meta: StateMeta) -> None:
         with self._lock:

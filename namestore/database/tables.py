@@ -2,13 +2,17 @@
 
 | table   | content                                                                       |
 |---------|-------------------------------------------------------------------------------|
-| `state` | the keys and values of the state, except its metadata                         |
+| `state` | the keys and values of the state; instead of its metadata, the token          |
 | `head`  | one row: the metadata, and a random token that every commit replaces          |
 | `lease` | the node that clients should write to, and the node that waits for its commit |
 
 Invariant: `state` changes only together with the token, and only if the token is still the one that
 was read. This alone makes commits serial. A commit is a single statement, so a node that hangs
 holds no lock.
+
+A commit also leaves evidence that no restore can copy: where it happened, and the id of its
+transaction, which PostgreSQL keeps as the row's `xmin`. `VACUUM FULL` preserves that id, but a row
+that is loaded gets a new one. The token in `state` shows that both tables are from one commit.
 """
 
 # ruff: noqa: S608  # only the checked name of the schema and fixed words are put into statements
@@ -17,7 +21,8 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, NamedTuple
@@ -25,6 +30,7 @@ from typing import Any, NamedTuple
 from namestore.core.keys import META_KEY
 from namestore.core.values import StateMeta, decode_meta, encode_meta
 from namestore.database.connections import Connection, Failed
+from namestore.database.servers import Questions, Server
 from namestore.errors import ConfigError, StorageError
 
 # The version of the tables. The state has its own, in its metadata.
@@ -37,6 +43,10 @@ _MISSING = ("42P01", "3F000", "3D000")
 _CREATED_MEANWHILE = ("23505", "42P06", "42P07", "42710", "40001")
 _NO_PRIVILEGE = "42501"
 _CREATE_ATTEMPTS = 3
+
+# A long transaction is worth a warning once `head` has this size: some thousand old versions.
+_BLOATED_BYTES = 1024 * 1024
+_LONG_TRANSACTION_AGE = 100  # in transactions
 
 Row = tuple[bytes, bytes]
 
@@ -58,11 +68,13 @@ class Head:
         time_ms: The database's clock, in milliseconds since the epoch.
         cluster_id: Random; chosen when the tables were created.
         written_at: The `place` of the last commit.
-        place: Identifies the database, the table and the timeline, as "database/table/timeline".
-            A restore changes one of them, and so does the promotion of a standby.
-        fsync: The setting of this name, as is the next one.
+        place: Identifies the table and the timeline, as "system/database/table/timeline".
+        written_by: The id of the transaction of the last commit. Empty on CockroachDB.
+        row_version: The id of the transaction that has really written the row.
+        seal: The token in the table `state`, in hexadecimal.
         writer: The holder of the lease `WRITER`, or None.
         turn: The holder of the lease `TURN`, or None.
+        server: The server that has answered.
     """
 
     token: bytes
@@ -71,10 +83,12 @@ class Head:
     cluster_id: str
     written_at: str
     place: str
-    fsync: str
-    synchronous_commit: str
+    written_by: str
+    row_version: str
+    seal: str
     writer: str | None
     turn: str | None
+    server: Server
 
     @property
     def position(self) -> tuple[int, int]:
@@ -97,32 +111,44 @@ class _Dialect:
     Attributes:
         schemas: The catalogue of what `schema` names, and its column.
         kind: What `schema` names.
-        place: See `Head.place`.
-        settings: `fsync` and `synchronous_commit`.
+        table: Identifies the table `head` within its system.
+        transaction: See `Head.written_by`.
+        row_version: See `Head.row_version`.
         upsert: Stores the rows of a query.
-        patience: A condition that is always true, and limits the wait for a lock.
+        settings: A condition that is always true, and sets what a write needs until its commit.
         snapshot: Begins a transaction that reads one moment.
     """
 
     schemas: str
     kind: str
-    place: str
-    settings: str
+    table: str
+    transaction: str
+    row_version: str
     upsert: str
-    patience: str
+    settings: str
     snapshot: str
 
 
+_WHILE_WRITING = {
+    # A commit that waits for a standby keeps its locks. Without a limit, each abandoned attempt
+    # would leave another session waiting behind it.
+    "lock_timeout": "2s",
+    "synchronous_commit": "on",
+    # If the wait for a standby is cancelled, only a warning says so.
+    "client_min_messages": "warning",
+}
 _POSTGRES = _Dialect(
     schemas="pg_namespace WHERE nspname",
     kind="SCHEMA",
-    place="concat_ws('/', (pg_control_system()).system_identifier, '{head}'::regclass::oid, "
-    "left(pg_walfile_name(pg_current_wal_lsn()), 8))",
-    settings="current_setting('fsync'), current_setting('synchronous_commit')",
+    table="(SELECT oid FROM pg_database WHERE datname = current_database())::text || '/' || "
+    "'{head}'::regclass::oid::text",
+    transaction="pg_current_xact_id()::xid::text",
+    row_version="xmin::text",
     upsert="INSERT INTO {state} {rows} ON CONFLICT (k) DO UPDATE SET v = excluded.v",
-    # A commit that waits for a standby keeps its locks. Without a limit, each abandoned attempt
-    # would leave another session waiting behind it.
-    patience="set_config('lock_timeout', '2s', true) IS NOT NULL",
+    settings=" AND ".join(
+        f"set_config('{name}', '{value}', true) IS NOT NULL"
+        for name, value in _WHILE_WRITING.items()
+    ),
     # The snapshot of a node that hangs would keep the database from removing old rows.
     snapshot="BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; "
     "SET LOCAL idle_in_transaction_session_timeout = '60s'",
@@ -130,10 +156,11 @@ _POSTGRES = _Dialect(
 _COCKROACH = _Dialect(
     schemas="pg_database WHERE datname",
     kind="DATABASE",  # release 19.2 has no schemas
-    place="crdb_internal.cluster_id()::text || '/' || '{head}'::regclass::oid::int::text || '/'",
-    settings="'on', 'on'",
+    table="'{head}'::regclass::oid::int::text",
+    transaction="''::text",
+    row_version="''::text",
     upsert="UPSERT INTO {state} {rows}",
-    patience="true",
+    settings="true",
     # An ordinary transaction fails if it meets a commit from within the clocks' uncertainty.
     snapshot="BEGIN AS OF SYSTEM TIME '-1us'",
 )
@@ -144,31 +171,41 @@ class Tables:
 
     Args:
         schema: The name of the schema: lower-case letters, digits and underscores.
+        questions: What its servers can answer.
         is_cockroach: Whether the database is CockroachDB.
+
+    Attributes:
+        questions: As given.
     """
 
-    def __init__(self, schema: str, *, is_cockroach: bool) -> None:
+    def __init__(self, schema: str, questions: Questions, *, is_cockroach: bool) -> None:
+        self.questions = questions
         self._schema = schema
         self._dialect = dialect = _COCKROACH if is_cockroach else _POSTGRES
         self._head = head = f'"{schema}".head'
         self._state = state = f'"{schema}".state'
         self._lease = lease = f'"{schema}".lease'
-        self._place = dialect.place.format(head=head)
+        table = dialect.table.format(head=head)
+        self._place = f"{questions.system} || '/' || {table} || '/' || {questions.timeline}::text"
         holder = f"SELECT holder FROM {lease} WHERE until > now() AND name ="
+        seal = f"(SELECT encode(v, 'hex') FROM {state} WHERE k = '{META_KEY.decode()}'::bytea)"
         self._select_head = f"""
             SELECT -2, token, meta, json_build_array(
                 version, (extract(epoch FROM now()) * 1000)::bigint, cluster_id, written_at,
-                {self._place}, {dialect.settings}, ({holder} '{WRITER}'), ({holder} '{TURN}')
+                {table}, written_by, {dialect.row_version}, {seal},
+                ({holder} '{WRITER}'), ({holder} '{TURN}'), {questions.facts}
             )::text FROM {head} WHERE id = 1
         """
         rows = "SELECT unnest(%(keys)b::bytea[]), unnest(%(values)b::bytea[]) FROM moved"
-        # The place is compared as well, because a standby that lacks the newest commits may have
-        # been promoted since the read.
+        # The evidence is compared as well. Since the read, a standby that lacks the newest commits
+        # may have been promoted, or a dump with the same token may have been loaded.
         self._commit = f"""
             WITH moved AS (
-                UPDATE {head} SET token = %(next)b, meta = %(meta)b, written_at = %(place)s
+                UPDATE {head} SET token = %(next)b, meta = %(meta)b, written_at = %(place)s,
+                    written_by = {dialect.transaction}
                 WHERE id = 1 AND token = %(token)b AND {self._place} = %(place)s
-                    AND {dialect.patience}
+                    AND {dialect.row_version} = %(row_version)s AND {seal} = %(seal)s
+                    AND {dialect.settings}
                 RETURNING 1 AS one
             ), stored AS (
                 {dialect.upsert.format(state=state, rows=rows)} RETURNING 1
@@ -206,11 +243,14 @@ class Tables:
     ) -> bool:
         """Writes the changes of an entry. Returns False, without effect, if `head` is outdated."""
         stored = {key: value for key, value in changes.items() if value is not None}
+        meta, stored[META_KEY] = stored[META_KEY], secrets.token_bytes(16)
         values = {
             "token": head.token,
             "place": head.place,
-            "next": secrets.token_bytes(16),
-            "meta": stored.pop(META_KEY),
+            "row_version": head.row_version,
+            "seal": head.seal,
+            "next": stored[META_KEY],
+            "meta": meta,
             "keys": list(stored),
             "values": list(stored.values()),
             "removed": [key for key, value in changes.items() if value is None],
@@ -247,11 +287,39 @@ class Tables:
 
     def _head_from(self, rows: list[Any]) -> Head:
         if not rows:
-            raise Failed(f"the table {self._head} is empty")
+            raise Failed(f"the table {self._head} is empty; finish its restore")
         _, token, meta, facts = rows[0]
-        version, *others = json.loads(facts)
+        version, time_ms, cluster_id, written_at, table, *others = json.loads(facts)
+        written_by, row_version, seal, writer, turn, about_server = others
         self._check_version(version)
-        return Head(token, decode_meta(meta), *others)
+        if seal is None:
+            raise Failed(f"the table {self._state} is empty or incomplete; finish its restore")
+        server = Server.of(about_server)
+        place = f"{server.system}/{table}/{server.timeline}"
+        evidence = written_at, place, written_by, row_version, seal
+        return Head(token, decode_meta(meta), time_ms, cluster_id, *evidence, writer, turn, server)
+
+    def long_transaction(self, connection: Connection) -> str:
+        """Returns what keeps so many old versions of the head that commits are slow, or ""."""
+        if self._dialect is _COCKROACH:
+            return ""
+        session = "'the session with pid ' || pid"
+        # Every snapshot is as old as the oldest transaction that writes, so that one comes first.
+        rows = connection.run(f"""
+            SELECT holder FROM (
+                SELECT {session}, age(backend_xid), 1 FROM pg_stat_activity
+                UNION ALL SELECT 'the prepared transaction ' || gid, age(transaction), 1
+                    FROM pg_prepared_xacts
+                UNION ALL SELECT 'the replication slot ' || slot_name, age(xmin), 2
+                    FROM pg_replication_slots
+                UNION ALL SELECT {session}, age(backend_xmin), 3 FROM pg_stat_activity
+                    WHERE datname IS NULL OR datname = current_database()
+            ) AS holders (holder, age, rank)
+            WHERE age >= {_LONG_TRANSACTION_AGE}
+                AND pg_relation_size('{self._head}') >= {_BLOATED_BYTES}
+            ORDER BY age DESC, rank LIMIT 1
+        """)
+        return str(rows[0][0]) if rows else ""
 
     # -- leases ----------------------------------------------------------------------------------
 
@@ -260,7 +328,7 @@ class Tables:
         statement = f"""
             UPDATE {self._lease} SET holder = %(holder)s, until = now() + %(duration)b
             WHERE name = %(name)s AND (holder = %(holder)s OR until <= now())
-                AND {self._dialect.patience}
+                AND {self._dialect.settings}
             RETURNING 1
         """
         values = {"name": name, "holder": holder, "duration": timedelta(seconds=duration_s)}
@@ -268,84 +336,94 @@ class Tables:
 
     # -- creating and checking -------------------------------------------------------------------
 
-    def prepare(self, connection: Connection, cluster: str, *, keep: bool) -> Head:
-        """Creates the tables if they are missing, and tries every privilege. Takes several trips.
-
-        Args:
-            connection: An open connection.
-            cluster: The name of the cluster.
-            keep: False undoes the creation.
+    def check(self, connection: Connection, cluster: str) -> Head | None:
+        """Tries every privilege, in several trips. Returns None if there are no tables.
 
         Raises:
             ConfigError: A privilege is missing, or the tables belong to another cluster.
             StorageError: Another version of namestore created the tables.
         """
+        with self._explaining_privileges():
+            try:
+                rows = connection.run(f"SELECT version, cluster FROM {self._head}")
+            except Failed as error:
+                if error.sqlstate not in _MISSING:
+                    raise
+                return None
+            for version, found in rows:
+                self._check_version(version)
+                if found != cluster:
+                    raise ConfigError(
+                        f"the schema {self._schema} belongs to the cluster {found!a}, not to "
+                        f"{cluster!a}; correct name under [cluster], or schema under [database]",
+                        field="schema",
+                    )
+            head = self.fetch(connection, (), {}).head
+            # No row matches, but the database checks the privileges.
+            self.commit(connection, replace(head, token=b"none"), {META_KEY: b""})
+            self.lease(connection, "none", "", 0)
+            return head
+
+    def create(self, connection: Connection, cluster: str, rows: Mapping[bytes, bytes]) -> bool:
+        """Creates the tables, with `rows` in `state`. If they exist: `check`, and returns False."""
         attempts = _CREATE_ATTEMPTS
-        while True:
+        while self.check(connection, cluster) is None:
             attempts -= 1
             try:
-                return self._prepare(connection, cluster, keep=keep)
+                with self._explaining_privileges():
+                    self._create(connection, cluster, rows)
             except Failed as error:
-                if error.sqlstate == _NO_PRIVILEGE:
-                    raise ConfigError(
-                        f"the database says: {error}. Let the role of the URL own the "
-                        f"{self._dialect.kind.lower()} {self._schema}, or grant it the privileges "
-                        "that the guide Choosing an engine lists"
-                    ) from None
+                connection.close()  # ends the transaction
                 if error.sqlstate not in _CREATED_MEANWHILE or not attempts:
                     raise
+                connection.open()
+            else:
+                return True
+        return False
 
-    def _prepare(self, connection: Connection, cluster: str, *, keep: bool) -> Head:
-        try:
-            rows = connection.run(f"SELECT version, cluster FROM {self._head}")
-        except Failed as error:
-            if error.sqlstate not in _MISSING:
-                raise
-            return self._create(connection, cluster, keep=keep)
-        for version, found in rows:
-            self._check_version(version)
-            if found != cluster:
-                raise ConfigError(
-                    f"the schema {self._schema} belongs to the cluster {found!a}, not to "
-                    f"{cluster!a}; correct name under [cluster], or schema under [database]",
-                    field="schema",
-                )
-        head = self.fetch(connection, [META_KEY], {}).head
-        # No row matches, but the database checks the privileges.
-        self.commit(connection, replace(head, token=b"none"), {META_KEY: b""})
-        self.lease(connection, "none", "", 0)
-        return head
-
-    def _create(self, connection: Connection, cluster: str, *, keep: bool) -> Head:
+    def _create(self, connection: Connection, cluster: str, rows: Mapping[bytes, bytes]) -> None:
+        connection.open()
         # IF NOT EXISTS would need the privilege to create schemas, even if this one exists.
         find = f"SELECT 1 FROM {self._dialect.schemas} = %(name)s"
         exists = connection.run(find, {"name": self._schema})
         create_schema = "" if exists else f'CREATE {self._dialect.kind} "{self._schema}";'
-        try:
-            connection.run(f"""
-                BEGIN; {create_schema}
-                CREATE TABLE {self._head} (
-                    id int PRIMARY KEY, version int NOT NULL, cluster text NOT NULL,
-                    cluster_id text NOT NULL, token bytea NOT NULL, meta bytea NOT NULL,
-                    written_at text NOT NULL
-                );
-                CREATE TABLE {self._state} (k bytea PRIMARY KEY, v bytea NOT NULL);
-                CREATE TABLE {self._lease} (
-                    name text PRIMARY KEY, holder text NOT NULL, until timestamptz NOT NULL
-                );
-                INSERT INTO {self._lease} VALUES ('{WRITER}', '', now()), ('{TURN}', '', now())
-            """)
+        connection.run(f"""
+            BEGIN; {create_schema}
+            CREATE TABLE {self._head} (
+                id int PRIMARY KEY, version int NOT NULL, cluster text NOT NULL,
+                cluster_id text NOT NULL, token bytea NOT NULL, meta bytea NOT NULL,
+                written_at text NOT NULL, written_by text NOT NULL
+            );
+            CREATE TABLE {self._state} (k bytea PRIMARY KEY, v bytea NOT NULL);
+            CREATE TABLE {self._lease} (
+                name text PRIMARY KEY, holder text NOT NULL, until timestamptz NOT NULL
+            );
+            INSERT INTO {self._lease} VALUES ('{WRITER}', '', now()), ('{TURN}', '', now())
+        """)
+        token, meta = secrets.token_bytes(16), encode_meta(StateMeta())
+        connection.run(
+            f"INSERT INTO {self._head} VALUES (1, {SCHEMA_VERSION}, %(cluster)s, %(id)s, "
+            f"%(token)b, %(meta)b, {self._place}, {self._dialect.transaction})",
+            {"cluster": cluster, "id": secrets.token_hex(16), "token": token, "meta": meta},
+        )
+        for key, value in {**rows, META_KEY: token}.items():
             connection.run(
-                f"INSERT INTO {self._head} VALUES (1, {SCHEMA_VERSION}, %(cluster)s, %(id)s, '', "
-                f"%(meta)b, {self._place})",
-                {"cluster": cluster, "id": secrets.token_hex(16), "meta": encode_meta(StateMeta())},
+                f"INSERT INTO {self._state} VALUES (%(k)b, %(v)b)", {"k": key, "v": value}
             )
-            head = self.fetch(connection, (), {}).head
-            connection.run("COMMIT" if keep else "ROLLBACK")
-        except Failed:
-            connection.roll_back()
-            raise
-        return head
+        connection.run(f"SELECT {self._dialect.settings}; COMMIT")
+
+    @contextmanager
+    def _explaining_privileges(self) -> Iterator[None]:
+        try:
+            yield
+        except Failed as error:
+            if error.sqlstate != _NO_PRIVILEGE:
+                raise
+            raise ConfigError(
+                f"the database says: {error}. Let the role of the URL own the "
+                f"{self._dialect.kind.lower()} {self._schema}, or grant it the privileges "
+                "that the guide Choosing an engine lists"
+            ) from None
 
     def _check_version(self, version: int) -> None:
         if version != SCHEMA_VERSION:

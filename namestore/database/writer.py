@@ -18,7 +18,7 @@ from itertools import islice
 
 from namestore.core.commands import names_asked
 from namestore.database.calls import Call, Calls
-from namestore.database.connections import Connection, Failed
+from namestore.database.connections import CONFLICTS, Connection, Failed
 from namestore.database.state import Overtaken, State
 from namestore.database.tables import TURN, WRITER
 from namestore.engine import Durations, Step
@@ -33,9 +33,7 @@ _LOSSES_BEFORE_TURN = 2
 _TURN_ATTEMPTS, _TURN_S_MIN, _TURN_S_MAX = 4, 0.05, 2.0
 _TURN_POLL_S_MAX = 0.005
 
-# SQLSTATE codes and classes after which a commit has certainly failed (PostgreSQL, appendix A).
-# Serialization failure, deadlock, lock timeout:
-_CONFLICTS = ("40001", "40P01", "55P03")
+# SQLSTATE classes after which a commit has certainly failed, as after `CONFLICTS`.
 # Read-only transaction, missing privilege or table, full disk, exceeded limit:
 _REFUSALS = ("25", "42", "53", "54")
 
@@ -98,6 +96,7 @@ class Writer:
         """Makes this node the preferred writer, unless another one is."""
         self._renew_at = time.monotonic() + _RENEW_EVERY_S
         self._connection.open()
+        self._state.check_server(self._connection)
         self._lease(WRITER, _LEASE_S)
         if not self._proposals.waiting():  # otherwise their commit shows whether it is over
             self.problem = ""
@@ -152,7 +151,7 @@ class Writer:
         try:
             is_done = self._state.commit(self._connection, head, applied)
         except Failed as error:
-            if error.sqlstate.startswith(_CONFLICTS + _REFUSALS):
+            if error.sqlstate.startswith(CONFLICTS + _REFUSALS):
                 proposals.undo_commit(batch)
             if error.sqlstate.startswith(_REFUSALS):  # the batch must not block later ones
                 for call in batch:

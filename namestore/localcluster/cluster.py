@@ -134,6 +134,7 @@ class LocalCluster:
         Raises:
             ConfigError: The directory contains other files, or a cluster with other settings; its
                 cluster.toml is invalid, or `cryptography` is missing.
+            NoDatabase: The tables of a new cluster cannot be created.
             PortTaken: Another program listens on a port of a new cluster.
         """
         if not (path / CONFIG).exists():
@@ -152,6 +153,11 @@ class LocalCluster:
                     f"the cluster in {path} was created with other options: omit {option}, or "
                     "remove the cluster with `namestore-local-cluster down --wipe`"
                 )
+        # Once a node has run, missing tables mean that the database was lost.
+        if cluster.config.database is not None and not any(path.glob("*.log")):
+            from namestore.database.opening import initialize  # optional driver
+
+            initialize(cluster.config)
         return cluster
 
     def __enter__(self) -> Self:

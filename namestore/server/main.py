@@ -5,7 +5,8 @@
 | 0       | stopped by SIGTERM or SIGINT                                               |
 | 1       | an unexpected error, or draining took longer than `drain_timeout_ms`;      |
 |         | or `--wipe-and-rejoin` or `--recover-alone` could not begin;               |
-|         | or the database cannot be reached, or standard output was lost             |
+|         | or the database cannot be reached or has no tables;                        |
+|         | or standard output was lost                                                |
 | 2       | invalid usage or configuration, or the port is in use                      |
 | 3       | the data directory cannot be used as it is; the message names the remedy   |
 | 4       | the node was removed from its cluster; its data remains                    |
@@ -86,6 +87,7 @@ Examples:
   namestore-server --dev
   namestore-server --dev --database postgresql://localhost/postgres
   namestore-server --config cluster.toml --node n1
+  namestore-server --config cluster.toml --node n1 --init
   namestore-server --config cluster.toml --node r1 --join
   namestore-server --config cluster.toml --node n2 --wipe-and-rejoin
   namestore-server --config cluster.toml --node n1 --restore s3://bucket/prefix
@@ -136,6 +138,18 @@ class _Program(SafeCommand):
     f"ports higher. [default: {DEV_GRPC_ADDRESS}]",
 )
 @click.option(
+    "--init",
+    is_flag=True,
+    help="On a database: create the tables of a new registry, and exit. Changes nothing if they "
+    "exist. Run it once, at installation: after the loss of the database, it would free all names.",
+)
+@click.option(
+    "--closed",
+    is_flag=True,
+    help="Close the registry before this node serves, because it may lack names: for example after "
+    "the restore of a disk snapshot. With Raft, start all voters with it.",
+)
+@click.option(
     "--join",
     is_flag=True,
     help="Add this node to its cluster as a read replica, unless it is a voter. Also works after "
@@ -158,6 +172,12 @@ class _Program(SafeCommand):
     metavar="REVISION|TIME",
     help="With --restore: the revision or time to restore, such as 4711 or 2026-12-24T18:30:00Z. "
     "[default: the newest]",
+)
+@click.option(
+    "--key-file",
+    type=click.Path(path_type=Path),
+    help="With --restore: the key with which the backup must be signed. [default: key_file under "
+    "[backup]]",
 )
 @click.option(
     "--recover-alone",
@@ -187,10 +207,13 @@ def main(
     data_dir: Path | None,
     database_url: str | None,
     grpc_address: str | None,
+    init: bool,
+    closed: bool,
     join: bool,
     wipe_and_rejoin: bool,
     restore: str | None,
     until: str | None,
+    key_file: Path | None,
     recover_alone: bool,
     yes: bool,
     check_config: bool,
@@ -212,11 +235,12 @@ def main(
         else:
             dev_only = data_dir or database_url or grpc_address
             config, node_id = _configured(config_file, node_id, dev_only)
-        if until is not None and restore is None:
-            raise click.UsageError("--until requires --restore")
-        if join + wipe_and_rejoin + recover_alone + (restore is not None) > 1:
+        if (until is not None or key_file is not None) and restore is None:
+            raise click.UsageError("--until and --key-file require --restore")
+        if init + closed + join + wipe_and_rejoin + recover_alone + (restore is not None) > 1:
             raise click.UsageError(
-                "--join, --wipe-and-rejoin, --restore and --recover-alone cannot be used together"
+                "--init, --closed, --join, --wipe-and-rejoin, --restore and --recover-alone cannot "
+                "be used together"
             )
         if config.database is not None and (join or wipe_and_rejoin or recover_alone):
             raise click.UsageError(
@@ -227,6 +251,11 @@ def main(
         if check_config:
             emit(_checked(config, node_id))
             return
+        if init:
+            emit(_init(config))
+            return
+        if dev and config.database is not None and restore is None:
+            _init(config)
         if join:
             _end(_join(config, node_id))
         if wipe_and_rejoin:
@@ -234,8 +263,8 @@ def main(
         if recover_alone:
             _end(_recover(config, node_id, yes=yes))
         if restore is not None:
-            _end(_restore(config, node_id, restore, until))
-        _end(serve(config, node_id))
+            _end(_restore(config, node_id, restore, until, key_file))
+        _end(serve(config, node_id, closed=closed))
     except NamestoreError as error:
         codes = (code for kind, code in _EXIT_CODES.items() if isinstance(error, kind))
         sys.exit(_complain(error, next(codes, EXIT_FAILED), log_format))
@@ -250,7 +279,7 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
         StorageError: The data directory cannot be used.
     """
     from namestore.backup.objects import ObjectStore
-    from namestore.server.access.ports import claim, not_served
+    from namestore.server.access.ports import claim, is_running, not_served
     from namestore.server.access.tls import CertificateWarnings, check_certificates
     from namestore.storage.data_dir import check_restored, check_usable
 
@@ -268,16 +297,24 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
             check_usable(node.data_dir, config.name, node_id)
             check_restored(node.data_dir)
         else:
-            from namestore.database.engine import check_database
+            from namestore.database.opening import check_database
 
-            database = f", on {check_database(config)}"
+            description, warnings = check_database(config)
+            database = f", on {description}"
+            for warning in warnings:
+                tell(f"warning: {warning}")
     except NoDatabase as error:
-        raise ConfigError(f"{error.message}; check the URL, and that the database runs") from None
+        raise ConfigError(error.message) from None
     except DirectoryInUse as error:
         pid = error.metadata["pid"]
         return (
             f"node {node_id} of cluster {config.name} can restart as configured; it is running as "
             f"process {pid}, so its ports were not checked"
+        )
+    if config.database is not None and is_running(config.name, node):
+        return (
+            f"node {node_id} of cluster {config.name} can restart as configured{database}; it is "
+            "running, so its ports were not checked"
         )
     with ExitStack() as claims:
         for key, address in node.addresses.items():
@@ -286,6 +323,18 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
             except OSError as error:
                 raise not_served(address, key) from error
     return f"node {node_id} of cluster {config.name} can start as configured{database}"
+
+
+def _init(config: ClusterConfig) -> str:
+    """Creates the tables in the database. Returns what has happened."""
+    if config.database is None:
+        raise click.UsageError("--init requires [database]; with Raft, just start all nodes")
+    from namestore.database.opening import initialize
+
+    tables = f"the tables of cluster {config.name} in the schema {config.database.schema}"
+    if initialize(config):
+        return f"created {tables}; now start the nodes without --init"
+    return f"{tables} exist, and nothing was changed; start the nodes without --init"
 
 
 def _end(code: int) -> NoReturn:
@@ -341,10 +390,12 @@ def _confirm(what: str, *, yes: bool) -> bool:
     return yes or click.confirm(f"{what}. Continue?", err=True)
 
 
-def _restore(config: ClusterConfig, node_id: str, url: str, until: str | None) -> int:
+def _restore(
+    config: ClusterConfig, node_id: str, url: str, until: str | None, key_file: Path | None
+) -> int:
     from namestore.server.recovery.restore import restore, until_from
 
-    restore(url, until_from(until), config, node_id)
+    restore(url, until_from(until), config, node_id, key_file)
     return serve(config, node_id)
 
 
@@ -352,6 +403,8 @@ def serve(
     config: ClusterConfig,
     node_id: str,
     side_task: SideTask | None = None,
+    *,
+    closed: bool = False,
 ) -> int:
     """Runs a node in this process until a signal ends it. Returns the exit code.
 
@@ -359,6 +412,7 @@ def serve(
         config: A configuration that was checked for this node.
         node_id: The node to run.
         side_task: A task that runs while the node serves.
+        closed: Closes the registry first.
 
     Raises:
         ConfigError: The node cannot serve at its address.
@@ -396,7 +450,12 @@ def serve(
         repair.before_start()
         side_task = partial(repair.run, first=side_task)
         process = ServerProcess(
-            config, node_id, opening, side_task=side_task, on_damage=repair.after_failure
+            config,
+            node_id,
+            opening,
+            side_task=side_task,
+            on_damage=repair.after_failure,
+            closed=closed,
         )
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(process.run())

@@ -22,11 +22,13 @@ from typing import Any, Protocol
 
 from namestore import logs
 from namestore.config import ClusterConfig, NodeConfig, load, needs_restart
+from namestore.core.values import Cause
 from namestore.engine import Engine, MemberTokens
 from namestore.errors import ConfigError, DiskDamaged, MemberRemoved, NamestoreError, StateDiverged
 from namestore.server import EXIT_DONE, EXIT_FAILED, EXIT_FATAL, EXIT_REMOVED, EXIT_STORAGE
 from namestore.server.access.callers import Callers
 from namestore.server.access.limits import CallerLimits
+from namestore.server.access.ports import mark_running
 from namestore.server.access.tls import CertificateFiles, CertificateWarnings
 from namestore.server.console import routes as console
 from namestore.server.grpc.server import REGISTRY_SERVICE, GrpcServer, Health
@@ -47,6 +49,8 @@ _GRPC_GRACE_S_MAX = 0.5
 _BACKUP_S_MAX = 2.0
 # A warning is logged once it has lasted this long, because many pass while a cluster changes.
 _WARN_AFTER_S = 1.0
+# With --closed: the timeout of one attempt, and the pause after it.
+_CLOSE_S, _CLOSE_PAUSE_S = 3.0, 0.5
 
 EndProcess = Callable[[int], object]
 SideTask = Callable[[Node], Coroutine[Any, Any, None]]
@@ -73,6 +77,7 @@ class ServerProcess:
         side_task: A task that runs while the node serves. If it raises a `NamestoreError`, the node
             stops, and `run` raises that error.
         on_damage: Called on any thread before damage ends the process. It may replace the process.
+        closed: Closes the registry before the node serves.
 
     Raises:
         ConfigError: The certificate for callers cannot be used.
@@ -86,6 +91,8 @@ class ServerProcess:
         end_process: EndProcess = os._exit,
         side_task: SideTask | None = None,
         on_damage: Callable[[], None] | None = None,
+        *,
+        closed: bool = False,
     ) -> None:
         self._config = config
         self._node_id = node_id
@@ -93,6 +100,7 @@ class ServerProcess:
         self._end_process = end_process
         self._side_task = side_task
         self._on_damage = on_damage
+        self._must_close = closed
         self._failure: NamestoreError | None = None  # of the side task
         self._stopping = asyncio.Event()
         self._health = Health(REGISTRY_SERVICE)
@@ -114,7 +122,8 @@ class ServerProcess:
         server = GrpcServer(self._config.limits, self._callers, self._certificate, self._limits)
         http = HttpServer(self._certificate)
         try:
-            await self._run(server, http)
+            with mark_running(self._config.name, self._config.node(self._node_id)):
+                await self._run(server, http)
         finally:
             await http.stop(0)  # if the node did not start
         if self._failure is not None:
@@ -155,6 +164,9 @@ class ServerProcess:
         await asyncio.to_thread(engine.start)
         if self._callers is not None and isinstance(engine, MemberTokens):
             self._callers.members = engine
+        if self._must_close and not await self._close_registry(node):
+            await self._drain(node, server, http, engine)
+            return
         access.is_open = True
         self._health.set_serving(node.health()[0])
         await server.start()
@@ -176,6 +188,18 @@ class ServerProcess:
             task.cancel()
         await self._drain(node, server, http, engine)
         await asyncio.wait(tasks, timeout=_BACKUP_S_MAX)
+
+    async def _close_registry(self, node: Node) -> bool:
+        """Returns True once the registry is closed, or False if the node must stop before."""
+        while not self._stopping.is_set():
+            try:
+                await node.close_registry(Cause.REQUESTED, _CLOSE_S)
+            except NamestoreError as error:
+                _log.warning("server.not_closed_yet", node=self._node_id, reason=error.message)
+                await asyncio.sleep(_CLOSE_PAUSE_S)
+            else:
+                return True
+        return False
 
     async def _run_side_task(self, side_task: SideTask, node: Node) -> None:
         try:

@@ -374,14 +374,17 @@ Global___StatusResponse: _TypeAlias = StatusResponse  # noqa: Y015
 
 @_typing.final
 class Closure(_message.Message):
-    """What a restored or recovered cluster may lack."""
+    """Why a cluster is closed, and what it may lack."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     MISSING_AFTER_FIELD_NUMBER: _builtins.int
     MISSING_AFTER_REVISION_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
     missing_after_revision: _builtins.int
     """The last revision before those changes."""
+    cause: _builtins.str
+    """For people, such as "a standby of its database was promoted"."""
     @_builtins.property
     def missing_after(self) -> _timestamp_pb2.Timestamp:
         """Changes after this time may be missing."""
@@ -391,10 +394,11 @@ class Closure(_message.Message):
         *,
         missing_after: _timestamp_pb2.Timestamp | None = ...,
         missing_after_revision: _builtins.int = ...,
+        cause: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["missing_after", b"missing_after"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing_after", b"missing_after", "missing_after_revision", b"missing_after_revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "missing_after", b"missing_after", "missing_after_revision", b"missing_after_revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

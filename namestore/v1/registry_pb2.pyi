@@ -81,7 +81,7 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_SHUTTING_DOWN: _ErrorReason.ValueType  # 14
     """UNAVAILABLE. Not applied: this node is shutting down. Retry at another node."""
     ERROR_REASON_CLUSTER_CLOSED: _ErrorReason.ValueType  # 20
-    """UNAVAILABLE. Not applied: the cluster was restored, and refuses writes until an operator opens
+    """UNAVAILABLE. Not applied: the cluster may lack names, and refuses writes until an operator opens
     it. Retry later.
     """
     ERROR_REASON_CHANGE_UNDER_WAY: _ErrorReason.ValueType  # 15
@@ -138,7 +138,7 @@ ERROR_REASON_NOT_IMPLEMENTED: ErrorReason.ValueType  # 13
 ERROR_REASON_SHUTTING_DOWN: ErrorReason.ValueType  # 14
 """UNAVAILABLE. Not applied: this node is shutting down. Retry at another node."""
 ERROR_REASON_CLUSTER_CLOSED: ErrorReason.ValueType  # 20
-"""UNAVAILABLE. Not applied: the cluster was restored, and refuses writes until an operator opens
+"""UNAVAILABLE. Not applied: the cluster may lack names, and refuses writes until an operator opens
 it. Retry later.
 """
 ERROR_REASON_CHANGE_UNDER_WAY: ErrorReason.ValueType  # 15

@@ -12,7 +12,7 @@ import pytest
 
 from namestore import NameStore
 from namestore.backup.archive import archives
-from namestore.errors import InvalidRequest
+from namestore.errors import ClusterClosed, InvalidRequest
 from namestore.localcluster.process import SERVER_COMMAND, NodeProcess
 from namestore.server import EXIT_STORAGE
 from tests.support.cluster import SERVE_SECONDS, running_cluster
@@ -44,6 +44,7 @@ def test_the_survivor_of_a_lost_majority_can_recover_alone(tmp_path: Path) -> No
         with NameStore(cluster.endpoint("n1"), timeout=SERVE_SECONDS) as names:
             eventually(lambda: len(names.members()) == 1, "it is a cluster of one")
             assert list(names.list()) == records
+            assert names.status()[0].node.closure.cause == "one node recovered it alone"
             names.open_cluster()
             assert names.register("user:new", owner="o")
         assert len(list(path.glob("n1.before-*/log"))) == 1
@@ -60,6 +61,25 @@ def test_the_survivor_of_a_lost_majority_can_recover_alone(tmp_path: Path) -> No
         cluster.wait_until_serving("n2", timeout=SERVE_SECONDS)
         alone.signal(signal.SIGKILL)
         alone.wait_gone(SERVE_SECONDS)
+
+
+def test_nodes_from_disk_snapshots_start_closed(tmp_path: Path) -> None:
+    with running_cluster(tmp_path / "cluster") as cluster, cluster.connect("n1", "n2") as names:
+        for node_id in cluster.node_ids:
+            cluster.kill(node_id)
+        closed = [*SERVER_COMMAND, "--closed"]
+        first = cluster.process("n1")
+        first.start(closed)
+        eventually(lambda: "not_closed_yet" in first.log_tail(100), "it waits for a majority", 60)
+        assert cluster.statuses() == {}
+        cluster.stop("n1")
+        for node_id in ("n1", "n2"):
+            cluster.process(node_id).start(closed)
+        cluster.wait_until_serving("n1", "n2", timeout=SERVE_SECONDS)
+        with pytest.raises(ClusterClosed, match="started with --closed"):
+            names.register("user:lost", timeout=2)
+        names.open_cluster(timeout=SERVE_SECONDS)
+        assert names.register("user:new", timeout=SERVE_SECONDS)
 
 
 def _archived_revision(url: str) -> int:

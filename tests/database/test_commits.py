@@ -21,7 +21,7 @@ from namestore.database.tables import Tables
 from namestore.errors import NoDatabase, OutcomeUnknown, Overloaded
 from namestore.policy import PRESETS, Policy
 from tests.support.databases import DatabaseProxy, execute
-from tests.support.engines import ask, propose, running_engine, wanting
+from tests.support.engines import ask, opened_state, propose, running_engine, wanting
 from tests.support.eventually import eventually
 from tests.support.postgres import Postgres
 from tests.support.served_node import registry, served_node
@@ -76,6 +76,17 @@ def test_a_hanging_node_delays_no_other_and_grants_nothing_twice(url: str) -> No
             assert ask(second, "user:ann") is Verdict.GRANTED
         assert late.result() is Verdict.TAKEN
         assert first.status().database.conflicts == 1
+
+
+def test_a_commit_that_loses_the_race_neither_stores_nor_deletes(url: str) -> None:
+    rows = "SELECT * FROM namestore.state ORDER BY k"
+    with opened_state(url) as (state, connection), running_engine(url) as winner:
+        outdated = state.head(connection)
+        assert ask(winner, "user:ann") is Verdict.GRANTED
+        before = execute(url, rows)
+        changes = {keys.META_KEY: b"", keys.name_key("user:ann"): None, b"other": b""}
+        assert not state.tables.commit(connection, outdated, changes)
+        assert execute(url, rows) == before
 
 
 def test_a_write_that_was_answered_as_not_applied_is_never_committed(url: str) -> None:

@@ -8,6 +8,7 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 from click.testing import CliRunner
@@ -18,7 +19,7 @@ from namestore.cli.main import cli
 from namestore.config import DatabaseConfig, dev_config, load
 from namestore.core.backup import restore_command
 from namestore.core.values import Verdict
-from namestore.database.engine import check_database
+from namestore.database.opening import check_database, initialize
 from namestore.database.url import connection_parameters
 from namestore.localcluster import LocalCluster
 from namestore.localcluster.process import SERVER_COMMAND
@@ -26,7 +27,7 @@ from namestore.policy import PRESETS
 from namestore.server.recovery.restore import restore
 from tests.support.certificates import Authority
 from tests.support.databases import execute
-from tests.support.engines import ask, config_for, propose, running_engine
+from tests.support.engines import ask, config_file, config_for, propose, running_engine, wanting
 from tests.support.eventually import eventually
 from tests.support.postgres import Postgres
 from tests.support.programs import run_program
@@ -36,14 +37,6 @@ from tests.support.servers import closed_port
 pytestmark = pytest.mark.slow
 
 PASSWORD = "s3cret"
-NODES = '[cluster]\nname = "dev"\n[[nodes]]\nid = "n1"\ngrpc = "{}"\n'
-
-
-def config_file(directory: Path, url: str, more: str = "") -> Path:
-    (directory / "database.url").write_text(f"{url}\n")
-    path = directory / "cluster.toml"
-    path.write_text(f'{NODES.format(closed_port())}[database]\nurl_file = "database.url"\n{more}')
-    return path
 
 
 @pytest.fixture
@@ -117,14 +110,16 @@ def test_check_config_finds_a_wrong_address_password_or_privilege(
     for wrong, expected in (
         (own.replace(f"127.0.0.1:{postgres.port}", closed_port()), "Connection refused"),
         (as_role(url, role, f"{PASSWORD}x"), "password authentication failed"),
-        (own, "own the schema namestore"),
+        (own, "has no tables"),
     ):
         code, output = checked(wrong)
         assert (code, expected in output) == (2, True), output
+    with pytest.raises(errors.ConfigError, match="own the schema namestore"):
+        initialize(config_for(own))
     execute(url, f"CREATE SCHEMA namestore AUTHORIZATION {role}")
+    assert initialize(config_for(own))
     code, output = checked(own)
     assert (code, "can start as configured, on PostgreSQL" in output) == (0, True), output
-    assert execute(url, "SELECT * FROM pg_tables WHERE schemaname = 'namestore'") == []
 
 
 def test_the_privileges_of_the_guide_are_needed_and_enough(url: str, role: str) -> None:
@@ -173,19 +168,37 @@ def test_the_certificate_of_the_database_is_verified(
 
 
 def test_unsafe_settings_are_refused_at_the_start_and_later(server: Postgres) -> None:
-    with running_engine(server.url(), failover="lossless") as engine:
-        for setting, value in (
-            ("fsync", "off"),
-            ("synchronous_commit", "off"),
-            ("synchronous_commit", "local"),
+    """Unless the configuration vouches for the storage."""
+    vouched = config_for(server.url(), failover="lossless", durable_storage=True)
+    with running_engine(server.url()) as engine:
+        for setting, unsafe, safe in (
+            ("fsync", "off", "on"),
+            ("full_page_writes", "off", "on"),
+            ("zero_damaged_pages", "on", "off"),
         ):
-            server.set(setting, value)
-            with pytest.raises(errors.ConfigError, match=f"{setting} is {value}.*ALTER"):
-                check_database(config_for(server.url(), failover="lossless"))
+            server.set(setting, unsafe)
+            with pytest.raises(errors.ConfigError, match=f"ALTER SYSTEM SET {setting} = {safe}"):
+                check_database(config_for(server.url()))
+            assert check_database(vouched)[1] == []
             eventually(lambda: "can lose names" in str(engine.status().warnings), "the warning")
-            assert ask(engine, "user:ann", timeout=0.5) is errors.NoDatabase
-            server.set(setting, "on")
+            assert ask(engine, "user:ann", timeout=0.3) is errors.NoDatabase
+            server.set(setting, safe)
             eventually(lambda: engine.status().serving, "the node serves again")
+
+
+def test_the_other_settings_of_a_session_do_not_matter(url: str) -> None:
+    settings = (
+        "default_transaction_isolation=serializable search_path= bytea_output=escape "
+        "datestyle=German timezone=Asia/Kathmandu standard_conforming_strings=off array_nulls=off "
+        "transform_null_equals=on extra_float_digits=-15 session_replication_role=replica"
+    )
+    url += "?options=" + quote(" ".join(f"-c{each}" for each in settings.split()))
+    with running_engine(url, "n1") as first, running_engine(url, "n2") as second:
+        for name in ("user:ann", "user:bob"):
+            race = [propose(engine, wanting(name)) for engine in (first, second)]
+            assert {each.result() for each in race} == {Verdict.GRANTED, Verdict.TAKEN}
+        with first.view() as view:
+            assert view.meta.name_count == 2
 
 
 def test_a_node_restarts_on_a_database_without_an_encoding(postgres: Postgres) -> None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import shutil
+import re
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -18,23 +18,17 @@ from namestore.core.commands import Open
 from namestore.core.keys import META_KEY
 from namestore.core.values import Verdict, encode_meta
 from namestore.database.connections import Connection
-from namestore.database.tables import Tables
 from namestore.policy import PRESETS
 from tests.support.databases import DatabaseProxy, execute
-from tests.support.engines import ask, propose, running_engine, wanting
+from tests.support.engines import ask, opened_state, propose, running_engine, wanting
 from tests.support.eventually import eventually
-from tests.support.postgres import Postgres
+from tests.support.postgres import Postgres, url_of
 from tests.support.proxy import Proxy
 from tests.support.served_node import served_node
 
 pytestmark = pytest.mark.slow
 
 CANCEL_WAITS = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
-
-
-def both(first: Postgres, second: Postgres) -> str:
-    """Returns a URL of whichever server is the primary."""
-    return f"postgresql://postgres@127.0.0.1:{first.port},127.0.0.1:{second.port}/postgres"
 
 
 def wait_for_copy(primary: Postgres, standby: Postgres) -> None:
@@ -109,9 +103,16 @@ def test_a_crash_loses_nothing_and_does_not_close_the_registry(server: Postgres)
 
 
 def test_a_commit_counts_only_once_the_synchronous_standby_has_it(server: Postgres) -> None:
-    """If its wait is cancelled, PostgreSQL confirms the commit, and only warns."""
+    """If its wait is cancelled, PostgreSQL confirms the commit, and only warns.
+
+    One of the settings here would hide the warning, and the other would not wait at all.
+    """
+    server.set("client_min_messages", "error")
+    server.set("synchronous_commit", "off")
     with running_engine(server.url(), failover="lossless") as engine:
+        assert "no synchronous standby" in engine.status().warnings[0]
         server.set("synchronous_standby_names", "absent")
+        eventually(lambda: "no synchronous" not in str(engine.status().warnings), "no warning")
         waiting = propose(engine, wanting("user:ann"), timeout=5)
         while not waiting.done():
             server.execute(CANCEL_WAITS)
@@ -129,6 +130,21 @@ def test_a_commit_does_not_wait_for_a_lock_without_end(url: str) -> None:
         assert (waiting.result(), engine.status().warnings) == (Verdict.GRANTED, ())
 
 
+@pytest.mark.parametrize("interrupt", ("pg_cancel_backend", "pg_terminate_backend"))
+def test_an_interrupted_commit_is_repeated(url: str, interrupt: str) -> None:
+    """The error can also come after the commit, so it must not count as "not applied"."""
+    waiting = (
+        f"SELECT {interrupt}(pid) FROM pg_stat_activity "
+        "WHERE datname = current_database() AND wait_event_type = 'Lock'"
+    )
+    with running_engine(url) as engine:
+        with psycopg.connect(url) as other:
+            other.execute("LOCK namestore.state IN SHARE MODE")
+            result = propose(engine, wanting("user:ann"))
+            eventually(lambda: execute(url, waiting), "the commit waits")
+        assert result.result() is Verdict.GRANTED
+
+
 def test_the_promotion_of_an_asynchronous_standby_closes_the_registry(
     server: Postgres, tmp_path: Path
 ) -> None:
@@ -141,7 +157,7 @@ def test_the_promotion_of_an_asynchronous_standby_closes_the_registry(
         server.kill()
         # This node has never seen the lost name.
         with (
-            served_node(tmp_path, database=DatabaseConfig(url=both(server, standby))) as node,
+            served_node(tmp_path, database=DatabaseConfig(url=url_of(server, standby))) as node,
             NameStore(node.endpoint, timeout=60) as names,
         ):
             assert names.lookup("user:kept")
@@ -149,7 +165,7 @@ def test_the_promotion_of_an_asynchronous_standby_closes_the_registry(
             assert refused.json()["reason"] == "CLUSTER_CLOSED"
             status = names.status()[0].node
             assert status.closure.missing_after_revision == 1
-            assert "cluster open" in status.warnings[0]
+            assert re.search("standby .* was promoted.*cluster open", status.warnings[0])
             with pytest.raises(errors.RevisionCompacted):
                 names.watch(from_revision=3)
             (repaired,) = names.register_many(["user:lost"], "owner", repair=True)
@@ -166,7 +182,7 @@ def test_a_lossless_failover_keeps_the_registry_open(server: Postgres) -> None:
         pass
     with (
         Postgres(server) as standby,
-        running_engine(both(standby, server), failover="lossless") as engine,
+        running_engine(url_of(standby, server), failover="lossless") as engine,
     ):
         assert ask(engine, "user:ann") is Verdict.GRANTED
         wait_for_copy(server, standby)
@@ -180,49 +196,26 @@ def test_a_lossless_failover_keeps_the_registry_open(server: Postgres) -> None:
 
 def test_a_commit_fails_on_a_standby_that_was_promoted_since_the_read(server: Postgres) -> None:
     """A pooler can send the two round trips of a batch to different servers."""
-    tables = Tables("namestore", is_cockroach=False)
-    with running_engine(server.url()), Postgres(server) as standby, ExitStack() as stack:
+    with opened_state(server.url()) as (state, old), Postgres(server) as standby:
         standby.promote()
-        old, new = (Connection(partial(dict, conninfo=each.url())) for each in (server, standby))
-        for connection in (old, new):
-            stack.enter_context(closing(connection)).open()
-        head = tables.fetch(old, (), {}).head
-        assert tables.fetch(new, (), {}).head.token == head.token
-        assert not tables.commit(new, head, {META_KEY: encode_meta(head.meta)})
-
-
-def test_tables_that_were_dumped_and_restored_close_the_registry(url: str) -> None:
-    with running_engine(url, failover="lossless") as engine:
-        assert ask(engine, "user:ann") is Verdict.GRANTED
-    execute(
-        url,
-        "ALTER TABLE namestore.head RENAME TO dumped;"
-        "CREATE TABLE namestore.head AS SELECT * FROM namestore.dumped",
-    )
-    with running_engine(url, failover="lossless") as engine:
-        assert ask(engine, "user:bob") is Verdict.CLOSED
+        with closing(Connection(partial(dict, conninfo=standby.url()))) as new:
+            new.open()
+            head = state.head(old)
+            assert state.tables.fetch(new, (), {}).head.token == head.token
+            assert not state.tables.commit(new, head, {META_KEY: encode_meta(head.meta)})
 
 
 def test_an_older_disk_image_closes_the_registry_once(server: Postgres) -> None:
     """Only a node that outlives the restore can notice it."""
-    data, image = server.directory / "data", server.directory / "image"
     with (
         DatabaseProxy(server.url(), server.port) as proxy,
         running_engine(server.url(), "n1") as first,
         running_engine(proxy.url, "n2") as second,
     ):
-        server.kill()
-        shutil.copytree(data, image)
-        server.start()
-        assert ask(first, "user:lost") is Verdict.GRANTED
-        assert ask(second, "user:lost") is Verdict.TAKEN
-        proxy.cut()
-        server.kill()
-        shutil.rmtree(data)
-        image.rename(data)
-        for path in (data, *data.rglob("*")):
-            shutil.chown(path, server.directory.owner())
-        server.start()
+        with server.going_back():
+            assert ask(first, "user:lost") is Verdict.GRANTED
+            assert ask(second, "user:lost") is Verdict.TAKEN
+            proxy.cut()
         assert ask(first, "user:lost") is Verdict.CLOSED
         assert propose(first, Open()).result() is Verdict.ACCEPTED
         proxy.heal()

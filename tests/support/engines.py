@@ -5,15 +5,19 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 from namestore.config import ClusterConfig, DatabaseConfig, dev_config, on_database
 from namestore.core.commands import Command, Wanted, encode_command, register
 from namestore.core.values import Verdict
+from namestore.database.connections import Connection
 from namestore.database.engine import DatabaseEngine
+from namestore.database.opening import hosts_of, initialize, open_tables
+from namestore.database.state import State
 from namestore.errors import NamestoreError
+from namestore.localcluster.process import HOST, free_ports
 
 
 def config_for(url: str, **settings: Any) -> ClusterConfig:
@@ -21,11 +25,34 @@ def config_for(url: str, **settings: Any) -> ClusterConfig:
     return on_database(dev_config(Path()), DatabaseConfig(url=url, **settings))
 
 
+def config_file(directory: Path, url: str, more: str = "") -> Path:
+    """Writes the cluster.toml of the node `n1`. `more` follows `[database]`."""
+    (directory / "database.url").write_text(f"{url}\n")
+    node = f'[[nodes]]\nid = "n1"\ngrpc = "{HOST}:{free_ports(1)[0]}"'
+    path = directory / "cluster.toml"
+    path.write_text(
+        f'[cluster]\nname = "dev"\n{node}\n[database]\nurl_file = "database.url"\n{more}'
+    )
+    return path
+
+
+@contextmanager
+def opened_state(url: str) -> Iterator[tuple[State, Connection]]:
+    """Yields the state of a node without threads, whose steps the test takes."""
+    config = config_for(url)
+    initialize(config)
+    hosts = hosts_of(config)
+    with closing(Connection(hosts.parameters)) as connection:
+        yield State(*open_tables(connection, hosts, config.name), hosts), connection
+
+
 @contextmanager
 def running_engine(url: str, node_id: str = "dev", **settings: Any) -> Iterator[DatabaseEngine]:
-    """Runs an engine, and fails if it reports a fatal error."""
+    """Runs an engine, and fails if it reports a fatal error. Creates the tables if necessary."""
     failures: list[Exception] = []
-    engine = DatabaseEngine(config_for(url, **settings), node_id, on_fatal=failures.append)
+    config = config_for(url, **settings)
+    initialize(config)
+    engine = DatabaseEngine(config, node_id, on_fatal=failures.append)
     engine.start()
     try:
         yield engine

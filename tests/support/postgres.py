@@ -8,7 +8,8 @@ import shutil
 import signal
 import subprocess
 import tempfile
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Self
 
@@ -18,8 +19,12 @@ import pytest
 from namestore.localcluster.process import HOST, free_ports
 from tests.support.eventually import eventually
 
+# The folder with the programs of another version.
+PROGRAMS_VARIABLE = "NAMESTORE_TEST_POSTGRES"
 # Debian keeps the server's programs outside the PATH.
-_PATH = os.pathsep.join([*map(str, Path("/usr/lib/postgresql").glob("*/bin")), *os.get_exec_path()])
+_PATH = os.environ.get(PROGRAMS_VARIABLE) or os.pathsep.join(
+    [*map(str, Path("/usr/lib/postgresql").glob("*/bin")), *os.get_exec_path()]
+)
 # PostgreSQL refuses to run as root.
 USER = "postgres" if os.geteuid() == 0 else None
 
@@ -39,23 +44,25 @@ class Postgres:
 
     Args:
         primary: Makes this server an asynchronous standby of that one.
+        start: False only creates its files.
     """
 
-    def __init__(self, primary: Postgres | None = None) -> None:
+    def __init__(self, primary: Postgres | None = None, *, start: bool = True) -> None:
         if shutil.which("initdb", path=_PATH) is None:
             pytest.skip("PostgreSQL is not installed; install the package postgresql")
         self.directory = own_directory()
         (self.port,) = free_ports(1)
         self._process: subprocess.Popen[bytes] | None = None
         if primary is None:
-            self._run("initdb", "--no-sync", "--username=postgres", "--encoding=UTF8", "-D", "data")
+            self.run("initdb", "--no-sync", "--username=postgres", "--encoding=UTF8", "-D", "data")
             (self.directory / "data/pg_hba.conf").write_text(
                 f"host all,replication postgres {HOST}/32 trust\n"
                 f"host all all {HOST}/32 scram-sha-256\n"
             )
         else:
-            self._run("pg_basebackup", "-d", primary.url(), "-RN", "-c", "fast", "-D", "data")
-        self.start()
+            self.run("pg_basebackup", "-d", primary.url(), "-RN", "-c", "fast", "-D", "data")
+        if start:
+            self.start()
 
     def __enter__(self) -> Self:
         return self
@@ -86,7 +93,7 @@ class Postgres:
 
     def dump(self) -> str:
         """Returns the SQL that creates the content of the database `postgres`."""
-        self._run("pg_dump", "--inserts", "--no-owner", "--file=dump.sql", self.url())
+        self.run("pg_dump", "--inserts", "--no-owner", "--file=dump.sql", self.url())
         return (self.directory / "dump.sql").read_text()
 
     def set(self, setting: str, value: str) -> None:
@@ -116,6 +123,35 @@ class Postgres:
             self._process.wait()
             self._process = None
 
+    def stop(self) -> None:
+        """Ends the server cleanly, like `pg_ctl stop --mode fast`."""
+        assert self._process is not None
+        self._process.send_signal(signal.SIGINT)
+        self._process.wait()
+        self._process = None
+
+    @contextmanager
+    def going_back(self) -> Iterator[None]:
+        """Takes a snapshot of the server's disk, and restores it after the block."""
+        data, image = self.directory / "data", self.directory / "image"
+        self.kill()
+        subprocess.run(["/bin/cp", "-a", data, image], check=True)  # keeps the owner
+        self.start()
+        yield
+        self.kill()
+        shutil.rmtree(data)
+        image.rename(data)
+        self.start()
+
+    def run(self, program: str, *arguments: str) -> str:
+        """Runs a program of PostgreSQL in this server's directory, and returns its output."""
+        command = [str(shutil.which(program, path=_PATH)), *arguments]
+        done = subprocess.run(
+            command, cwd=self.directory, user=USER, capture_output=True, text=True, check=False
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
     def pause(self) -> None:
         """Pauses all processes of the server. Connections stay open, but get no answers."""
         self._signal(signal.SIGSTOP)
@@ -141,6 +177,8 @@ class Postgres:
             return bool(self.execute("SELECT 1"))
         return False
 
-    def _run(self, program: str, *arguments: str) -> None:
-        command = [str(shutil.which(program, path=_PATH)), *arguments]
-        subprocess.run(command, cwd=self.directory, user=USER, check=True, capture_output=True)
+
+def url_of(*servers: Postgres) -> str:
+    """Returns a URL with several hosts."""
+    hosts = ",".join(f"{HOST}:{server.port}" for server in servers)
+    return f"postgresql://postgres@{hosts}/postgres"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -19,19 +20,22 @@ from namestore.config import (
     DatabaseConfig,
     NodeConfig,
     dev_config,
+    load,
     on_database,
 )
 from namestore.database.engine import DatabaseEngine
+from namestore.database.opening import initialize
 from namestore.engine import Engine
 from namestore.errors import NoDatabase
+from namestore.localcluster.process import SERVER_COMMAND
 from namestore.raft.node import open_engine
 from namestore.server.process import ServerProcess
 
 PATIENCE_SECONDS = 60.0
 
 
-class _SupervisedDatabaseEngine(DatabaseEngine):
-    """Starts again after `NoDatabase`, as under a supervisor.
+class _InitializingEngine(DatabaseEngine):
+    """Creates its tables, and tries again after `NoDatabase`.
 
     On a busy machine, CockroachDB sometimes fails to create the tables in time.
     """
@@ -39,7 +43,9 @@ class _SupervisedDatabaseEngine(DatabaseEngine):
     def start(self) -> None:
         for _ in range(2):
             with suppress(NoDatabase):
+                initialize(self._config)
                 return super().start()
+        initialize(self._config)
         return super().start()
 
 
@@ -92,7 +98,7 @@ class ServedNode:
         self, config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]
     ) -> Engine:
         self._served.set_result(config.node(node_id))
-        opening = open_engine if config.database is None else _SupervisedDatabaseEngine
+        opening = open_engine if config.database is None else _InitializingEngine
         return opening(config, node_id, on_fatal=on_fatal)
 
 
@@ -106,6 +112,18 @@ def served_node(
         yield node
     finally:
         node.stop()
+
+
+@contextmanager
+def server_process(config_file: Path, *options: str) -> Iterator[str]:
+    """Runs `namestore-server` for the first node of a file. Yields its address at once."""
+    node = load(config_file).nodes[0]
+    command = [*SERVER_COMMAND, "--config", str(config_file), "--node", node.id, *options]
+    with subprocess.Popen(command) as process:
+        try:
+            yield node.grpc
+        finally:
+            process.kill()
 
 
 @contextmanager

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from namestore import __version__
-from namestore.config import ClusterConfig, DatabaseConfig, load
+from namestore.config import ClusterConfig, DatabaseConfig, check_node, load
 from namestore.server.access.memory import BYTES_PER_NAME
 from namestore.server.main import main as server
 from tests.support.chart import CHART, CUSTOM, Objects, guide_values, helm, objects_of, rendered
@@ -111,6 +111,23 @@ def test_with_a_database_the_chart_runs_a_deployment_without_volumes(tmp_path: P
     config = config_of(objects, node_id, tmp_path)
     assert config.database == DatabaseConfig(tmp_path / "url", failover="lossless")
     assert (config.node(node_id).grpc, config.callers is None) == ("0.0.0.0:7101", False)
+
+
+def test_only_the_installation_creates_the_tables(tmp_path: Path) -> None:
+    objects = rendered(settings="", database={"secret": "db", "durableStorage": True})
+    job = objects["Job", "namestore-init"]
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-install"
+    assert "--init" in pod_of(job)["containers"][0]["args"]
+    assert not options_of(objects["Deployment", "namestore"])["init"]
+    own = config_of(objects, "namestore-0", tmp_path)
+    file = tmp_path / "init.toml"
+    file.write_text(job["spec"]["template"]["metadata"]["annotations"]["configuration"])
+    config = load(file)
+    check_node(config, "init")
+    assert (config.name, config.database) == (own.name, own.database)
+    objects = rendered(settings="", database={"secret": "db", "init": False}, closed=True)
+    assert ("Job", "namestore-init") not in objects
+    assert options_of(objects["Deployment", "namestore"])["closed"]
 
 
 @pytest.mark.parametrize(

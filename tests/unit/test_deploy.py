@@ -94,8 +94,13 @@ def test_containers_on_postgres_run_the_nodes_of_their_configuration() -> None:
     login = "--username {POSTGRES_USER} --dbname {POSTGRES_DB}"
     check = " ".join(services["postgres"]["healthcheck"]["test"])
     assert login.format(**services["postgres"]["environment"]) in check
+    # Only a service with a profile is left out by `up`.
+    init = services["init"]
+    assert (init["command"], init["restart"]) == ([*services["n1"]["command"], "--init"], "no")
+    assert init["profiles"]
     for node in config.nodes:
         service = services[node.id]
+        assert list(service["depends_on"]) == ["postgres"]
         assert service["command"] == ["--config", "/etc/namestore/postgres.toml", "--node", node.id]
         assert node.grpc == f"{service['hostname']}:7101"
         assert service["environment"] == {

@@ -33,6 +33,10 @@ database:
   schema: namestore
   connectionsMax: 8
   failover: stop
+  durableStorage: false
+  # `helm install` creates the tables. Set it to false if the registry has existed before: on an empty
+  # database, every name would be free.
+  init: true
 
 # Voters spread evenly over the values of this label of the machines, or wait. If your machines have
 # no zones, use kubernetes.io/hostname.
@@ -48,6 +52,10 @@ recovery:
   restore: "" # the URL of a backup
   until: "" # with restore: a revision or a time; default: the newest
   survivor: "" # the number of the pod whose volume has survived
+
+# Nodes close the registry before they serve. Set it after the restore of a database or of volume
+# snapshots, and unset it before you open the registry.
+closed: false
 
 # Time for a node to open its ports before Kubernetes restarts it. A restore must fit in.
 startupSeconds: 86400

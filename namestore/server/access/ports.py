@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import errno
+import hashlib
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
-from namestore.config import split_address
+from namestore.config import NodeConfig, split_address
 from namestore.errors import ConfigError, Unavailable
 
 _NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
@@ -55,6 +56,28 @@ def claim(address: str, claims: ExitStack, *, loopback: bool = False) -> list[so
     if not taken:
         raise OSError(errno.EADDRNOTAVAIL, f"this machine has no address for {host}")
     return taken
+
+
+def mark_running(cluster: str, node: NodeConfig) -> socket.socket:
+    """Returns a socket that shows to `is_running` that the node runs, until it is closed.
+
+    A node on a database has no data directory to lock. The socket has an abstract address, which
+    only Linux has: it needs no file, ends with its process, and has the same scope as a port.
+    """
+    mark = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    with suppress(OSError):
+        mark.bind(_mark_address(cluster, node))
+    return mark
+
+
+def is_running(cluster: str, node: NodeConfig) -> bool:
+    """Whether a process on this machine has called `mark_running` for the node."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as asking:
+        return asking.connect_ex(_mark_address(cluster, node)) == 0
+
+
+def _mark_address(cluster: str, node: NodeConfig) -> str:
+    return "\0namestore-" + hashlib.sha256(f"{cluster} {node.id} {node.grpc}".encode()).hexdigest()
 
 
 def not_served(address: str, key: str) -> ConfigError:

@@ -25,6 +25,7 @@ from namestore.backup.rebuild import RebuiltState, Until, describe, rebuild
 from namestore.config import BackupConfig, ClusterConfig, backup_key
 from namestore.core.backup import chunks, read_chunk
 from namestore.core.names import counted
+from namestore.core.values import Cause
 from namestore.errors import ConfigError, DiskDamaged, StateDiverged, StorageError, Unavailable
 from namestore.logs import get_logger
 from namestore.raft.apply import MEMBERSHIP_KEY
@@ -99,7 +100,8 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
             shutil.rmtree(beginning, ignore_errors=True)  # of an interrupted attempt
             own = replace(config.node(node_id), data_dir=beginning)
             replaced = (*last.predecessors, last.cluster_id)
-            asyncio.run(begin(replace(config, nodes=(own,)), node_id, state, replaced))
+            alone = replace(config, nodes=(own,))
+            asyncio.run(begin(alone, node_id, state, replaced, Cause.RECOVERED_ALONE))
     finally:
         old.close()
     try:

@@ -30,8 +30,9 @@ from namestore.backup.rebuild import NEWEST, RebuiltState, Until, choose, descri
 from namestore.config import BackupConfig, ClusterConfig, backup_key
 from namestore.core.backup import restore_command
 from namestore.core.commands import KeepEvents, decode_command, decode_entry, encode_command
+from namestore.core.keys import RESTORE_KEY
 from namestore.core.transaction import Transaction
-from namestore.core.values import Verdict
+from namestore.core.values import Cause, Verdict, encode_meta
 from namestore.engine import Engine
 from namestore.errors import (
     ConfigError,
@@ -84,10 +85,13 @@ def until_from(text: str | None) -> Until:
     return Until(time_ms=int(time.timestamp() * 1000))
 
 
-def restore(url: str, until: Until, config: ClusterConfig, node_id: str) -> None:
+def restore(
+    url: str, until: Until, config: ClusterConfig, node_id: str, key_file: Path | None = None
+) -> None:
     """Makes a new node the only member of a new cluster, with the state of a backup. Blocks.
 
-    If the configuration has a key for backups, the backup must be signed with it.
+    The backup must be signed with the key in `key_file`, or else with that of the configuration, if
+    there is one.
 
     Raises:
         ConfigError: The backup does not have that moment, or two clusters wrote it at the same
@@ -96,11 +100,15 @@ def restore(url: str, until: Until, config: ClusterConfig, node_id: str) -> None
         StorageError: The node has data, or the backup is damaged.
         Unavailable: The backup cannot be read now.
     """
-    key = backup_key(None if config.backup is None else config.backup.key_file)
+    key = backup_key(key_file or (None if config.backup is None else config.backup.key_file))
     if config.database is not None:
+        from namestore.database.opening import initialize  # its driver is optional
+
         with tempfile.TemporaryDirectory(prefix="namestore-restore-") as folder:
             state = asyncio.run(_rebuild(url, until, key, Path(folder)))
             with state:
+                # The tables begin as those of an unfinished restore, so they never grant a name.
+                initialize(config, {RESTORE_KEY: encode_meta(state.meta)})
                 asyncio.run(begin(config, node_id, state))
         return
     _check_new(config, node_id)
@@ -204,7 +212,9 @@ def _has_data(log: LogStore, state: StateStore) -> bool:
 async def _rebuild(url: str, until: Until, key: bytes, directory: Path) -> RebuiltState:
     archive = await choose(url, until, key)
     if await archive.has_unchecked_signatures():
-        _log.warning("restore.signature_not_checked", reason="no key_file is configured")
+        _log.warning(
+            "restore.signature_not_checked", reason="neither --key-file nor key_file is given"
+        )
     state = await rebuild(archive, until, directory)
     moment = Moment.of(state.meta)
     _log.info("restore.rebuilt", state=describe(moment), names=state.meta.name_count)
@@ -261,11 +271,16 @@ async def _last_revision(url: str) -> int:
 
 
 async def begin(
-    config: ClusterConfig, node_id: str, state: RebuiltState, replaced: Sequence[str] = ()
+    config: ClusterConfig,
+    node_id: str,
+    state: RebuiltState,
+    replaced: Sequence[str] = (),
+    cause: Cause = Cause.RESTORED,
 ) -> None:
     """Begins a cluster with a state, in the node's data directory or database. Serves no callers.
 
-    With Raft, `replaced` has the ids of the clusters whose nodes must stop, oldest first.
+    With Raft, `replaced` has the ids of the clusters whose nodes must stop, oldest first. The
+    cluster is closed, and gives `cause` as the reason.
 
     Raises:
         StorageError: The node belongs to a cluster.
@@ -289,7 +304,7 @@ async def begin(
         progress = Progress(state.meta.name_count)
         for number, chunk in enumerate(state.chunks()):
             progress.note("restore.storing", chunks=number)
-            command = [encode_command(restore_command(chunk))]
+            command = [encode_command(restore_command(chunk, cause))]
             while not failures:
                 try:
                     ((outcome,),) = await node.decide(command, 1, _CHUNK_S)

@@ -22,9 +22,17 @@ from typing import Any, TypeVar
 
 from namestore.config import ClusterConfig
 from namestore.core import queries
-from namestore.core.commands import EVERY_CLAIM, Open, Reach, Register, encode_command, sent_by
+from namestore.core.commands import (
+    EVERY_CLAIM,
+    Close,
+    Open,
+    Reach,
+    Register,
+    encode_command,
+    sent_by,
+)
 from namestore.core.limits import BATCH_REQUESTS_MAX, CANDIDATES_MAX
-from namestore.core.values import Decision, Verdict
+from namestore.core.values import Cause, Decision, Verdict
 from namestore.engine import Engine, EngineStatus, RaftControls, Role
 from namestore.errors import (
     DiskDamaged,
@@ -268,6 +276,13 @@ class Node:
             with suppress(NamestoreError):  # so that this node accepts the caller's next write
                 await self.catch_up(max(0.0, deadline - self._clock()))
             return cluster_pb2.OpenClusterResponse()
+
+    async def close_registry(self, cause: Cause, timeout: float) -> None:
+        """Closes the cluster, and waits until this node knows it. Safe to repeat. No rpc."""
+        deadline = self._clock() + timeout
+        await self.writes.decide([encode_command(Close(cause))], 1, timeout)
+        await self.catch_up(max(0.0, deadline - self._clock()))
+        _log.info("cluster.closed", node=self._node_id)
 
     def _writes(self, repair: bool) -> WritePath:
         return self._repairs if repair else self.writes

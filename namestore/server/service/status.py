@@ -11,6 +11,7 @@ from google.protobuf.duration_pb2 import Duration
 
 from namestore import __version__
 from namestore.config import ClusterConfig
+from namestore.core.closing import CAUSES
 from namestore.core.values import Restored
 from namestore.engine import EngineStatus, MemberInfo, PeerInfo, Role
 from namestore.rpc.responses import timestamp
@@ -154,6 +155,7 @@ class StatusReport:
         if (closure := status.meta.closure) is not None:
             response.closure.missing_after.CopyFrom(timestamp(closure.missing_after_ms))
             response.closure.missing_after_revision = closure.missing_after_revision
+            response.closure.cause = CAUSES[closure.cause]
         if database := status.database:
             response.database.product = database.product
             response.database.address = database.address
@@ -262,8 +264,8 @@ def closed_text(closure: Restored) -> str:
     """Says why the cluster is closed, and since when changes may be missing."""
     time = timestamp(closure.missing_after_ms).ToJsonString()
     return (
-        f"the cluster is closed, because it was restored and may lack the changes after {time} "
-        f"(revision {closure.missing_after_revision})"
+        f"the cluster is closed, because {CAUSES[closure.cause]}. It may lack the changes after "
+        f"{time} (revision {closure.missing_after_revision})"
     )
 
 

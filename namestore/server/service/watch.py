@@ -21,6 +21,7 @@ from itertools import islice
 from typing import Protocol, TypeVar
 
 from namestore.core import queries
+from namestore.core.closing import CAUSES
 from namestore.core.queries import latest
 from namestore.core.values import Event, EventKind, StateMeta
 from namestore.engine import Engine, RemoteState, Role
@@ -462,7 +463,7 @@ def compacted(revision: int, meta: StateMeta) -> RevisionCompacted:
     """Returns the error for a watcher that wants events which are no longer kept, or were lost."""
     reason = f"the oldest one is {meta.feed_revision}"
     if meta.restored is not None and revision <= meta.restored.revision:
-        reason = "because the cluster was restored and may have lost changes"
+        reason = f"because the cluster may have lost changes: {CAUSES[meta.restored.cause]}"
     return RevisionCompacted(
         f"revision {revision} is no longer available, {reason}; start again from an export",
         oldest_revision=str(meta.feed_revision),

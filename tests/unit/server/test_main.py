@@ -50,7 +50,7 @@ def _process_as_it_was(logging_as_it_was: None) -> Iterator[None]:
 def run(monkeypatch: pytest.MonkeyPatch) -> Run:
     """Runs the command; a node that would start says which one it would be."""
 
-    def serve(config: ClusterConfig, node_id: str) -> int:
+    def serve(config: ClusterConfig, node_id: str, **_: bool) -> int:
         click.echo(f"serving {node_id} of {config.name} in {config.node(node_id).data_dir}")
         return 0
 
@@ -142,6 +142,9 @@ def test_main_reports_why_a_node_does_not_start(
     (
         (("--until", "7"), "--restore"),
         (("--restore", "file:///none", "--wipe-and-rejoin"), "cannot be used together"),
+        (("--closed", "--wipe-and-rejoin"), "cannot be used together"),
+        (("--key-file", "backup.key"), "require --restore"),
+        (("--init",), "with Raft, just start all nodes"),
         (("--restore", "file:///none"), "file:///none"),
         (("--restore", "file:///none", "--until", "yesterday"), "2026-12-24T18:30:00Z"),
         (("--restore", "file:///none", "--until", "2026-12-24T18:30:00"), "its zone"),

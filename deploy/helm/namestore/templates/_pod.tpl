@@ -49,6 +49,9 @@ spec:
         - --config=/etc/namestore/$(NODE).toml
         - --node=$(NODE)
         - --log-format=json
+        {{- if and $values.closed (ne .component "replica") }}
+        - --closed
+        {{- end }}
         {{- range .arguments }}
         - {{ quote . }}
         {{- end }}

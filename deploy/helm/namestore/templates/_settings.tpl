@@ -7,11 +7,7 @@ so that their number can change without a restart of the voters.
 name = {{ include "namestore.name" . | quote }}
 {{- if .Values.database.secret }}
 
-[database]
-url_file = "url"
-schema = {{ .Values.database.schema | quote }}
-connections_max = {{ .Values.database.connectionsMax }}
-failover = {{ .Values.database.failover | quote }}
+{{ include "namestore.database" . }}
 
 [[nodes]]
 id = "{{ include "namestore.name" . }}-0"
@@ -27,6 +23,16 @@ listen_on_loopback = true
 {{- end }}
 
 {{ include "namestore.ownSettings" . }}
+{{- end }}
+
+{{/* The section [database]. */}}
+{{- define "namestore.database" -}}
+[database]
+url_file = "url"
+schema = {{ .Values.database.schema | quote }}
+connections_max = {{ .Values.database.connectionsMax }}
+failover = {{ .Values.database.failover | quote }}
+durable_storage = {{ .Values.database.durableStorage }}
 {{- end }}
 
 {{/* A section [[nodes]]. Arguments: root, pod. */}}

@@ -92,12 +92,12 @@ function judge({ nodes, leaderId, hasQuorum, database }) {
   if (!leaderId) {
     return { level: "bad", title: "The nodes are electing a leader", more: "This takes about a second. Until then, calls wait." };
   }
-  const missingAfter = nodes.find((node) => node.missingAfter)?.missingAfter;
+  const { missingAfter, closedBecause } = nodes.find((node) => node.missingAfter) ?? {};
   if (missingAfter) {
     return {
       level: "bad",
       title: "The cluster is closed",
-      more: `It was restored, and may lack the changes after ${new Date(missingAfter).toLocaleString()}. Names cannot be registered until an operator opens it.`,
+      more: `It is closed because ${closedBecause}, and may lack the changes after ${new Date(missingAfter).toLocaleString()}. Names cannot be registered until an operator opens it.`,
     };
   }
   if (nodes.length === 1) {

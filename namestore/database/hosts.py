@@ -1,0 +1,155 @@
+"""The hosts in the URL of the database, and which of them a node may use.
+
+After a promotion, the old primary can come back and accept writes. Its timeline is older.
+
+Invariant: a node uses no server whose timeline is older than one that the node has seen.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+from namestore.config import DatabaseConfig
+from namestore.database.connections import Connection, Failed
+from namestore.database.servers import Server, examine
+from namestore.database.url import connection_parameters
+from namestore.errors import ConfigError
+
+# The parameters of libpq that have a value for each host.
+_OF_A_HOST = ("host", "hostaddr", "port")
+_ANSWER_S_MAX, _INTERRUPT_EVERY_S = 4.0, 0.1
+
+Host = dict[str, str]
+
+
+class _Answer(NamedTuple):
+    host: Host
+    address: str
+    server: Server
+
+
+class Hosts:
+    """Chooses among the hosts, and judges each server that answers. Thread-safe.
+
+    Attributes:
+        config: As given.
+
+    Raises:
+        ConfigError: The URL is missing or invalid.
+    """
+
+    def __init__(self, config: DatabaseConfig, *, allow_insecure: bool) -> None:
+        self.config = config
+        self._read_url = partial(connection_parameters, config, allow_insecure=allow_insecure)
+        self._read_url()
+        self._lock = threading.Lock()
+        self._newest: dict[str, int] = {}  # the timeline of each system
+        self._primary: Host = {}
+        self._is_undecided = False
+        self._leaders: list[str] = []
+
+    def parameters(self) -> dict[str, Any]:
+        """Returns the arguments for a new connection. The last known primary is tried first."""
+        parameters = self._read_url()
+        hosts = sorted(_split(parameters), key=lambda host: host != self._primary)
+        if hosts:
+            parameters |= {key: ",".join(host[key] for host in hosts) for key in hosts[0]}
+        return parameters
+
+    def check(self, connection: Connection, server: Server) -> None:
+        """Raises `Failed`, and closes the connection, if its server must not be used."""
+        if problem := self._problem(connection.address, server):
+            connection.close()
+            raise Failed(problem)
+
+    def survey(self) -> None:
+        """Asks all hosts at once, if there are several. Blocks for a few seconds at most."""
+        try:
+            answers = _ask_all(self._read_url())
+        except ConfigError:  # the next connection reports it
+            return
+        for answer in answers:
+            self._note(answer.server)
+        # A server can have several addresses, such as those of two poolers.
+        writable = {
+            (each.server.system, each.server.started): each
+            for each in reversed(answers)
+            if each.server.is_writable
+        }.values()
+        newest = [each for each in writable if each.server.timeline == self._note(each.server)]
+        if newest:
+            self._primary = newest[0].host
+        self._is_undecided = len(newest) > 1
+        self._leaders = sorted(f"{e.address} (timeline {e.server.timeline})" for e in writable)
+
+    def warnings(self, server: Server) -> Iterator[str]:
+        """Yields what an operator should repair, although the node may use this server."""
+        if len(leaders := self._leaders) > 1:
+            yield (
+                f"the database has two leaders: {' and '.join(leaders)} accept writes; stop the "
+                "old primary. If any node has used it since the promotion, restart one with "
+                "--closed, and register the missing names"
+            )
+        if self.config.is_lossless and not (server.has_standby or self.config.durable_storage):
+            yield (
+                'failover is "lossless", but the database has no synchronous standby, so a '
+                "failover can lose names unnoticed; set synchronous_standby_names there, or "
+                'failover = "stop"'
+            )
+
+    def _problem(self, address: str, server: Server) -> str:
+        if server.timeline < (newest := self._note(server)):
+            return (
+                f"{address} is on timeline {server.timeline}, but a server on timeline {newest} "
+                "has replaced it; start that one. If it is lost, restart the node with --closed"
+            )
+        if not server.is_writable:
+            return f"{address} does not accept writes"
+        if self._is_undecided:
+            return "several hosts of its URL accept writes, and none is newer; stop all but one"
+        return server.danger(self.config)
+
+    def _note(self, server: Server) -> int:
+        """Notes the timeline of a server, and returns the newest one of its system."""
+        with self._lock:
+            newest = max(server.timeline, self._newest.get(server.system, 0))
+            self._newest[server.system] = newest
+        return newest
+
+
+def _split(parameters: dict[str, Any]) -> list[Host]:
+    """Returns the parameters of each host, if there are several."""
+    lists = {key: str(parameters[key]).split(",") for key in _OF_A_HOST if parameters.get(key)}
+    count = max(map(len, lists.values()), default=1)
+    if count == 1 or any(len(values) not in (1, count) for values in lists.values()):
+        return []  # the driver explains lists of different lengths
+    return [{key: each[n % len(each)] for key, each in lists.items()} for n in range(count)]
+
+
+def _ask_all(parameters: dict[str, Any]) -> list[_Answer]:
+    """Returns the answers of those hosts that answer in time."""
+
+    def ask(host: Host, connection: Connection) -> _Answer | None:
+        with closing(connection), suppress(Failed):
+            _, server = examine(connection)
+            return _Answer(host, connection.address, server)
+        return None
+
+    if not (hosts := _split(parameters)):
+        return []
+    connections = [
+        Connection(partial(dict, parameters | host, target_session_attrs="any")) for host in hosts
+    ]
+    with ThreadPoolExecutor(len(hosts), "database-host") as threads:
+        asked = [threads.submit(ask, *each) for each in zip(hosts, connections, strict=True)]
+        patience_s = _ANSWER_S_MAX
+        while wait(asked, patience_s).not_done:
+            patience_s = _INTERRUPT_EVERY_S
+            for connection in connections:
+                connection.interrupt()
+    return [answer for each in asked if (answer := each.result())]
