@@ -24,6 +24,7 @@ TABLE = "namestore_claims"
 
 # Without the characters that have a meaning in quoted names, or for placeholders.
 _SCHEMA = re.compile(r"""[^"'`:%\\\0]{1,64}""")
+_SETTINGS = 'attach(schema=…) or NAMESTORE["SCHEMA"]'
 
 
 class Connection(Protocol):
@@ -184,7 +185,7 @@ class Table(ABC):
     def _missing(self) -> ConfigError:
         return ConfigError(
             f"the schema {self._schema!r} has no table {TABLE}; create it there, or give the "
-            'schema that has it to attach(schema=…) or NAMESTORE["SCHEMA"]'
+            f"schema that has it to {_SETTINGS}"
         )
 
 
@@ -201,25 +202,29 @@ class _PostgreSQL(Table):
     }
 
     def begin_sweep(self) -> None:
-        super().begin_sweep()
-        if self._connection.schema is not None:
-            return
-        # Two applications in one database would delete each other's ids.
         with self._connection.atomic():
-            sql = "SELECT 1 WHERE to_regclass(:bare) <> to_regclass(:name)"
-            if self._run(sql, bare=TABLE, name=self._name):
-                raise ConfigError(
-                    f"the search path leads to another table {TABLE} than that in 'public'; give "
-                    'the schema of the right one to attach(schema=…) or NAMESTORE["SCHEMA"]'
-                )
+            self._describe(is_sweep=True)
 
-    def _describe(self) -> str:
-        """A physical standby has the same description."""
+    def _describe(self, *, is_sweep: bool = False) -> str:
+        """A physical standby has the same description.
+
+        Two applications in one database would delete each other's ids. So without a given schema,
+        only a tenant's search path may lead to another table. It is set in the session.
+        """
+        is_tenant = "(SELECT source = 'session' FROM pg_settings WHERE name = 'search_path')"
+        may_differ = "true" if self._connection.schema else "false" if is_sweep else is_tenant
         for found in self._run(
-            "SELECT concat(system_identifier, '/', oid) FROM pg_control_system(), pg_database "
+            f"SELECT CASE WHEN to_regclass('{TABLE}') <> to_regclass(:name) AND NOT {may_differ} "
+            "THEN '' ELSE concat(system_identifier, '/', oid) END "
+            "FROM pg_control_system(), pg_database "
             "WHERE datname = current_database() AND to_regclass(:name) IS NOT NULL",
             name=self._name,
         ):
+            if not found:
+                raise ConfigError(
+                    f"the search path leads to another table {TABLE} than that in 'public'; give "
+                    f"the schema of the right one to {_SETTINGS}"
+                )
             return f"{found}/{self._schema}"
         raise self._missing()
 
