@@ -23,6 +23,12 @@ def postgres(databases: Databases) -> Postgres:
     return databases.server("postgresql")
 
 
+@pytest.fixture
+def stack() -> Iterator[ExitStack]:
+    with ExitStack() as opened:
+        yield opened
+
+
 @pytest.fixture(params=VENDORS)
 def database_url(request: pytest.FixtureRequest, databases: Databases) -> str:
     """The URL of an empty database of each kind, for SQLAlchemy."""

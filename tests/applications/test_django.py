@@ -222,6 +222,25 @@ def test_concurrent_renames_of_a_row_leave_one_name(names: MemoryStore) -> None:
     assert held(names) == [f"user:{User.objects.get().username}"] != ["user:alice"]
 
 
+def test_get_or_create_waits_for_the_transaction_that_creates_the_row(
+    names: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def get_or_create() -> tuple[User, bool]:
+        try:
+            return User.objects.get_or_create(username="alice")
+        finally:
+            connections.close_all()
+
+    monkeypatch.setattr(names.aio, "_timeout", 60)  # for slow machines
+    with ThreadPoolExecutor() as threads:
+        with atomic():
+            user = sign_up("alice")
+            second = threads.submit(get_or_create)
+            with pytest.raises(TimeoutError):
+                second.result(0.5)
+        assert second.result() == (user, False)
+
+
 @pytest.mark.parametrize("model", (User, Guest, Member))
 def test_cascades_proxies_and_inherited_tables_release_names(
     names: MemoryStore, model: type[User]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 
 import pytest
@@ -27,12 +26,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.full]
 @pytest.fixture(params=MYSQLS)
 def vendor(request: pytest.FixtureRequest) -> str:
     return str(request.param)
-
-
-@pytest.fixture
-def stack() -> Iterator[ExitStack]:
-    with ExitStack() as opened:
-        yield opened
 
 
 @pytest.mark.parametrize("level", ("READ COMMITTED", "REPEATABLE READ"))
@@ -103,9 +96,7 @@ UNSAFE = {
 
 
 @pytest.mark.parametrize("setting", UNSAFE)
-def test_unsafe_servers_are_refused(
-    namestore: MemoryStore, stack: ExitStack, setting: str
-) -> None:
+def test_unsafe_servers_are_refused(namestore: MemoryStore, stack: ExitStack, setting: str) -> None:
     address = f"{HOST}:{free_ports(1)[0]}"
     server = stack.enter_context(MySQL(*UNSAFE[setting].format(address=address).split()))
     site = Site(server.new_database(), namestore, stack)

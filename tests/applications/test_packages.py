@@ -22,6 +22,7 @@ APPLICATIONS: dict[str, tuple[str, dict[str, Any] | None]] = {
     "clone": ("model_clone", {"apps": []}),
     "continuum": ("sqlalchemy_continuum", None),
     "flask": ("flask_sqlalchemy alembic", None),
+    "import_export": ("import_export", {"apps": ["import_export"]}),
     "model_utils": ("model_utils", {"apps": []}),
     "modeltranslation": ("modeltranslation", {"apps": ["modeltranslation"], **LANGUAGES}),
     "parler": ("parler", {"apps": ["parler"], **LANGUAGES}),

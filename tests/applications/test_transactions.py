@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import sqlalchemy as sa
@@ -115,11 +116,10 @@ def test_a_claim_is_withdrawn_if_the_search_for_a_better_candidate_fails(
     site = open_site("sqlite")
     site.begin(Post()).commit()
     claims = Claims(site.names, "eu")
-    monkeypatch.setattr(
-        claims, "_list", lambda _: site.names.fail_next("unavailable") or site.held()
-    )
+    monkeypatch.setattr(site.names, "list_claims", Mock(side_effect=NoQuorum("no leader")))
     with site.engine.begin() as connection, pytest.raises(NoQuorum):
         claims.change(_Connection(connection), "owner", new=["post:hello", "post:hello-2"])
+    monkeypatch.undo()
     site.database.sweep()
     assert site.held() == ["post:hello"]
 

@@ -1,0 +1,60 @@
+"""Arguments: PostgreSQL's URL, and further apps of tenants. It writes to the working directory."""
+
+from __future__ import annotations
+
+import json
+import sys
+from importlib import invalidate_caches
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import django
+import pytest
+from django.apps import apps
+from django.conf import settings
+from django.core.management import call_command
+from django.db import IntegrityError, transaction
+
+from namestore.testing import registry
+
+url = urlsplit(sys.argv[1])
+database = {"HOST": url.hostname, "PORT": url.port, "USER": url.username, "NAME": url.path[1:]}
+shared = ["django_tenants", "django.contrib.contenttypes", f"{__package__}.customers"]
+shared += ["namestore.contrib.django"]
+for label in ("customers", "accounts"):
+    Path(f"{label}_migrations").mkdir()
+    Path(f"{label}_migrations/__init__.py").touch()
+settings.configure(
+    SHARED_APPS=shared,
+    TENANT_APPS=[f"{__package__}.accounts", *json.loads(sys.argv[2])],
+    INSTALLED_APPS=[*shared, f"{__package__}.accounts"],
+    TENANT_MODEL="customers.Customer",
+    TENANT_DOMAIN_MODEL="customers.Domain",
+    DATABASES={"default": {"ENGINE": "django_tenants.postgresql_backend", **database}},
+    DATABASE_ROUTERS=["django_tenants.routers.TenantSyncRouter"],
+    MIGRATION_MODULES={label: f"{label}_migrations" for label in ("customers", "accounts")},
+    DEFAULT_AUTO_FIELD="django.db.models.AutoField",
+    NAMESTORE={"ENDPOINTS": "127.0.0.1:1", "DATABASE": "eu"},
+)
+django.setup()
+call_command("makemigrations", verbosity=0)
+invalidate_caches()
+call_command("migrate_schemas", verbosity=0)
+one, two = (apps.get_model("customers.Customer")(schema_name=each) for each in ("one", "two"))
+one.save(verbosity=0)
+two.save(verbosity=0)
+accounts = apps.get_model("accounts.Account")._default_manager
+
+with registry() as names:
+    with transaction.atomic(), one:  # it commits outside the tenant, like a view that adds one
+        accounts.create(name="alice")
+    with transaction.atomic(), two:
+        accounts.create(name="bob")
+        names.fail_next("unavailable")
+    with one, pytest.raises(IntegrityError):
+        accounts.create(name="bob")
+    call_command("namestore_sweep")
+    with two, pytest.raises(IntegrityError):
+        accounts.create(name="alice")
+    held = [(each.name, each.pending) for each in names.list()]
+    assert held == [("user:alice", False), ("user:bob", False)], held

@@ -1,0 +1,107 @@
+"""A schema for each tenant, as in docs/guides/tenants.md."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import Session
+
+from namestore.claims import TABLE, Swept
+from namestore.contrib.sqlalchemy import NameRefused, attach
+from namestore.errors import ConfigError
+from namestore.testing import MemoryStore
+from tests.applications.databases import SERVERS, Databases
+from tests.applications.pages import Base, Page, Site
+from tests.support.programs import run_program
+
+pytestmark = pytest.mark.slow
+
+
+def new_tenant(engine: sa.Engine) -> str:
+    """Creates a schema with all tables, including a table of claims."""
+    schema = f"tenant_{uuid4().hex[:8]}"
+    with engine.execution_options(schema_translate_map={None: schema}).begin() as connection:
+        connection.exec_driver_sql(f"CREATE SCHEMA {schema}")
+        Base.metadata.create_all(connection)
+    return schema
+
+
+def enter(session: Session, tenant: str, how: str) -> None:
+    if how == "map":
+        session.connection(execution_options={"schema_translate_map": {None: tenant}})
+    elif session.get_bind().dialect.name == "postgresql":
+        session.execute(sa.text(f"SET LOCAL search_path = {tenant}"))
+    else:
+        session.execute(sa.text(f"USE {tenant}"))
+
+
+@pytest.mark.parametrize("vendor", SERVERS)
+@pytest.mark.parametrize("how", ("map", "statement"))
+@pytest.mark.parametrize("is_settled", (False, True))
+def test_tenants_share_one_table_of_claims(
+    databases: Databases,
+    namestore: MemoryStore,
+    stack: ExitStack,
+    vendor: str,
+    how: str,
+    is_settled: bool,
+) -> None:
+    site = Site(databases.new(vendor), namestore, stack, poolclass=sa.NullPool)
+    first, second = site.begin(), site.begin()
+    for session in (first, second):
+        enter(session, new_tenant(site.engine), how)
+    first.add(Page(name="home"))
+    first.flush()
+    assert site.database.sweep() == Swept(committed=0, rolled_back=0, open=1)
+    if not is_settled:
+        namestore.fail_next("unavailable")
+    first.commit()
+    second.add(Page(name="home"))
+    with pytest.raises(NameRefused):
+        second.commit()
+    site.database.sweep()
+    assert site.held() == ["page:home"]
+
+
+def test_an_application_in_another_schema_must_name_it(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack
+) -> None:
+    """Otherwise, two applications would share a table, and delete each other's ids."""
+    site = Site(databases.new("postgresql"), namestore, stack)
+    schema = new_tenant(site.engine)
+    options = {"options": f"-c search_path={schema}"}
+    other = Site(str(site.engine.url), namestore, stack, connect_args=options)
+    for operation in (lambda: other.begin(Page(name="home")), other.database.sweep):
+        with pytest.raises(ConfigError, match="leads to another table"):
+            operation()
+    database = attach(other.engine, namestore, database="eu", schema=schema)
+    session = other.begin(Page(name="home"))
+    with pytest.raises(ConfigError, match="give each database its own name"):
+        site.database.sweep()
+    session.commit()
+    assert (database.sweep(), site.held()) == (Swept(0, 0, 0), ["page:home"])
+    Base.metadata.tables[TABLE].drop(site.engine)
+    with pytest.raises(ConfigError, match="'public' has no table"):
+        site.begin(Page(name="about"))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("tenant_apps", ([], ["namestore.contrib.django"]), ids=("guide", "copies"))
+def test_django_tenants_keeps_committed_names(
+    databases: Databases, tmp_path: Path, tenant_apps: list[str]
+) -> None:
+    url = databases.new("postgresql")
+    pytest.importorskip("django_tenants")
+    ran = run_program(
+        *(sys.executable, "-m", "tests.applications.tenants_site", url, json.dumps(tenant_apps)),
+        cwd=tmp_path,
+        env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])},
+    )
+    assert ran.returncode == 0, ran.stdout + ran.stderr
