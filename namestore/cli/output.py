@@ -21,6 +21,7 @@ from typing import Any, Final, TypeVar
 
 from namestore import errors
 from namestore.client.values import CheckResult, EndpointStatus, NameRecord, NotGranted, Refusal
+from namestore.core.names import visible
 from namestore.errors import NamestoreError
 from namestore.policy import Policy, policy_to
 from namestore.terminal import tell
@@ -205,8 +206,8 @@ def by_text(caller: str | None) -> str:
 
 
 def shown(text: str, *, chars_max: int = _SHOWN_CHARS_MAX) -> str:
-    """Escapes control characters and truncates the text."""
-    safe = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+    """Escapes invisible characters and truncates the text."""
+    safe = visible(text)
     return safe if len(safe) <= chars_max else f"{safe[: chars_max - 1]}…"
 
 

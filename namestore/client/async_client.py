@@ -74,7 +74,7 @@ from namestore.client.values import (
     status_from,
 )
 from namestore.core.limits import BATCH_REQUESTS_MAX, PAGE_SIZE_MAX, REQUEST_ID_BYTES_MAX
-from namestore.core.names import normalized_name
+from namestore.core.names import normalized_name, shown
 from namestore.core.policy import Policy
 from namestore.errors import (
     ClientMisuse,
@@ -306,7 +306,9 @@ class NameStore:
     ) -> NameRecord:
         """Registers a slug for a post; see `namestore.NameStore.register_slug`."""
         if ":" not in _checked_name(prefix):
-            raise InvalidRequest(f"prefix {prefix!a} has no colon; write post:", field="prefix")
+            raise InvalidRequest(
+                f"prefix {shown(prefix)} has no colon; write post:", field="prefix"
+            )
         _check_attempts(attempts)
         if slug is not None:
             _checked_name(slug)
@@ -383,7 +385,9 @@ class NameStore:
         """Returns available names like this one; see `namestore.NameStore.suggest`."""
         normalized_name(_checked_name(name))
         others = alternatives(name, count, self._random)
-        results = await self.check_many(others, owner, timeout=timeout)
+        own, *results = await self.check_many([name, *others], owner, timeout=timeout)
+        if own.refusal is Refusal.RESERVED_WORD:
+            return []
         return [result.name for result in results if result][:count]
 
     async def lookup(
@@ -1014,7 +1018,7 @@ class ReservedBlock:
             )
         except (NameNotFound, NotOwner, StaleFence) as error:
             raise ReservationExpired(
-                f"the reservation of {reservation.name!a} ended before it was confirmed "
+                f"the reservation of {shown(reservation.name)} ended before it was confirmed "
                 f"({error.message})",
                 reservation,
                 name=reservation.name,
@@ -1035,7 +1039,7 @@ class ReservedBlock:
         except NamestoreError as error:
             _log.warning("reservation.left name=%r: %s", reservation.name, error)
             cause.add_note(
-                f"namestore: the reservation of {reservation.name!a} could not be released "
+                f"namestore: the reservation of {shown(reservation.name)} could not be released "
                 f"({error.message}); it expires at {reservation.expire_time}"
             )
 
@@ -1051,7 +1055,7 @@ def refused(result: NotGranted) -> NameTaken | InvalidName:
             policy_reason=result.policy_reason or "",
         )
     return NameTaken(
-        f"{result.name!a} was refused ({refusal}). {result.message}",
+        f"{shown(result.name)} was refused ({refusal}). {result.message}",
         result.record or None,
         result,
         name=result.name,

@@ -1,7 +1,12 @@
-"""Alternatives to a name that is not available. The client and the HTTP API check the same ones."""
+"""Alternatives to a name that is not available. The client and the HTTP API check the same ones.
+
+Both check the name itself in the same call, and offer nothing for a reserved word: `admin2` would
+pass for staff.
+"""
 
 from __future__ import annotations
 
+import unicodedata
 from random import Random
 
 from namestore.errors import InvalidRequest
@@ -12,9 +17,8 @@ SUGGESTIONS_MAX = 100
 def alternatives(name: str, count: object, random: Random) -> list[str]:
     """Returns names like `name`, the best first: enough that `count` of them are probably free.
 
-    They end in a number. Small ones come first, and random ones follow, which are free even for
-    the most popular names. The last ones are no longer than `name`, for policies that limit the
-    length.
+    Each is the whole name followed by a number. Small numbers come first, and random ones follow,
+    which are free even for the most popular names.
 
     Raises:
         InvalidRequest: `count` is not from 1 to `SUGGESTIONS_MAX`.
@@ -23,10 +27,17 @@ def alternatives(name: str, count: object, random: Random) -> list[str]:
         raise InvalidRequest(
             f"count is {count!r}; it must be 1 to {SUGGESTIONS_MAX}", field="count"
         )
-    namespace, colon, label = name.partition(":")
-    numbers = [str(number) for number in range(2, 10)]
-    for digits in (3, 6):
-        numbers += map(str, random.sample(range(10 ** (digits - 1), 10**digits), count + 2))
-    labels = [label + number for number in numbers]
-    labels += [label[: -len(number)] + number for number in numbers if len(number) < len(label)]
-    return [namespace + colon + each for each in dict.fromkeys(labels) if each != label]
+    numbers = list(range(2, 10))
+    for length in (2, 3, 6):
+        choice = range(10 ** (length - 1), 10**length)
+        numbers += random.sample(choice, min(count + 2, len(choice)))
+    digits = _own_digits(name)
+    return [name + str(number).translate(digits) for number in numbers]
+
+
+def _own_digits(name: str) -> dict[int, int]:
+    """Maps 0 to 9 to the digits that the name uses, because a username cannot mix two systems."""
+    label = name.partition(":")[2].rpartition("/")[2]  # without its scope
+    last = next(filter(str.isdecimal, reversed(label)), "0")
+    zero = ord(last) - unicodedata.decimal(last)
+    return {ord("0") + value: zero + value for value in range(10)}

@@ -24,6 +24,12 @@ _ASCII_NAMES = re.compile(rf"(?>{_ASCII_NAME.pattern}\n)*+")
 _MARKS_MAX = 30
 # Matches combining classes, one byte for each character.
 _TOO_MANY_MARKS = re.compile(rb"(?<![^\0])[^\0]{%d}" % (_MARKS_MAX + 1))
+# Invisible characters that Python calls printable: the letters and marks that are
+# Default_Ignorable_Code_Point, and the empty Braille pattern.
+_BLANK = re.compile(
+    r"[\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u2800\u3164\ufe00-\ufe0f\uffa0"
+    r"\U000e0100-\U000e01ef]"
+)
 _REFUSED_CATEGORIES = {
     "Cc": "a control character",
     "Cs": "a surrogate",
@@ -126,6 +132,16 @@ def counted(count: int, noun: str) -> str:
 
 
 def shown(text: str) -> str:
-    """Escapes and shortens a text for an error message."""
-    found = ascii(text[:80])
-    return found if len(found) <= 80 else found[:77] + "...'"
+    """Quotes, escapes and shortens a text for a message."""
+    found = visible(repr(text[:80]))
+    return found if len(found) <= 80 else f"{found[:77]}...{found[0]}"
+
+
+def visible(text: str) -> str:
+    """Escapes the characters that are invisible or change the writing direction, and no others."""
+    if text.isprintable() and not _BLANK.search(text):
+        return text
+    return "".join(
+        char if char.isprintable() and not _BLANK.match(char) else ascii(char)[1:-1]
+        for char in text
+    )

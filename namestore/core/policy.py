@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from difflib import get_close_matches
 from enum import IntEnum, StrEnum
 from types import MappingProxyType
 from typing import Any, NoReturn
 
-from namestore.core.names import LABEL_BYTES_MAX
+from namestore.core.names import LABEL_BYTES_MAX, shown
 from namestore.errors import InvalidRequest
 
 # A hundred years. Longer periods are mistakes; and log time in milliseconds fits into 64 bits.
@@ -45,7 +45,9 @@ EMAIL_FIELDS = (
     "email_any_dots_domains",
     "email_domain_aliases",
 )
+_FLAGS_FOR_NEW_NAMES = ("require_letter", "safe_start", "living_letters_only")
 _FLAGS = (
+    *_FLAGS_FOR_NEW_NAMES,
     "scoped",
     "squeeze",
     "look_alikes",
@@ -140,6 +142,13 @@ class Policy:
             `[:alpha:]` and `[:digit:]` stand for the letters and digits of any script. Empty: those
             of the profile. It restricts the profiles `exact` and `username`, and replaces the
             characters of `slug`. Not available with the profile `email`.
+        require_letter: Whether a label must contain a letter, so that it cannot pass for an id.
+            Like reserved words, this field and the next two concern only new names, and `override`
+            passes them. They are not available with the profile `email`.
+        safe_start: Whether to refuse labels that begin with a hyphen or a dot, which programs take
+            for an option or a hidden file.
+        living_letters_only: Whether to refuse phonetic and obsolete letters that no living spelling
+            uses, such as small capitals (Identifier_Type of UTS #39).
         scoped: Whether labels have the form `scope/rest`. The rules for labels then apply to the
             part after the first slash, and only labels with exactly the same scope conflict.
         length_min: The minimum length of the canonical form in code points; at least 1. Wide
@@ -179,6 +188,9 @@ class Policy:
 
     profile: Profile = Profile.EXACT
     characters: str = ""
+    require_letter: bool = False
+    safe_start: bool = False
+    living_letters_only: bool = False
     scoped: bool = False
     length_min: int = 1
     length_max: int = LABEL_BYTES_MAX
@@ -237,7 +249,7 @@ class Policy:
         self._check_email()
 
     def _check_email(self) -> None:
-        for name in ("characters", "squeeze", "reserved_shipped"):
+        for name in ("characters", "squeeze", "reserved_shipped", *_FLAGS_FOR_NEW_NAMES):
             if getattr(self, name) and self.profile is Profile.EMAIL:
                 _refuse(f"policy.{name}", "does not apply to e-mail addresses; leave it out")
         group = self.exclusion_group
@@ -269,14 +281,14 @@ def _check_words(where: str, words: Any, count_max: int, chars_max: int) -> None
     for word in words:
         _check_word(where, word, chars_max)
     if len(set(words)) != len(words):
-        _refuse(where, f"contains {_first_repeated(words)!a} twice; remove one")
+        _refuse(where, f"contains {shown(_first_repeated(words))} twice; remove one")
 
 
 def _check_word(where: str, word: Any, chars_max: int) -> None:
     if type(word) is not str or not 1 <= len(word) <= chars_max:
-        _refuse(where, f"{word!a} is not a string of 1 to {chars_max} characters")
+        _refuse(where, f"{word!r} is not a string of 1 to {chars_max} characters")
     if any("\ud800" <= char <= "\udfff" for char in word):
-        _refuse(where, f"{word!a} contains a surrogate, which UTF-8 cannot encode")
+        _refuse(where, f"{shown(word)} contains a surrogate, which UTF-8 cannot encode")
 
 
 def _first_repeated(words: Sequence[str]) -> str:
@@ -296,10 +308,16 @@ def checks_alike(one: Policy, other: Policy) -> bool:
     """Whether existing names need no check when one policy replaces the other.
 
     The policies then agree on canonical forms, characters, lengths and unique keys, and on whether
-    to count and index names by owner. They may differ in reserved words, which concern only new
-    names, and in the life cycle of names.
+    to count and index names by owner. They may differ in rules that concern only new names, such
+    as reserved words, and in the life cycle of names.
     """
     return _checking(one) == _checking(other)
+
+
+def for_existing_names(policy: Policy) -> Policy:
+    """Returns the policy without the rules that concern only new names, such as reserved words."""
+    off: dict[str, Any] = dict.fromkeys(_FLAGS_FOR_NEW_NAMES, False)
+    return replace(policy, reserved=(), reserved_shipped=False, **off)
 
 
 def _checking(policy: Policy) -> tuple[object, ...]:
@@ -330,6 +348,9 @@ PRESETS: Mapping[str, Policy] = MappingProxyType(
         "username": Policy(
             profile=Profile.USERNAME,
             characters="[:alpha:][:digit:]_.'-",
+            require_letter=True,
+            safe_start=True,
+            living_letters_only=True,
             length_min=3,
             length_max=30,
             look_alikes=True,
@@ -342,6 +363,7 @@ PRESETS: Mapping[str, Policy] = MappingProxyType(
         "slug": Policy(
             profile=Profile.SLUG,
             characters="[:alpha:][:digit:]_.-",
+            safe_start=True,
             length_max=200,
             hold_back=_HALF_THE_TIME_HELD,
             redirect_after_rename=True,

@@ -11,8 +11,10 @@ import re
 import unicodedata
 from typing import NoReturn
 
+from namestore.core.names import shown, visible
 from namestore.errors import InvalidRequest
 from namestore.policy.confusables import skeleton
+from namestore.policy.profiles import GERESH, HEBREW
 
 # For each class: its name in messages, its ASCII characters, and its Unicode categories. Many
 # scripts write vowels as combining marks, so these count as letters.
@@ -23,6 +25,14 @@ _CLASSES = {
 _NON_JOINER = "\u200c"
 _JOINERS = (_NON_JOINER, "\u200d")
 _VIRAMA = 9  # the combining class
+# Punctuation that belongs to the spelling of a word, and so counts as a letter in its place.
+_JAPANESE = "[\u3041-\u30fa\u30fc\u4e00-\u9fff]"
+_SPELLING = re.compile(
+    "(?<=[lL])\u00b7(?=[lL])"  # the middle dot of Catalan
+    "|(?<=[\u0f40-\u0fbc])\u0f0b"  # the tsheg, which ends a Tibetan syllable
+    f"|(?<={HEBREW})\u05f4(?={HEBREW})"  # the gershayim
+    f"|(?<={_JAPANESE})\u30fb(?={_JAPANESE})"  # the dot between the parts of a foreign name
+)
 _ITEM = re.compile(r"\[:\w*:\]|[^-]-(?!\[:)[^-]|.", re.DOTALL)
 
 
@@ -30,7 +40,7 @@ class Characters:
     """A set of allowed characters. Immutable and thread-safe.
 
     Attributes:
-        rule: A clause for users that lists the allowed characters, in ASCII.
+        rule: A clause for users that lists the allowed characters.
     """
 
     def __init__(self, setting: str) -> None:
@@ -49,17 +59,19 @@ class Characters:
                 named.append(name)
                 self._categories += categories
             elif len(item) > 3:
-                _refuse(f"{item!a} is not a class; use {' or '.join(_CLASSES)}")
+                _refuse(f"{shown(item)} is not a class; use {' or '.join(_CLASSES)}")
             elif len(item) == 3:
                 if item[0] > item[2]:
-                    _refuse(f"the range {item!a} is reversed; to allow a hyphen, write it last")
+                    _refuse(
+                        f"the range {shown(item)} is reversed; to allow a hyphen, write it last"
+                    )
                 allowed += f"{re.escape(item[0])}-{re.escape(item[2])}"
-                named.append(ascii(item)[1:-1])
+                named.append(visible(item))
             elif item == "-" and 0 < found.start() < len(setting) - 1:
                 _refuse("to allow a hyphen, write it last")
             else:
                 allowed += re.escape(item)
-                named.append(ascii(item))
+                named.append(shown(item))
         self._unlisted = re.compile(f"[^{allowed}]")
         *most, last = named
         self.rule = f"use only {', '.join(most)} and {last}" if most else f"use only {last}"
@@ -73,10 +85,13 @@ class Characters:
 
     def _is_in_class(self, text: str, position: int) -> bool:
         char = text[position]
-        if char in _JOINERS and position and _can_join(text[position - 1], char):
-            return "L" in self._categories
-        # Some letters and marks are invisible, such as the Hangul filler.
-        return unicodedata.category(char).startswith(self._categories) and bool(skeleton(char))
+        if unicodedata.category(char).startswith(self._categories):
+            return bool(skeleton(char))  # some are invisible, such as the Hangul filler
+        if char == GERESH:  # allowed together with the apostrophe, which is often typed for it
+            is_hebrew = re.match(HEBREW, text[position - 1 : position])
+            return bool(is_hebrew) and not self._unlisted.match("'")
+        joins = char in _JOINERS and position > 0 and _can_join(text[position - 1], char)
+        return "L" in self._categories and (joins or bool(_SPELLING.match(text, position)))
 
 
 def _can_join(before: str, joiner: str) -> bool:

@@ -6,11 +6,11 @@ tables (normalization, case, categories) and those of `precis-i18n` and `idna` d
 installation. Therefore, only one node judges each name, before it is logged.
 
 Skeletons are for comparison only, never for display, because they mix scripts. They are the
-internalSkeleton of UTS #39, section 4, with two additions. First, they merge pairs of
-`confusables.txt` that the standard algorithm keeps apart because it decomposes the characters
-first. Second, they omit marks that cannot be seen (section 5.4). The module does not use
-bidiSkeleton: the profile `username` requires a single direction (RFC 5893), and the other profiles
-promise nothing about right-to-left text.
+internalSkeleton of UTS #39, section 4, with additions. They merge pairs of `confusables.txt` that
+the standard algorithm keeps apart because it decomposes the characters first, and the pairs of
+`more-confusables.txt`. They omit marks that cannot be seen (section 5.4), and give each Khmer
+syllable one encoding. The module does not use bidiSkeleton: the profile `username` requires a
+single direction (RFC 5893), and the other profiles promise nothing about right-to-left text.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ import gzip
 import re
 import unicodedata
 from bisect import bisect_right
-from collections.abc import Iterator
 from functools import cache, lru_cache
 from hashlib import sha256
 from importlib import resources
@@ -28,8 +27,10 @@ from typing import NamedTuple
 from namestore.core.names import LABEL_BYTES_MAX
 from namestore.errors import InvariantViolation
 
-# Checksums of the decompressed tables of Unicode 16.0.0.
+# Checksums of the decompressed tables: those of Unicode 16.0.0, and namestore's own pairs.
 SHA256 = {
+    "IdentifierType.txt": "c7e57f71176fb3035e0c85e4d9f30b08374588b2bd16e729efbc7e49c7c9438f",
+    "more-confusables.txt": "bbb17a6c2185bcb20e848bdcb181c011860c29f82519ac559ce862aedcebfdc5",
     "confusables.txt": "95bd0aad6dced5ebc63436f459c06ab21a8d107cd842fb57f5c3a1e91bca8611",
     "properties.txt": "0e61367ece187302c77cee7bfad7c0df409cf23a587f649c0af2cd81a6ab26a5",
 }
@@ -47,6 +48,14 @@ _DOT_ABOVE = "\u0307"
 # Letters with a dot (Soft_Dotted) whose skeleton is not i, j or l.
 _OTHER_DOTTED = "\u029d\u1d96\U0001df1a"
 
+# A subscript consonant, or a vowel or sign.
+_KHMER_PART = re.compile("\u17d2[\u1780-\u17a2]|[\u17b6-\u17d1]")
+_KHMER_PARTS = re.compile(f"(?:{_KHMER_PART.pattern})+")
+# Subscript da is drawn as subscript ta. Two vowels are drawn as two others together.
+_KHMER_SAME = {"\u17d2\u178a": "\u17d2\u178f", "\u17be": "\u17c1\u17b8", "\u17c4": "\u17c1\u17b6"}
+_TSHEG = "\u0f0b"
+_KHMER_OR_TSHEG = re.compile(f"[\u17b6-\u17d2{_TSHEG}]")
+
 ANY_SCRIPT = -1  # all bits: Common and Inherited
 _EVERYWHERE = {"Zyyy", "Zinh"}
 # UTS #39, 5.1: characters of these scripts also belong to the writing systems that use them.
@@ -59,6 +68,7 @@ _SYSTEMS = {
 }
 _WITH_LATIN = ("Jpan", "Hanb", "Kore")
 
+_PAIR_LINE = re.compile(r"^([0-9A-F ]+);\s([0-9A-F ]+)", re.MULTILINE)
 _SPAN_LINE = re.compile(r"([0-9A-F]{4,6})(?:\.\.([0-9A-F]{4,6}))?; ([A-Za-z ]+)")
 _NAME_LINE = re.compile(r"([A-Z][a-z]{3}); ([\w -]+)")
 
@@ -109,30 +119,51 @@ def units(text: str) -> tuple[str, ...]:
     With these, a pattern can match whole characters only: `m` looks like `rn`, but no part of it
     looks like `n`.
     """
-    return tuple(filter(None, map(skeleton, text)))
+    return tuple(filter(None, map(skeleton, _one_encoding(text))))
 
 
 @lru_cache(maxsize=4096)
 def _wide_skeleton(text: str) -> str:
-    looks = _internal_skeleton(text)
+    # Before the prototypes, which replace some Khmer vowels with Thai ones.
+    looks = _internal_skeleton(_one_encoding(unicodedata.normalize("NFD", text)))
     pattern, merged = _merged_pairs()
     while True:
         further = pattern.sub(lambda found: merged[found[0]], _without_hidden_marks(looks))
-        further = _internal_skeleton(further)
+        further = _internal_skeleton(_one_encoding(further))
         if further == looks:
             return looks
         looks = further
 
 
+def _one_encoding(text: str) -> str:
+    """Removes differences in Khmer and Tibetan that normalization keeps, but readers do not see.
+
+    The parts of a Khmer syllable are drawn in the same places, in whatever order they were typed.
+    The dot after a Tibetan syllable is optional at the end.
+    """
+    if not _KHMER_OR_TSHEG.search(text):
+        return text
+    text = text.replace("\u200c", "").replace("\u200d", "")
+    return _KHMER_PARTS.sub(_sorted_khmer, text.rstrip(_TSHEG) or text)
+
+
+def _sorted_khmer(found: re.Match[str]) -> str:
+    """Puts the subscripts first, with ro as the last of them, and then the other parts."""
+    parts = _KHMER_PART.findall(found[0])
+    parts = _KHMER_PART.findall("".join(_KHMER_SAME.get(part, part) for part in parts))
+    subscripts = sorted((part for part in parts if len(part) == 2), key="\u17d2\u179a".__eq__)
+    return "".join(subscripts + sorted(part for part in parts if len(part) == 1))
+
+
 def _internal_skeleton(text: str) -> str:
-    """Implements internalSkeleton of UTS #39, section 4, without changes."""
+    """Implements internalSkeleton of UTS #39, section 4, with the packaged prototypes."""
     decomposed = unicodedata.normalize("NFD", text)
     return unicodedata.normalize("NFD", decomposed.translate(_replacements()))
 
 
 @cache
 def _merged_pairs() -> tuple[re.Pattern[str], dict[str, str]]:
-    """Returns replacements for pairs of confusables.txt with different internal skeletons."""
+    """Returns replacements for pairs of the tables with different internal skeletons."""
     merged = {}
     for source, target in prototypes().items():
         found, wanted = _internal_skeleton(source), _internal_skeleton(target)
@@ -145,7 +176,7 @@ def _merged_pairs() -> tuple[re.Pattern[str], dict[str, str]]:
 @cache
 def _replacements() -> dict[int, str]:
     """Returns the prototype of each code point. Default-ignorable ones are replaced by nothing."""
-    found = {ord(char): prototype for char, prototype in prototypes().items()}
+    found = {ord(char): prototype for char, prototype in prototypes().items() if len(char) == 1}
     for first, last in properties().ignorable_runs:
         found |= dict.fromkeys(range(first, last + 1), "")
     return found
@@ -365,20 +396,20 @@ class Properties(NamedTuple):
 
 @cache
 def prototypes() -> dict[str, str]:
-    """Returns the prototype of each code point that has one in UTS #39's confusables.txt.
+    """Returns the prototypes of UTS #39's confusables.txt, amended by more-confusables.txt.
+
+    The keys are single characters, and a few sequences.
 
     Raises:
         InvariantViolation: The packaged file is not the one this version was tested with.
     """
-    return dict(_confusable_lines())
+    tables = packaged_table("confusables.txt", packed=True), packaged_table("more-confusables.txt")
+    pairs = (pair for table in tables for pair in _PAIR_LINE.findall(table))
+    return {_characters(source): _characters(target) for source, target in pairs}
 
 
-def _confusable_lines() -> Iterator[tuple[str, str]]:
-    for line in packaged_table("confusables.txt", packed=True).splitlines():
-        source, separator, rest = line.partition(" ;\t")
-        if separator:
-            target = rest.partition(" ;\t")[0]
-            yield chr(int(source, 16)), "".join(chr(int(code, 16)) for code in target.split())
+def _characters(codes: str) -> str:
+    return "".join(chr(int(code, 16)) for code in codes.split())
 
 
 @cache

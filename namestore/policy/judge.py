@@ -19,6 +19,7 @@ from namestore.core.policy import KeyKind, Policy, Profile
 from namestore.errors import InvalidName
 from namestore.policy.characters import Characters
 from namestore.policy.confusables import ORIGINAL_BYTES_MAX, skeleton, small_looks
+from namestore.policy.letters import has_letter, unused_letters
 from namestore.policy.profiles import (
     Reason,
     canonical_exact,
@@ -40,7 +41,7 @@ from namestore.policy.reserved import (
     without_punctuation,
 )
 
-_UTF8_BYTES_MAX = 4  # per character
+_CHARS_THAT_FIT = LABEL_BYTES_MAX // 4  # a character has at most 4 bytes of UTF-8
 
 _FORMS: dict[Profile, Callable[[str], str]] = {
     Profile.EXACT: canonical_exact,
@@ -132,6 +133,7 @@ class Judge:
         self._characters = Characters(policy.characters) if policy.characters else None
         if policy.characters and policy.profile is Profile.SLUG:
             self._form = canonical_free_slug
+        self._unused = unused_letters() if policy.living_letters_only else frozenset()
         # Squeezing folds the case, too.
         self._folds = policy.profile is Profile.USERNAME and not policy.squeeze
 
@@ -161,9 +163,11 @@ class Judge:
     def _canonical(self, label: str) -> str:
         if not label:
             raise invalid(Reason.EMPTY, "the label is empty; write at least one character")
-        _check_bytes(label, ORIGINAL_BYTES_MAX)
+        if len(label) > _CHARS_THAT_FIT:
+            _check_bytes(label, ORIGINAL_BYTES_MAX)
         canonical = self._form(label)
-        _check_bytes(canonical, LABEL_BYTES_MAX)
+        if len(canonical) > _CHARS_THAT_FIT:
+            _check_bytes(canonical, LABEL_BYTES_MAX)
         return canonical
 
     def judge(
@@ -175,7 +179,7 @@ class Judge:
             label: The label as given.
             exists: The label is another spelling of an existing name. Ignores its length, its
                 characters, and reserved words that the name itself matches.
-            override: Ignores all reserved words.
+            override: Ignores the rules that concern only new names, such as reserved words.
         """
         try:
             if not self.policy.scoped:
@@ -190,23 +194,27 @@ class Judge:
         """Judges a label without its scope. Raises `InvalidName` if its form is invalid."""
         policy = self.policy
         canonical = self._canonical(label)
+        is_ascii = canonical.isascii()
         if not exists:
             characters = self._characters
             if characters and (position := characters.find_other(canonical)) is not None:
                 raise invalid_character(canonical, position, characters.rule)
-            if not policy.length_min <= len(canonical) <= policy.length_max:
+            if len(canonical) > policy.length_max:
                 self._check_length(label, canonical)
         hit = None if override else self._reserved.find(canonical, label)
         # Names that are older than a reserved word can still be respelled.
         if hit and not (exists and self._reserved.find(canonical, canonical)):
             return _refuse_reserved(label, hit)
-        if (
-            policy.reserved_shipped
-            and not (exists or override)
-            and (breaker := path_breaker(canonical))
-        ):
-            finding = f"{shown(label)} contains '{breaker}', which has a special meaning in a URL"
-            return Refusal(Reason.RESERVED_WORD, f"{finding}; choose another", breaker)
+        # After the reserved words, so that a short one is refused as such, and gets no suggestions.
+        if len(canonical) < policy.length_min and not exists:
+            self._check_length(label, canonical)
+        if not (exists or override):
+            if policy.reserved_shipped and (breaker := path_breaker(canonical)):
+                finding = f"contains '{breaker}', which has a special meaning in a URL"
+                message = f"{shown(label)} {finding}; choose another"
+                return Refusal(Reason.RESERVED_WORD, message, breaker)
+            if not (is_ascii and canonical[0].isalpha()):  # most names need no further check
+                self._check_letters(label, canonical)
         squeezed = squeeze(canonical) if policy.squeeze else None
         grouped = self._grouped(scope, canonical) if policy.exclusion_group else None
         if not policy.look_alikes:
@@ -218,7 +226,6 @@ class Judge:
                 Reason.NOTHING_VISIBLE,
                 f"{shown(label)} has no visible character; write one that can be seen",
             )
-        is_ascii = canonical.isascii()
         if label == canonical and is_ascii and not policy.squeeze:
             return Judged(label, canonical, looks, (), squeezed, grouped)
         as_shown = without_punctuation(label) if policy.squeeze else label
@@ -235,6 +242,17 @@ class Judge:
             with suppress(InvalidName):  # not an email address
                 canonical = self._address(canonical)
         return f"{self.policy.exclusion_group}:{scope}{canonical}"
+
+    def _check_letters(self, label: str, canonical: str) -> None:
+        """Applies `living_letters_only`, `require_letter` and `safe_start`."""
+        if not self._unused.isdisjoint(canonical):
+            position = next(place for place, char in enumerate(canonical) if char in self._unused)
+            rule = "it is a phonetic or obsolete character; use ordinary letters"
+            raise invalid_character(canonical, position, rule)
+        if self.policy.require_letter and not has_letter(canonical):
+            raise invalid(Reason.BAD_FORM, f"{shown(label)} must contain a letter")
+        if self.policy.safe_start and canonical[0] in "-.":
+            raise invalid(Reason.BAD_FORM, f"{shown(label)} must not begin with '{canonical[0]}'")
 
     def _check_length(self, label: str, canonical: str) -> None:
         """Wide characters count twice towards the minimum, because each is a syllable or a word."""
@@ -276,8 +294,6 @@ def _in_scope(label: str, scope: str, judged: Judged) -> Judged:
 
 def _check_bytes(text: str, bytes_max: int) -> None:
     """Refuses text that is too long, before or after canonicalization."""
-    if len(text) * _UTF8_BYTES_MAX <= bytes_max:
-        return
     size = len(text.encode(errors="surrogatepass"))
     if size > bytes_max:
         raise invalid(

@@ -18,7 +18,7 @@ import idna
 import precis_i18n
 from precis_i18n.profile import Profile as PrecisProfile
 
-from namestore.core.names import LABEL_BYTES_MAX, canonical_label, shown
+from namestore.core.names import LABEL_BYTES_MAX, canonical_label, shown, visible
 from namestore.core.policy import EVERY_DOMAIN, Policy, Profile
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.policy.confusables import (
@@ -46,7 +46,10 @@ _PRECIS_RULES = {
     "controls": "a username cannot contain control characters",
     "precis_ignorable_properties": "a username cannot contain invisible characters",
     "unassigned": "it is unassigned in the Unicode version that this server uses",
+    "punctuation": _USERNAME_RULE,
     "symbols": f"{_USERNAME_RULE}, not symbols",
+    "zero_width_joiner": "it is invisible and joins nothing here; leave it out",
+    "zero_width_nonjoiner": "it is invisible and separates nothing here; leave it out",
     "has_compat": "it is a compatibility character; use the ordinary form",
 }
 
@@ -175,10 +178,7 @@ def canonical_username(label: str) -> str:
     if mixes_scripts(canonical):
         raise _mixture(canonical)
     if mixes_numbers(canonical):
-        raise invalid(
-            Reason.MIXED_SCRIPTS,
-            f"{shown(canonical)} mixes digits of two scripts; use only one",
-        )
+        raise _mixed_digits(canonical)
     _check_marks(canonical)
     return canonical
 
@@ -186,8 +186,18 @@ def canonical_username(label: str) -> str:
 # Letters on national keyboards that RFC 8264 replaces by others with the same appearance.
 _KEYBOARD_LETTERS = {
     ord(char): unicodedata.normalize("NFKC", char)
-    for char in "\u0587\u0e33\u0eb3\u0edc\u0edd"  # Armenian yev; Thai and Lao am; Lao ho no, ho mo
-} | {0x130: "i", 0x2018: "'", 0x2019: "'"}
+    # Catalan l with a dot; Armenian yev; Thai and Lao am; Lao ho no, ho mo; a Tibetan tsheg
+    for char in "\u013f\u0140\u0587\u0e33\u0eb3\u0edc\u0edd\u0f0c"
+} | {0x130: "i", 0x2018: "'", 0x2019: "'", 0xFF07: "'"}
+HEBREW = "[\u0591-\u05f2]"  # a pattern for its letters and points
+GERESH = "\u05f3"
+_TYPED_GERESH = re.compile(f"(?<={HEBREW})'")
+# Joiners that people type where RFC 5892, A.1 and A.2, forbids them: in Persian after a letter that
+# never joins the next one, and in Bengali and Kannada between ra and its virama.
+_TYPED_JOINERS = re.compile(
+    "(?<=[\u0622-\u0625\u0627\u0629\u062f-\u0632\u0648\u0688-\u0699\u06c0\u06c3-\u06cb\u06d2\u06d5])"
+    "\u200c(?=[\u0621-\u06d5])|(?<=[\u09b0\u0cb0])\u200d(?=[\u09cd\u0ccd])"
+)
 # In Thai and Lao, the ring of an am belongs below a tone mark that was typed before it.
 _RING_ABOVE_TONE = re.compile("([\u0e48-\u0e4b])\u0e4d|([\u0ec8-\u0ecb])\u0ecd")
 
@@ -196,9 +206,15 @@ def plain_letters(text: str) -> str:
     """Replaces letters for which Unicode's defaults differ from the writer's intention.
 
     The Turkish capital I with a dot becomes an `i`. Its default lower case is an `i` with a second,
-    invisible dot. The curly apostrophes that phones insert become straight ones.
+    invisible dot. The curly apostrophes that phones insert become straight ones. After a Hebrew
+    letter, an apostrophe becomes the geresh that it stands for, with which a name can end. Some
+    joiners are removed.
     """
-    text = text.replace("I\u0307", "i").translate(_KEYBOARD_LETTERS)
+    text = unicodedata.normalize("NFC", text).translate(_KEYBOARD_LETTERS)
+    if "'" in text:
+        text = _TYPED_GERESH.sub(GERESH, text)
+    if not text.isprintable():
+        text = _TYPED_JOINERS.sub("", text)
     return _RING_ABOVE_TONE.sub(lambda found: found[0][::-1], text)
 
 
@@ -215,19 +231,27 @@ def _enforce(label: str) -> str:
         # The rules are applied twice, and text that changes again is refused.
         canonical: str = precis.idempotence_check(precis.apply_five_rules(label))
     except UnicodeEncodeError as error:
+        if error.reason.endswith("/bidi_rule"):
+            _check_characters(error.object)  # a space, for example, also breaks that rule
+            raise _misdirected(error.object) from error
         raise _translated(error, error.object) from error
     if not canonical:
         raise invalid(Reason.EMPTY, "the label is empty; write at least one character")
+    _check_characters(canonical)
+    return canonical
+
+
+def _check_characters(canonical: str) -> None:
+    """Checks the IdentifierClass of RFC 8264."""
     checked = canonical
     for char in set(_WHOLE_LABEL_RULES.findall(canonical)):
         # Check only the first. To the rules for its neighbours, a 0 is as good as any other.
         before, _, after = checked.partition(char)
         checked = before + char + after.replace(char, "0")
     try:
-        precis.base.enforce(checked)
+        _precis().base.enforce(checked)
     except UnicodeEncodeError as error:
         raise _translated(error, canonical) from error
-    return canonical
 
 
 def _check_marks(text: str) -> None:
@@ -242,17 +266,33 @@ def _check_marks(text: str) -> None:
 def _translated(error: UnicodeEncodeError, text: str) -> InvalidName:
     """Converts an error of precis_i18n to one with a remedy."""
     kind = error.reason.partition("/")[2]
-    if kind == "bidi_rule":
-        return invalid(
-            Reason.BAD_FORM,
-            f"{shown(text)} mixes writing directions; a username with right-to-left letters must "
-            "begin with one and cannot contain left-to-right letters (RFC 5893)",
-        )
     if kind == "not_idempotent":
         finding = "has no stable canonical form under RFC 8265; write it in lower-case letters"
         return invalid(Reason.NOT_STABLE, f"{shown(text)} {finding}")
     rule = _PRECIS_RULES.get(kind, f"RFC 8264 does not allow it here ({kind.replace('_', ' ')})")
+    if "\u3131" <= text[error.start] <= "\u318e":
+        rule = "a username can contain Korean letters only in whole syllables"
     return invalid_character(text, error.start, rule)
+
+
+def _misdirected(text: str) -> InvalidName:
+    """Says which condition of RFC 5893, section 2, a text with right-to-left characters breaks."""
+    classes = [unicodedata.bidirectional(char) for char in text]
+    kind = "a right-to-left username"
+    if "L" in classes:
+        finding = "mixes writing directions; write it in one script"
+    elif classes[0] not in ("R", "AL"):
+        finding = f"begins with {_described(text[0])}; {kind} must begin with a letter"
+    elif "EN" in classes and "AN" in classes:
+        return _mixed_digits(text)
+    else:
+        last = [char for char, each in zip(text, classes, strict=True) if each != "NSM"][-1]
+        finding = f"ends with {_described(last)}; {kind} must end with a letter or a digit"
+    return invalid(Reason.BAD_FORM, f"{shown(text)} {finding}")
+
+
+def _mixed_digits(text: str) -> InvalidName:
+    return invalid(Reason.MIXED_SCRIPTS, f"{shown(text)} mixes digits of two scripts; use only one")
 
 
 def _mixture(canonical: str) -> InvalidName:
@@ -309,7 +349,8 @@ def email_form(policy: Policy) -> EmailForm:
     if again := sorted(aliases.keys() & aliases.values()):
         where = "policy.email_domain_aliases"
         raise InvalidRequest(
-            f"{where}: {again[0]!a} cannot be both an alias and the target of an alias", field=where
+            f"{where}: {shown(again[0])} cannot be both an alias and the target of an alias",
+            field=where,
         )
 
     def canonical_email(label: str) -> str:
@@ -366,7 +407,7 @@ def canonical_domain(domain: str) -> str:
         if idna.encode(readable).decode() != encoded:
             raise idna.IDNAError("it has no stable canonical form")
     except (idna.IDNAError, UnicodeError) as error:
-        finding = f"{shown(domain)} is not a valid domain: {ascii(str(error))[1:-1]}"
+        finding = f"{shown(domain)} is not a valid domain: {visible(str(error))}"
         raise invalid(Reason.BAD_FORM, finding) from error
     _check_marks(readable)
     return readable

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from typing import NamedTuple
 
+from namestore.core.names import shown
 from namestore.core.policy import read_words
 from namestore.errors import InvalidRequest
 from namestore.policy.confusables import packaged, skeleton, small_looks, units
@@ -25,11 +26,21 @@ from namestore.policy.profiles import plain_letters
 
 _WILDCARD = re.compile(r"([*?])")
 _PUNCTUATION = re.compile(r"[-_.]+")
+# Words such as `*.` protect URLs, which only real dots break. They have no look-alikes: the Arabic
+# zero, which is drawn as a dot, ends many years of birth.
+_DOTS = re.compile(r"[*?]*\.[*?.]*")
+# Latin small capitals are one more case. Skeletons cannot replace them, because they are the
+# prototypes of Cyrillic small letters, which readers do not take for Latin ones.
+_SMALL_CAPITALS = str.maketrans(
+    "\u1d00\u0299\u1d04\u1d05\u1d07\ua730\u0262\u029c\u1d0a\u1d0b\u029f\u1d0d"
+    "\u0274\u1d0f\u1d18\ua7af\u0280\ua731\u1d1b\u1d1c\u1d20\u1d21\u028f\u1d22",
+    "abcdefghjklmnopqrstuvwyz",
+)
 _PATH_BREAKERS = re.compile(r"[/\\?#%;]")
 
 
 def fold(text: str) -> str:
-    """Folds case (Unicode canonical caseless matching) and returns NFC.
+    """Folds case (Unicode canonical caseless matching) and small capitals, and returns NFC.
 
     Folding is idempotent, also for squeezed text.
     """
@@ -37,9 +48,8 @@ def fold(text: str) -> str:
         return text.lower()
     # Decompose first. Otherwise, U+0345, which folds to a letter, would end up in the wrong place
     # (D145).
-    return unicodedata.normalize(
-        "NFC", unicodedata.normalize("NFD", plain_letters(text)).casefold()
-    )
+    folded = unicodedata.normalize("NFD", plain_letters(text)).casefold()
+    return unicodedata.normalize("NFC", folded.translate(_SMALL_CAPITALS))
 
 
 def squeeze(text: str) -> str:
@@ -99,7 +109,7 @@ class Reserved:
         self._empty = not words
         self._squeezes = squeezes
         self._plain = _Index(words, fold, str)
-        self._looks = _Index(words, fold, skeleton)
+        self._looks = _Index([word for word in words if not _DOTS.fullmatch(word)], fold, skeleton)
         squeezed = [word for word in words if _may_be_squeezed(word)] if squeezes else ()
         self._squeezed = _Index(squeezed, squeeze, str)
         self._squeezed_looks = _Index(squeezed, squeeze, skeleton)
@@ -185,9 +195,10 @@ class _Index:
         return self._patterns.find(units(text)) if self._may_fit(looks) else None
 
     def _may_fit(self, text: str) -> bool:
+        beginnings, ends = self._beginnings.get(text[:1]), self._ends.get(text[-1:])
         return (
-            text.startswith(self._beginnings.get(text[:1], ()))
-            or text.endswith(self._ends.get(text[-1:], ()))
+            (beginnings is not None and text.startswith(beginnings))
+            or (ends is not None and text.endswith(ends))
             or (bool(self._parts) and any(map(text.__contains__, self._parts)))
         )
 
@@ -241,7 +252,10 @@ class _Patterns:
 
 def _joined(text: str) -> str:
     """Removes separators, unless the text has nothing else. Faster than a regular expression."""
-    return text.replace("-", "").replace("_", "").replace(".", "").replace("'", "") or text
+    if text.isalnum():
+        return text
+    joined = text.replace("-", "").replace("_", "").replace(".", "").replace("'", "")
+    return joined.replace("\u00b7", "") or text
 
 
 def _by_character(texts: Iterable[str], place: int) -> dict[str, tuple[str, ...]]:
@@ -255,13 +269,13 @@ def _by_character(texts: Iterable[str], place: int) -> dict[str, tuple[str, ...]
 def _check(word: str) -> None:
     if "\0" in word:
         raise InvalidRequest(
-            f"policy.reserved: {word!a} contains a NUL character, which labels cannot contain",
+            f"policy.reserved: {shown(word)} contains a NUL character, which labels cannot contain",
             field="policy.reserved",
         )
     visible = skeleton(fold(_WILDCARD.sub("", word)))
     if not visible and ("*" in word or "?" not in word):
         raise InvalidRequest(
-            f"policy.reserved: {word!a} must contain at least one character that is not a wildcard",
+            f"policy.reserved: {shown(word)} must contain a character that is not a wildcard",
             field="policy.reserved",
         )
 

@@ -91,6 +91,9 @@ class Policy(_message.Message):
 
     PROFILE_FIELD_NUMBER: _builtins.int
     CHARACTERS_FIELD_NUMBER: _builtins.int
+    REQUIRE_LETTER_FIELD_NUMBER: _builtins.int
+    SAFE_START_FIELD_NUMBER: _builtins.int
+    LIVING_LETTERS_ONLY_FIELD_NUMBER: _builtins.int
     SCOPED_FIELD_NUMBER: _builtins.int
     LENGTH_MIN_FIELD_NUMBER: _builtins.int
     LENGTH_MAX_FIELD_NUMBER: _builtins.int
@@ -116,6 +119,16 @@ class Policy(_message.Message):
     """The characters that the canonical form can contain, such as `a-z0-9_`; at most 256. `[:alpha:]`
     and `[:digit:]` stand for the letters and digits of any script. Empty: those of the profile.
     Not with EMAIL.
+    """
+    require_letter: _builtins.bool
+    """A label must contain a letter. Existing names stay, and `override` passes this rule and the
+    next two. Not with EMAIL.
+    """
+    safe_start: _builtins.bool
+    """A label must not begin with a hyphen or a dot. Existing names stay. Not with EMAIL."""
+    living_letters_only: _builtins.bool
+    """Refuses phonetic and obsolete letters that no living spelling uses (Identifier_Type of UTS
+    #39). Existing names stay. Not with EMAIL.
     """
     scoped: _builtins.bool
     """Labels have the form `scope/rest`. The rules for labels apply to the part after the first
@@ -190,6 +203,9 @@ class Policy(_message.Message):
         *,
         profile: Global___Policy.Profile.ValueType = ...,
         characters: _builtins.str = ...,
+        require_letter: _builtins.bool = ...,
+        safe_start: _builtins.bool = ...,
+        living_letters_only: _builtins.bool = ...,
         scoped: _builtins.bool = ...,
         length_min: _builtins.int = ...,
         length_max: _builtins.int = ...,
@@ -213,7 +229,7 @@ class Policy(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hold_back", b"hold_back"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["characters", b"characters", "email_any_dots_domains", b"email_any_dots_domains", "email_domain_aliases", b"email_domain_aliases", "email_dotless_domains", b"email_dotless_domains", "email_tag_domains", b"email_tag_domains", "exclusion_group", b"exclusion_group", "held_back_per_owner_max", b"held_back_per_owner_max", "hold_back", b"hold_back", "index_owners", b"index_owners", "length_max", b"length_max", "length_min", b"length_min", "look_alikes", b"look_alikes", "names_max", b"names_max", "names_per_owner_max", b"names_per_owner_max", "profile", b"profile", "redirect_after_rename", b"redirect_after_rename", "reservation_default_s", b"reservation_default_s", "reservation_longest_s", b"reservation_longest_s", "reserved", b"reserved", "reserved_shipped", b"reserved_shipped", "scoped", b"scoped", "squeeze", b"squeeze"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["characters", b"characters", "email_any_dots_domains", b"email_any_dots_domains", "email_domain_aliases", b"email_domain_aliases", "email_dotless_domains", b"email_dotless_domains", "email_tag_domains", b"email_tag_domains", "exclusion_group", b"exclusion_group", "held_back_per_owner_max", b"held_back_per_owner_max", "hold_back", b"hold_back", "index_owners", b"index_owners", "length_max", b"length_max", "length_min", b"length_min", "living_letters_only", b"living_letters_only", "look_alikes", b"look_alikes", "names_max", b"names_max", "names_per_owner_max", b"names_per_owner_max", "profile", b"profile", "redirect_after_rename", b"redirect_after_rename", "require_letter", b"require_letter", "reservation_default_s", b"reservation_default_s", "reservation_longest_s", b"reservation_longest_s", "reserved", b"reserved", "reserved_shipped", b"reserved_shipped", "safe_start", b"safe_start", "scoped", b"scoped", "squeeze", b"squeeze"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

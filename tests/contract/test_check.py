@@ -15,7 +15,7 @@ POLICY = {
     "length_min": 3,
     "length_max": 12,
     "look_alikes": True,
-    "reserved": ["admin", "acme*"],
+    "reserved": ["admin", "acme*", "me"],
 }
 
 
@@ -54,18 +54,37 @@ def test_any_number_of_names_can_be_checked(store: ObservedStore) -> None:
     assert store.names.check_many([]) == []
 
 
-@pytest.mark.parametrize("label", ("paypal", "twelve-chars", "ab"))
+@pytest.mark.parametrize("label", ("paypal", "ten-chars_", "ab"))
 def test_suggestions_are_granted(store: ObservedStore, label: str) -> None:
-    """This also holds for a name of the maximum length, and for one whose numbers are taken."""
+    """This also holds for a name near the maximum length, and for one whose numbers are taken."""
     for _ in range(4):
         suggested = store.names.suggest(f"user:{label}")
         assert len(set(suggested)) == 3
         assert all(store.names.register_many(suggested))
 
 
-def test_there_are_no_suggestions_if_the_policy_refuses_all(store: ObservedStore) -> None:
-    assert store.names.suggest("user:acme-support") == []
-    assert run_cli(store, "suggest", "user:acme-support").exit_code == 1
+@pytest.mark.parametrize(
+    "label", ("admin", "Adrnin", "me", "acme-support", "twelve-chars", "bob\u2665")
+)
+def test_there_are_no_suggestions_for_reserved_words_or_without_room(
+    store: ObservedStore, label: str
+) -> None:
+    assert store.names.suggest(f"user:{label}") == []
+    assert run_cli(store, "suggest", f"user:{label}").exit_code == 1
+
+
+@pytest.mark.parametrize(("label", "digit"), (("ann1990", "2"), ("علی۱۳۷۱", "۲"), ("राम१", "२")))
+def test_suggestions_keep_the_name_and_use_its_digits(
+    store: ObservedStore, label: str, digit: str
+) -> None:
+    suggested = store.names.suggest(f"user:{label}", 100)
+    assert (len(suggested), suggested[0]) == (100, f"user:{label}{digit}")
+    assert all(name.startswith(f"user:{label}") for name in suggested)
+
+
+def test_commands_escape_only_what_is_invisible(store: ObservedStore) -> None:
+    printed = run_cli(store, "check", "user:зоя\u3164").stdout
+    assert printed.startswith("invalid  user:зоя\\u3164  'зоя\\u3164' contains U+3164")
 
 
 @pytest.mark.parametrize("command", ("check", "lookup"))

@@ -1,5 +1,7 @@
 """Through the public client: the presets, allowed characters and scopes, with real names."""
 
+# ruff: noqa: RUF001
+
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -36,7 +38,28 @@ def put(names: NameStore, namespace: str, **values: Any) -> None:
         ("username:प्रिया", "प्रिया"),
         ("username:محمد", "محمد"),
         ("username:ශ්\u200dරීමලී", "ශ්\u200dරීමලී"),
-        ("username:علی\u200cرضا", "علی\u200cرضا"),  # noqa: RUF001
+        ("username:علی\u200cرضا", "علی\u200cرضا"),
+        ("username:علي٢٠٠٠", "علي٢٠٠٠"),
+        ("username:رضا۱۳۷۰", "رضا۱۳۷۰"),
+        ("username:رضا\u200cزاده", "رضازاده"),
+        ("username:ಸೂರ\u200d್ಯ", "ಸೂರ್ಯ"),
+        ("username:ג'ורג'", "ג׳ורג׳"),
+        ("username:חאג׳", "חאג׳"),
+        ("username:כ״ץ", "כ״ץ"),
+        ("username:Gal·la", "gal·la"),
+        ("username:Marce\u0140la", "marcel·la"),
+        ("username:བཀྲ་ཤིས", "བཀྲ་ཤིས"),
+        ("username:ジョン・スミス", "ジョン・スミス"),
+        ("username:\U00020bb7田", "\U00020bb7田"),  # a rare Han character
+        ("username:Х\u04c0ава", "х\u04cfава"),  # Chechen
+        ("username:ᏣᎳᎩ", "ꮳꮃꭹ"),  # Cherokee
+        ("username:ⵜⴰⵏⵉⵔⵜ", "ⵜⴰⵏⵉⵔⵜ"),  # Tifinagh
+        ("username:Ɛsi_Ɖɔʋi", "ɛsi_ɖɔʋi"),  # Ewe
+        ("username:ǃGawaxab", "ǃgawaxab"),  # Khoekhoe
+        ("username:Kaʻiulani", "kaʻiulani"),  # Hawaiian
+        ("username:2pac", "2pac"),
+        ("username:_why", "_why"),
+        ("slug:2026", "2026"),
         ("slug:Python-3.11_notes", "python-3.11_notes"),
         ("slug:Django-и-Python", "django-и-python"),
         ("slug:10-نصائح", "10-نصائح"),
@@ -67,17 +90,77 @@ def test_presets_grant_real_names(names: NameStore, name: str, stored: str) -> N
         ("username:admin", "'admin' is a reserved word"),
         ("username:bob.", "must not end with '.'"),
         ("username:.bob", "must not begin with '.'"),
+        ("username:12345", "'12345' must contain a letter"),
+        ("username:---", "must contain a letter"),
+        ("username:ʻʻʻ", "must contain a letter"),
+        ("username:-rf", "'-rf' must not begin with '-'"),
+        ("username:\uff0drf", "must not begin with '-'"),
+        ("username:ᴀᴅᴍɪɴ", "'admin'"),
+        ("username:ᴘᴀʏᴘᴀʟ", "(LATIN LETTER SMALL CAPITAL P) at position 1; it is a phonetic"),
+        ("username:paypalˈ", "at position 7; it is a phonetic or obsolete character"),
+        ("username:paypa\ua781", "phonetic or obsolete"),
+        ("username:paypa\U0001df11", "phonetic or obsolete"),
+        ("username:һеӏр", "'һеӏр' looks like the reserved word 'help'"),
+        ("username:محمد_", "'محمد_' ends with '_'; a right-to-left username must end with a"),
+        ("username:7محمد", "begins with '7'"),
+        ("username:محمد علي", "a space at position 5"),
+        ("username:محمد1٢", "mixes digits"),
+        ("username:محمدx", "mixes writing directions"),
+        ("username:민수ㅎㅎ", "only in whole syllables"),
+        ("username:zoé\u202e", "'zoé\\u202e' contains U+202E"),
+        ("slug:.git", "'.git' must not begin with '.'"),
+        ("slug:--help", "must not begin with '-'"),
+        ("slug:a·b", "MIDDLE DOT"),
+        ("slug:་a", "TSHEG"),
+        ("slug:ג'ון", "GERESH"),  # the preset has no apostrophe
         ("slug:a b", "a space at position 2"),
         ("slug:a/b", "'/' at position 2"),
         ("slug:a\u200db", "ZERO WIDTH JOINER"),
         ("slug:..", "a letter or a digit"),
-        ("slug:a\u3164", "HANGUL FILLER"),
+        ("slug:a\u3164", "'a\\u3164' contains U+3164 (HANGUL FILLER)"),
     ),
 )
 def test_presets_explain_their_refusals(names: NameStore, name: str, words: str) -> None:
     result = names.register(name, "ann")
     assert not result
     assert words in result.message
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    (
+        ("apple", "аррӏе"),
+        ("paypal", "раураӏ"),
+        ("അനിൽ", "അനില്\u200d"),
+        ("កណ្ដាល", "កណ្តាល"),
+    ),
+)
+def test_the_username_preset_refuses_imitations(names: NameStore, first: str, second: str) -> None:
+    assert names.register(f"username:{first}", "ann")
+    assert names.register(f"username:{second}", "bob").refusal is Refusal.CONFUSABLE
+
+
+@pytest.mark.parametrize(
+    ("option", "preset", "labels"),
+    (
+        ("require_letter", "username", ("12345", "23456", "34567")),
+        ("safe_start", "username", ("-rf", "-rv", "-rx")),
+        ("safe_start", "slug", (".git", ".env", "-rf")),
+        ("living_letters_only", "username", ("ᴀɴɴ", "ʙᴏʙ", "ᴄʏᴅ")),
+    ),
+)
+def test_an_option_concerns_only_new_names_without_an_override(
+    names: NameStore, option: str, preset: str, labels: tuple[str, ...]
+) -> None:
+    space = f"{preset}-{option.replace('_', '-')}"
+    old, new, exception = (f"{space}:{label}" for label in labels)
+    put(names, space, preset=preset, length_max=20, **{option: False})
+    assert names.register(old, "ann")
+    version = names.get_namespace(space).policy_version
+    assert names.put_namespace(space, PRESETS[preset], expected_version=version)  # checks names
+    assert names.lookup(old)
+    assert names.register(new, "bob").refusal is Refusal.INVALID_BY_POLICY
+    assert names.register(exception, "bob", override=True)
 
 
 def test_characters_restrict_the_canonical_form(names: NameStore) -> None:
@@ -106,6 +189,7 @@ def test_characters_cannot_exclude_an_existing_name(names: NameStore) -> None:
         ({"characters": "[:word:]"}, "not a class"),
         ({"characters": ["a"]}, "not a string"),
         ({"preset": "email", "characters": "a-z"}, "does not apply"),
+        ({"preset": "email", "safe_start": True}, "does not apply"),
         ({"preset": "user"}, "use one of username, slug, email"),
     ),
 )

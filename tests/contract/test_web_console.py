@@ -186,6 +186,8 @@ def test_the_console_shows_names_and_confirms_changes(page: Any) -> None:
     search(page, "user:1ogin")
     page.get_by_text("looks like the reserved word").wait_for()
     assert page.locator("mark").all_inner_texts() == ["1", "l"]
+    search(page, "user:محمد_")
+    page.get_by_text("'محمد_' ends with '_'").wait_for()
     search(page, "user:login")
     page.get_by_text("is a reserved word").wait_for()
     assert page.locator("mark").count() == 0

@@ -48,11 +48,21 @@ KEPT = [
 # of one script, and what case or normalisation changes, are drawn more often.
 _TELLING = "".join(char for char in prototypes() if char.isalnum())
 _SCRIPTS = ("abcimorn019-_.", "\u0430\u0432\u0435\u043e\u0440\u0441\u0456\u04cf", "\u03b1\u03b9")
+# Letters with the joiners and punctuation that have rules of their own.
+_SCRIPTS_WITH_RULES = (
+    "\u05d2\u05b8\u0323\ufb2a'\u05f3\u05f4\uff07",
+    "\u0627\u0653\u0628\u200c\u0660",
+    "\u0cb0\u0ccd\u200d",
+    "\u178a\u179a\u17d2\u17b8\u17c4\u17c6\u200d",
+    "\u0f40\u0f0b\u0f0c",
+    "lL\u00b7\u0140\u1d00\u0301",
+)
 words = st.one_of(
     st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=12),
     st.text(st.characters(categories=["Lu", "Ll", "Lt", "Mn", "Nd"]), min_size=1, max_size=8),
     st.text(st.sampled_from(_TELLING), min_size=1, max_size=8),
     *(st.text(st.sampled_from(chars), min_size=1, max_size=20) for chars in _SCRIPTS),
+    st.sampled_from(_SCRIPTS_WITH_RULES).flatmap(lambda chars: st.text(chars, min_size=1)),
     st.text(st.characters(min_codepoint=0x590, max_codepoint=0x6FF), min_size=1, max_size=6),
     st.text(st.characters(min_codepoint=0xFF00, max_codepoint=0xFFEF), min_size=1, max_size=6),
 )
@@ -66,7 +76,7 @@ def _check_fixed_point(judge: Judge, name: str) -> None:
     """What must hold of a judgement, whatever the name."""
     judged = judge.judge(name)
     if isinstance(judged, Refusal):
-        assert judged.message.isascii()
+        assert judged.message.isprintable()
         assert (judged.reason is Reason.RESERVED_WORD) == bool(judged.word)
         return
     canonical = judged.canonical
@@ -162,7 +172,7 @@ def test_folding_and_squeezing_are_idempotent(text: str) -> None:
 @given(words)
 def test_canonically_equivalent_texts_have_one_skeleton(text: str) -> None:
     forms = {skeleton(unicodedata.normalize(form, text)) for form in ("NFC", "NFD")}
-    assert forms == {skeleton(text)}
+    assert forms == {skeleton(text)} == {skeleton(skeleton(text))}
 
 
 _reserved = st.lists(st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=9))

@@ -25,5 +25,12 @@ EVERYTHING = Policy(
     exclusion_group="login",
 )
 NAME = Policy(
-    profile=Profile.SLUG, characters="a-z", scoped=True, squeeze=True, reserved_shipped=True
+    profile=Profile.SLUG,
+    characters="a-z",
+    require_letter=True,
+    safe_start=True,
+    living_letters_only=True,
+    scoped=True,
+    squeeze=True,
+    reserved_shipped=True,
 )

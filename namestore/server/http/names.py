@@ -50,9 +50,12 @@ async def _suggest(operation: Operation, call: Call) -> Response:
     name, text = call.query.get("name", ""), call.query.get("count", "3")
     checked_name(name, "name")
     count = int(text) if re.fullmatch("[0-9]{1,9}", text) else text
-    call.message.names.extend(alternatives(name, count, SystemRandom()))
+    call.message.names.extend([name, *alternatives(name, count, SystemRandom())])
     checked = await call.node.check(call.message, call.timeout)
-    available = [result for result in checked.results if result.available][: int(count)]
+    own, *results = checked.results
+    if own.refusal == pb.RESERVED_WORD:
+        results = []
+    available = [result for result in results if result.available][: int(count)]
     answer = pb.CheckResponse(results=available, revision=checked.revision)
     return await answered(operation, call.message, answer)
 

@@ -33,6 +33,7 @@ from namestore.core.commands import (
     rows,
 )
 from namestore.core.keys import count_by_namespace, namespace_of
+from namestore.core.names import shown
 from namestore.core.queries import namespace_state
 from namestore.core.values import NamespaceState, Outcome, Verdict, decode_policy
 from namestore.errors import InvalidName, InvalidRequest
@@ -203,7 +204,7 @@ class Rules:
                 return Refusal(
                     Reason.BAD_FORM,
                     "a new policy is being applied, which spells this name "
-                    f"{spelling!a}; use that spelling",
+                    f"{shown(spelling)}; use that spelling",
                 )
             judgements.append(Judgement(self.pending_version, keys))
         return canonical, tuple(judgements)

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from itertools import islice
 from typing import Protocol, TypeVar
@@ -28,7 +28,8 @@ from namestore.core.commands import (
     sent_by,
 )
 from namestore.core.keys import namespace_of
-from namestore.core.policy import KeyKind, Policy, checks_alike
+from namestore.core.names import shown
+from namestore.core.policy import KeyKind, checks_alike, for_existing_names
 from namestore.core.policy_rollout import collided, collision_of
 from namestore.core.queries import (
     decided_before,
@@ -117,11 +118,6 @@ class RolloutStep:
     finding: Finding | None = None
 
 
-def without_reserved_words(policy: Policy) -> Policy:
-    """Returns the policy as it applies to existing names, which may be reserved words."""
-    return replace(policy, reserved=(), reserved_shipped=False)
-
-
 def next_step(view: StateView, namespace: str, version: int) -> RolloutStep | None:
     """Returns the next step for a pending policy, or None if it is no longer pending."""
     space = namespace_state(view, namespace)
@@ -201,21 +197,23 @@ def collision(outcome: Outcome) -> Finding:
     in_way = outcome.in_way.partition(":")[2]
     other = "" if outcome.record is None else outcome.record.name.partition(":")[2]
     if outcome.until_ms:
-        message = f"{other!a} looks like {in_way!a}, which is held back for its last owner"
+        message = (
+            f"{shown(other)} looks like {shown(in_way)}, which is held back for its last owner"
+        )
         if not in_way:  # its owner was erased
-            message = f"{other!a} looks like a name that is held back"
+            message = f"{shown(other)} looks like a name that is held back"
         return Finding(Conflict.LOOK_ALIKE, other, in_way, message)
     holder = "" if outcome.record is None else outcome.record.name
     if holder and namespace_of(holder) != namespace_of(outcome.in_way):
-        message = f"{in_way!a} is excluded by {holder!a}"
+        message = f"{shown(in_way)} is excluded by {shown(holder)}"
         return Finding(Conflict.EXCLUDED, in_way, holder, message)
-    message = f"{in_way!a} and {other!a} exclude each other under the policy"
+    message = f"{shown(in_way)} and {shown(other)} exclude each other under the policy"
     return Finding(Conflict.LOOK_ALIKE, in_way, other, message)
 
 
 @lru_cache(maxsize=8)
 def _compiled_for_held(policy: bytes) -> Judge:
-    return Judge(without_reserved_words(decode_policy(policy)))
+    return Judge(for_existing_names(decode_policy(policy)))
 
 
 def _held_back_as(judge: Judge, name: str, written: str) -> tuple[str, Keys]:
@@ -235,7 +233,7 @@ def _keys(judge: Judge, record: Record, spelling: str = "") -> Keys | Finding:
         return Finding(Conflict.INVALID, label, "", judged.message)
     canonical, keys = judged
     if canonical != label:
-        message = f"{label!a} would be stored as {canonical!a}"
+        message = f"{shown(label)} would be stored as {shown(canonical)}"
         return Finding(Conflict.MOVED, label, canonical, message)
     return tuple((int(kind), key) for kind, key in keys)
 
@@ -390,7 +388,7 @@ class Namespaces:
         if checks_alike(decode_policy(check.space.policy), policy):
             return
         held = _labels(view, command.namespace)
-        for finding in check_held(without_reserved_words(policy), held):
+        for finding in check_held(for_existing_names(policy), held):
             if not _is_kept(view, command, finding):
                 check.add(finding)
         if policy.exclusion_group:

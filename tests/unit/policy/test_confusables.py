@@ -9,6 +9,7 @@ from importlib import resources
 
 import pytest
 
+from namestore.core.names import visible
 from namestore.errors import InvariantViolation
 from namestore.policy import confusables
 from namestore.policy.confusables import (
@@ -37,7 +38,8 @@ def _confusable_lines() -> list[tuple[str, str]]:
 def test_every_line_of_the_confusables_makes_look_alikes() -> None:
     lines = _confusable_lines()
     assert len(lines) == 6355
-    for source, target in lines:
+    lines.remove(("\u04cf", "i"))  # the palochka is drawn as an l
+    for source, target in [*lines, *prototypes().items()]:
         assert skeleton(source) == skeleton(target) == skeleton(skeleton(source))
 
 
@@ -57,10 +59,27 @@ def test_every_line_of_the_confusables_makes_look_alikes() -> None:
         "ilker \u0130lker",
         "\u0456 i\u0307\u0307",
         "\u00e3b a\u0303\u0303b",  # with one tilde upon another
+        "paypal paypa\u4e28",  # a Han character, which can stand beside Latin letters
+        "ann \u0e25\u0e17\u0e17",  # Thai, in fonts without loops
+        "TAP \U00011add\U00011ad8\U00011ae2",  # Pau Cin Hau
+        "അരുൺ അരുണ്\u200d",  # Malayalam: a chillu as one character, or as three
+        "ആന്റണി ആൻ്റണി",
+        "កណ្ដាល កណ្តាល កណ្\u200dដាល",  # Khmer: subscript da and ta
+        "ស្ត្រី ស្រ្តី សី្ត្រ",  # the parts of a syllable in any order
+        "ក\u17c4 ក\u17c1\u17b6",
+        "ஸ்ரீ ஶ்ரீ",  # Tamil
+        "শরৎ শরত্\u200d",  # Bengali
+        "བཀྲ་ཤིས བཀྲ་ཤིས་",  # Tibetan, with a last tsheg
     ),
 )
 def test_look_alikes_have_one_skeleton(labels: str) -> None:
     assert len({skeleton(label) for label in labels.split()}) == 1
+
+
+@pytest.mark.parametrize("labels", ("ដារា តារា", "ស្រី ស្រា", "ཀ་ར ཀར", "том tom", "Агоп Aron"))
+def test_names_that_readers_tell_apart_have_different_skeletons(labels: str) -> None:
+    first, second = labels.split()
+    assert skeleton(first) != skeleton(second)
 
 
 def test_a_skeleton_grows_within_its_stated_bound() -> None:
@@ -75,11 +94,18 @@ def test_invisible_characters_have_an_empty_skeleton() -> None:
         assert skeleton(chr(first)) == skeleton(chr(last)) == ""
 
 
+def test_messages_escape_every_invisible_character() -> None:
+    """The client lacks the table, and has a list of its own."""
+    for first, last in properties().ignorable_runs:
+        assert visible("".join(map(chr, range(first, last + 1)))).isascii()
+
+
 def test_the_packaged_tables_are_the_pinned_ones() -> None:
     text = packaged_table("confusables.txt", packed=True)
     assert "# Version: 16.0.0" in text
-    assert f"# total: {len(prototypes())}" in text
+    assert f"# total: {len(_confusable_lines())}" in text
     assert "# Version: 16.0.0" in packaged_table("properties.txt")
+    assert "# Version: 16.0.0" in packaged_table("IdentifierType.txt", packed=True)
     assert sha256(text.encode()).hexdigest() == confusables.SHA256["confusables.txt"]
     licence = resources.files("namestore.policy").joinpath("data", "LICENSE-UNICODE.txt")
     assert "SPDX-License-Identifier: Unicode-3.0" in licence.read_text(encoding="utf-8")

@@ -106,6 +106,9 @@ def test_look_alikes_share_a_key_and_are_different_names(labels: str) -> None:
         ("\uff57\uff57\uff57", "www"),
         ("\u0430\u0440\u0440", "app"),  # Cyrillic
         ("\u0422\u0415\u0410\u041c", "team"),  # Cyrillic capitals
+        ("\u04bb\u0435\u04cf\u0440", "help"),  # with a palochka
+        ("\u1d00\u1d05\u1d0d\u026a\u0274", "admin"),  # small capitals
+        ("bil\u00b7ling", "billing"),
     ),
 )
 def test_reserved_words_are_refused_with_the_word(label: str, word: str) -> None:

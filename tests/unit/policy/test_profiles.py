@@ -105,7 +105,7 @@ def test_an_invalid_label_is_refused_with_a_reason(
     with pytest.raises(InvalidName) as refused:
         form(label)
     assert _reason(refused) == reason
-    assert refused.value.message.isascii()
+    assert refused.value.message.isprintable()
 
 
 # -- exact ---------------------------------------------------------------------------------------
@@ -318,7 +318,7 @@ def test_username_refuses_invisible_marks(label: str, said: str) -> None:
     with pytest.raises(InvalidName) as refused:
         canonical_username(label)
     assert said in refused.value.message
-    assert refused.value.message.isascii()
+    assert refused.value.message.isprintable()
 
 
 @pytest.mark.parametrize(

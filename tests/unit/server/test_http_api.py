@@ -331,6 +331,15 @@ async def test_a_batch_has_one_key_and_one_form_of_answer(client: httpx.AsyncCli
         assert (await client.get(f"/v1/names/{record['name']}")).json() == record
 
 
+async def test_a_reserved_word_gets_a_readable_refusal_and_no_suggestions(
+    client: httpx.AsyncClient,
+) -> None:
+    await client.put("/v1/namespaces/staff", json={"policy": {"reserved": ["מנהל"]}})
+    refused = await client.put("/v1/names/staff:מנהל", json=ANN)
+    assert "'staff:מנהל' was refused. 'מנהל' is a reserved word" in refused.text
+    assert (await client.get("/v1/names:suggest?name=staff:מנהל")).json()["results"] == []
+
+
 async def test_any_name_fits_into_a_path(client: httpx.AsyncClient) -> None:
     for name in ("user:x:rename", "user:a/history", "user:x:rename:confirm", "user:%2F é?#"):
         path = f"/v1/names/{quote(name, safe='')}"

@@ -3,8 +3,8 @@
 import { h } from "./dom.js";
 
 const DRAWN_MAX = 60;
-// Format characters, which are invisible and can make two names look the same.
-export const INVISIBLE = /\p{Cf}/u;
+// Invisible characters, which can make two names look the same.
+export const INVISIBLE = /[\p{Cf}\p{Default_Ignorable_Code_Point}]/u;
 
 // Each name is a list of {character, code, name, script} from the node. Equal names are not drawn.
 export function drawAlike(wanted, other) {

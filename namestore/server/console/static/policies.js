@@ -20,6 +20,9 @@ const PROFILES = {
 const FIELDS = [
   { name: "profile", label: "Kind of name", kind: "profile" },
   { name: "characters", label: "Allowed characters", kind: "text", hint: "Such as a-z0-9_. [:alpha:] and [:digit:] stand for the letters and digits of any script. Empty: the default for this kind of name." },
+  { name: "requireLetter", label: "Names must contain a letter", kind: "flag" },
+  { name: "safeStart", label: "Refuse names that begin with a hyphen or a dot", kind: "flag" },
+  { name: "livingLettersOnly", label: "Refuse phonetic and obsolete letters", kind: "flag" },
   { name: "scoped", label: "Names have a scope before a slash, such as ann/hello", kind: "flag" },
   { name: "lengthMin", label: "Minimum length", kind: "number", unit: "characters" },
   { name: "lengthMax", label: "Maximum length", kind: "number", unit: "characters" },
