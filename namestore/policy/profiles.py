@@ -196,7 +196,8 @@ _TYPED_GERESH = re.compile(f"(?<={HEBREW})'")
 # never joins the next one, and in Bengali and Kannada between ra and its virama.
 _TYPED_JOINERS = re.compile(
     "(?<=[\u0622-\u0625\u0627\u0629\u062f-\u0632\u0648\u0688-\u0699\u06c0\u06c3-\u06cb\u06d2\u06d5])"
-    "\u200c(?=[\u0621-\u06d5])|(?<=[\u09b0\u0cb0])\u200d(?=[\u09cd\u0ccd])"
+    "\u200c(?=[\u0621-\u064a\u0671-\u06d3])"
+    "|(?<=[\u09b0\u0cb0])\u200d(?=[\u09cd\u0ccd])"
 )
 # In Thai and Lao, the ring of an am belongs below a tone mark that was typed before it.
 _RING_ABOVE_TONE = re.compile("([\u0e48-\u0e4b])\u0e4d|([\u0ec8-\u0ecb])\u0ecd")
