@@ -17,7 +17,7 @@ from benchmarks import interruption, machine
 from benchmarks.fleet import Fleet, choose
 from benchmarks.peers.catalogue import PEERS
 from benchmarks.peers.interface import BenchmarkError, failures_of_peers, renew
-from benchmarks.report import comparison, engines, publish
+from benchmarks.report import NO_POLICY, comparison, engines, publish
 from benchmarks.samples import PeerNote, Results
 from benchmarks.workloads import calls, growth, outage
 from benchmarks.workloads.context import Context, Plan, say
@@ -30,7 +30,7 @@ _DISK = Path("/var/tmp")  # noqa: S108 - on a disk, unlike /tmp on many systems;
 _CALLS = {workload.name: workload for workload in calls.WORKLOADS}
 _KINDS = (*_CALLS, "outage", "growth")
 _DEFAULT_KINDS = (*_CALLS, "outage")
-_DEFAULT_PEERS = ("namestore", "namestore-no-policy", "namestore-postgres", "etcd", "postgres")
+_DEFAULT_PEERS = ("namestore", NO_POLICY, "namestore-postgres", "etcd", "postgres")
 _QUICK = Plan(rounds=1, seconds=0.5, warm_seconds=0.2, sizes=(0, 20_000))
 
 
@@ -150,7 +150,10 @@ def _run(context: Context, kind: str, options: argparse.Namespace) -> None:
     results = context.results
     if kind in _CALLS:
         results.workloads[kind] = _CALLS[kind].title
-        calls.run(context, _CALLS[kind])
+        peers = list(results.peers)
+        if not (options.peers or _CALLS[kind].shows_policy):  # it would lengthen the run by a fifth
+            peers = [name for name in peers if name != NO_POLICY]
+        calls.run(context, _CALLS[kind], peers)
     elif kind == "outage":
         _end_all(context)
         results.workloads[outage.NAME] = outage.TITLE

@@ -12,20 +12,20 @@ from html import escape
 from benchmarks.samples import RATE, Results, spread
 
 _WORKLOADS = {
-    "256": "Register: 256 concurrent callers",
-    "lookup": "Look up: 256 concurrent callers",
-    "one": "Register: one caller",
-    "grpc": "Register: plain gRPC calls, 63 at a time",
-    "batch": "Register: batches",
+    "sign-up-workers": "Sign up (claim, then settle): 16 worker processes",
+    "check-workers": "Check a name: 16 worker processes",
+    "http-sign-up": "Sign up over HTTP: 63 connections",
+    "256": "Register: 256 coroutines, which need a shared client",
 }
 _PEERS = {
     "namestore": "namestore, 3 nodes",
+    "namestore-postgres": "namestore on PostgreSQL",
     "etcd": "etcd, 3 nodes",
     "postgres": "PostgreSQL, 1 node",
 }
 
 # In pixels. The image is narrow, so that its text stays readable on a phone.
-_WIDTH, _MARGIN, _BARS_LEFT, _BAR_MAX, _ROW = 490, 16, 160, 250, 20
+_WIDTH, _MARGIN, _BARS_LEFT, _BAR_MAX, _ROW = 490, 16, 185, 230, 20
 
 _STYLE = """
 svg { --paper: #ffffff; --edge: #d0d7de; --ink: #1f2328; --note: #59636e }
@@ -79,7 +79,7 @@ def _rates(results: Results, workload: str) -> Iterator[tuple[str, float]]:
 
 
 def _bar(y: int, peer: str, rate: float, length: float) -> list[str]:
-    kind = "ours" if peer == "namestore" else "theirs"
+    kind = "ours" if peer.startswith("namestore") else "theirs"
     return [
         _text(_MARGIN, y, _PEERS[peer]),
         f'<rect class="{kind}" x="{_BARS_LEFT}" y="{y - 12}" width="{length:.1f}" height="15"/>',
@@ -88,6 +88,7 @@ def _bar(y: int, peer: str, rate: float, length: float) -> list[str]:
 
 
 def _notes(results: Results) -> Iterator[str]:
+    yield "Workers are Python, except for PostgreSQL: pgbench calls it."
     yield results.machine.get("processor", "")
     yield f"Medians of all rounds. Commit {results.machine.get('commit', 'unknown')}."
     if results.warnings:

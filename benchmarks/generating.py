@@ -1,27 +1,37 @@
 """Starts processes of callers (`load`), and adds up what they measured.
 
-Every system is called by the same number of processes with the same number of callers.
+Processes are forked from one that has imported all clients, so that many workers start quickly.
 """
 
 from __future__ import annotations
 
-import json
-import subprocess
-import sys
-import threading
+import multiprocessing
 import time
 from collections.abc import Sequence
-from dataclasses import asdict, replace
-from pathlib import Path
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
 
-from benchmarks.load import Outcome, Task
-from benchmarks.peers.interface import BenchmarkError, Peer
-from benchmarks.processes import as_user, cpu_seconds, pids_of
-from benchmarks.samples import CLIENT_CPU, FAILED, P50, P99, RATE, SERVER_CPU, percentile
+from benchmarks import load
+from benchmarks.load import Task
+from benchmarks.peers.interface import BenchmarkError, Peer, SelfCallingPeer
+from benchmarks.processes import cpu_seconds, pids_of
+from benchmarks.samples import (
+    CLIENT_CORES,
+    CLIENT_CPU,
+    FAILED,
+    P50,
+    P99,
+    RATE,
+    SERVER_CPU,
+    Outcome,
+    percentile,
+)
 
-_ROOT = Path(__file__).resolve().parents[1]
 _GRACE_SECONDS = 60.0
 _FAILED_SHARE_MAX = 0.05
+_PROCESSES = multiprocessing.get_context("forkserver")
+_PROCESSES.set_forkserver_preload([load.__name__])
 
 
 def generate(peer: Peer, task: Task, processes: int, warm_seconds: float) -> dict[str, float]:
@@ -30,7 +40,7 @@ def generate(peer: Peer, task: Task, processes: int, warm_seconds: float) -> dic
     Args:
         peer: It runs.
         task: Of all processes together; its callers are shared out among them.
-        processes: At most as many as there are callers.
+        processes: At most as many as there are callers. Workers are one process each.
         warm_seconds: Called, and not counted.
 
     Returns:
@@ -39,7 +49,11 @@ def generate(peer: Peer, task: Task, processes: int, warm_seconds: float) -> dic
     Raises:
         BenchmarkError: A caller got another answer than it must get, or none.
     """
-    processes = min(processes, task.callers)
+    if isinstance(peer, SelfCallingPeer) and task.kind in peer.own_kinds:
+        before = cpu_seconds(pids_of(peer))
+        outcome = peer.call(task.kind, task.callers, task.seconds)
+        return figures([outcome], cpu_seconds(pids_of(peer)) - before)
+    processes = task.callers if task.workers else min(processes, task.callers)
     tasks = [
         replace(task, callers=share, prefix=f"{task.prefix}/{index}")
         for index, share in enumerate(_shares(task.callers, processes))
@@ -86,6 +100,7 @@ def figures(outcomes: Sequence[Outcome], server_seconds: float) -> dict[str, flo
         P99: percentile(latencies, 99) / 1e3,
         SERVER_CPU: server_seconds / names * 1e6,
         CLIENT_CPU: sum(outcome.cpu_seconds for outcome in outcomes) / names * 1e6,
+        CLIENT_CORES: max(outcome.cpu_seconds / outcome.seconds for outcome in outcomes),
         **failures,
     }
 
@@ -98,69 +113,56 @@ class Generator:
     """
 
     def __init__(self, task: Task) -> None:
-        self._seconds = task.seconds
-        self._process = subprocess.Popen(
-            [*as_user(None), sys.executable, "-m", "benchmarks.load"],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            cwd=_ROOT,
-        )
-        # Killing the process also ends every wait for its output.
-        self._watchdog = threading.Timer(self._seconds + _GRACE_SECONDS, self._process.kill)
-        self._watchdog.daemon = True
-        self._watchdog.start()
-        self._say(json.dumps(asdict(task)))
+        self._patience = task.seconds + _GRACE_SECONDS
+        self._pipe, theirs = _PROCESSES.Pipe()
+        self._process = _PROCESSES.Process(target=load.main, args=(task, theirs), daemon=True)
+        self._process.start()
+        theirs.close()
 
     @property
     def pid(self) -> int:
         """Of the process."""
+        assert self._process.pid is not None
         return self._process.pid
 
     def wait_ready(self) -> None:
         """Returns when its callers have their connections."""
-        self._expect("ready\n")
+        self._hear()
 
     def begin(self, moment: float) -> None:
         """Lets its callers call at once, and count from that moment of the monotonic clock on."""
-        self._say(repr(moment))
+        self._say(moment)
 
     def let_go(self) -> None:
         """Lets it end, once all its calls are answered."""
-        self._expect("called\n")
+        self._hear()
         self._say("end")
 
     def outcome(self) -> Outcome:
         """What it found, once it was let go."""
-        output, errors = self._process.communicate()
-        if self._process.returncode:
-            raise BenchmarkError(f"the callers failed:\n{errors}")
-        return Outcome(**json.loads(output))
+        found: Outcome = self._hear()
+        return found
 
     def end(self) -> None:
         """Whatever it does, it ends."""
-        self._watchdog.cancel()
         self._process.kill()
-        self._process.communicate()
+        self._process.join()
+        self._pipe.close()
 
-    def _expect(self, line: str) -> None:
-        assert self._process.stdout is not None
-        if self._process.stdout.readline() != line:
-            self._fail()
+    def _say(self, message: object) -> None:
+        with suppress(ConnectionError):  # `_hear` reports it
+            self._pipe.send(message)
 
-    def _say(self, line: str) -> None:
-        assert self._process.stdin is not None
+    def _hear(self) -> Any:
         try:
-            self._process.stdin.write(line + "\n")
-            self._process.stdin.flush()
-        except BrokenPipeError:
-            self._fail()
-
-    def _fail(self) -> None:
-        _, errors = self._process.communicate()
-        how = errors or f"no answer within {self._seconds + _GRACE_SECONDS:g} s"
-        raise BenchmarkError(f"the callers failed:\n{how}")
+            if not self._pipe.poll(self._patience):
+                raise BenchmarkError(f"the callers gave no answer within {self._patience:g} s")
+            message = self._pipe.recv()
+        except (EOFError, ConnectionError):
+            raise BenchmarkError("the process of the callers has ended") from None
+        if isinstance(message, BenchmarkError):
+            raise message
+        return message
 
 
 def _shares(callers: int, processes: int) -> list[int]:

@@ -1,4 +1,4 @@
-"""One process of callers: `python -m benchmarks.load`, with its task on standard input.
+"""One process of callers, which `generating` starts.
 
 It calls a system and times each call. Every answer is checked, and a wrong one ends the round with
 an error. Failed calls are counted.
@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import json
 import random
 import resource
-import sys
+import signal
 import threading
 import time
+import traceback
 from array import array
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass
+from multiprocessing.connection import Connection
 from typing import Any, cast
 
 from benchmarks.names import RESERVED, NewNames, seen_name
@@ -29,7 +30,9 @@ from benchmarks.peers.interface import (
     BenchmarkError,
     BlockingPeer,
     PlainPeer,
+    WorkerPeer,
 )
+from benchmarks.samples import Outcome
 
 _WRITES_IN_READ_MOSTLY = 0.1
 _ABSENT = 0.5
@@ -45,9 +48,11 @@ class Task:
     Attributes:
         peer: By its name in the catalogue.
         address: Where it is.
-        kind: register; mixed (some names are taken, reserved or not ASCII); sign-up; release;
-            each and all (batches); lookup; read-mostly; grpc and http (plain calls).
+        kind: register; mixed (some names are taken, reserved or not ASCII); sign-up; check;
+            reserve; release; each and all (batches); lookup; read-mostly; grpc, http and
+            http-sign-up (plain calls).
         callers: Asyncio tasks, or threads.
+        workers: Whether each caller is a process with a blocking client of its own.
         batch: Names in one call, of `each` and `all`.
         seconds: Timed.
         prefix: The seed of new names; it must differ between rounds.
@@ -58,31 +63,11 @@ class Task:
     address: Address
     kind: str
     callers: int = 1
+    workers: bool = False
     batch: int = 1
     seconds: float = 5.0
     prefix: str = "new"
     seen: int = 0
-
-
-@dataclass(slots=True)
-class Outcome:
-    """What came of it.
-
-    Attributes:
-        names: Granted or looked up in calls that ended while it was timed.
-        seconds: Timed.
-        latencies_us: Of each of those calls.
-        failed: Calls that raised, at any time.
-        failure: The first of them, in words.
-        cpu_seconds: Of this process, while it was timed.
-    """
-
-    names: int = 0
-    seconds: float = 0.0
-    cpu_seconds: float = 0.0
-    latencies_us: list[int] = field(default_factory=list)
-    failed: int = 0
-    failure: str = ""
 
 
 class Call:
@@ -115,12 +100,15 @@ class Calls:
             "register": self._register,
             "grpc": self._register,
             "http": self._register,
+            "http-sign-up": self._register,
             "mixed": self._mixed,
             "sign-up": lambda: Call(client.sign_up, self._names.ascii(), True),
+            "check": lambda: self._ask(client.is_taken),
+            "reserve": lambda: Call(client.reserve, self._names.ascii(), True),
             "release": self._release,
             "each": lambda: Call(client.register_each, self._batch(task.batch), task.batch),
             "all": lambda: Call(client.register_all, self._batch(task.batch), True),
-            "lookup": self._lookup,
+            "lookup": lambda: self._ask(client.lookup),
             "read-mostly": self._read_mostly,
         }
         self.next: Callable[[], Call] = makers[task.kind]
@@ -159,16 +147,16 @@ class Calls:
             raise BenchmarkError("all names were released before the end of the round")
         return Call(self._client.release, self._held.pop(), True)
 
-    def _lookup(self) -> Call:
+    def _ask(self, is_taken: Callable[[str], Any]) -> Call:
         drawn = self._random.random()
         if drawn < _ABSENT:
-            return Call(self._client.lookup, self._names.ascii(), False)
+            return Call(is_taken, self._names.ascii(), False)
         place = (drawn - _ABSENT) / (1 - _ABSENT) * len(self._seen)
-        return Call(self._client.lookup, self._seen[int(place)], True)
+        return Call(is_taken, self._seen[int(place)], True)
 
     def _read_mostly(self) -> Call:
         is_write = self._random.random() < _WRITES_IN_READ_MOSTLY
-        return self._register() if is_write else self._lookup()
+        return self._register() if is_write else self._ask(self._client.lookup)
 
 
 class Meter:
@@ -207,7 +195,7 @@ class Meter:
         )
 
 
-async def run_async(task: Task) -> Outcome:
+async def run_async(task: Task, runner: Connection) -> Outcome:
     """Callers that are asyncio tasks of one loop."""
     client: Any
     if task.kind in PLAIN_KINDS:
@@ -220,7 +208,7 @@ async def run_async(task: Task) -> Outcome:
     if task.kind == "release":
         # Batches are several times as fast as releases, so this also covers the warm-up.
         await calls.stock(max(task.seconds / 2, 0.5))
-    meter = Meter(task, await asyncio.to_thread(agree_on_begin))
+    meter = Meter(task, await asyncio.to_thread(agree_on_begin, runner))
 
     async def caller() -> None:
         while (began := clock()) < meter.ends:
@@ -237,18 +225,22 @@ async def run_async(task: Task) -> Outcome:
         loop.call_later(moment - clock(), meter.mark, index)
     await asyncio.gather(*(caller() for _ in range(task.callers)))
     await asyncio.sleep(0.01)  # past the second mark, if the last call ended just before
-    await asyncio.to_thread(agree_on_end)
+    await asyncio.to_thread(agree_on_end, runner)
     await client.close()
     return meter.outcome(task)
 
 
-def run_threads(task: Task) -> Outcome:
-    """Callers that are threads."""
-    client = cast("type[BlockingPeer]", PEERS[task.peer]).connect_blocking(
-        task.address, task.callers
-    )
+def run_threads(task: Task, runner: Connection) -> Outcome:
+    """Callers that are threads. A worker has one."""
+    client: Any
+    if task.workers:
+        client = cast("type[WorkerPeer]", PEERS[task.peer]).connect_worker(task.address)
+        client.is_taken(seen_name(0))  # it connects now, and not while the calls are timed
+    else:
+        peer = cast("type[BlockingPeer]", PEERS[task.peer])
+        client = peer.connect_blocking(task.address, task.callers)
     calls, lock, clock = Calls(client, task), threading.Lock(), time.monotonic
-    meter = Meter(task, agree_on_begin())
+    meter = Meter(task, agree_on_begin(runner))
 
     def caller() -> None:
         while (began := clock()) < meter.ends:
@@ -268,36 +260,37 @@ def run_threads(task: Task) -> Outcome:
             meter.mark(index)
         for each in waiting:
             each.result()
-    agree_on_end()
+    agree_on_end(runner)
     client.close()
     return meter.outcome(task)
 
 
-def agree_on_begin() -> float:
+def agree_on_begin(runner: Connection) -> float:
     """Tells the runner that this process is ready; when the timing begins, on the monotonic clock.
 
     All processes of a machine share that clock. Until then the callers already call, to warm up.
     """
-    print("ready", flush=True)
-    return float(sys.stdin.readline())
+    runner.send("ready")
+    return float(runner.recv())
 
 
-def agree_on_end() -> None:
+def agree_on_end(runner: Connection) -> None:
     """Keeps the connections until the runner has seen what the servers used for them.
 
     Some have a process for each, which takes its figures with it.
     """
-    print("called", flush=True)
-    sys.stdin.readline()
+    runner.send("called")
+    runner.recv()
 
 
-def main() -> None:
-    task = Task(**json.loads(sys.stdin.readline()))
+def main(task: Task, runner: Connection) -> None:
+    """Runs a task. Its last message to the runner is an `Outcome` or a `BenchmarkError`."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the runner, which ends us
     gc.freeze()
-    blocking = hasattr(PEERS[task.peer], "connect_blocking")
-    outcome = run_threads(task) if blocking else asyncio.run(run_async(task))
-    json.dump(asdict(outcome), sys.stdout)
-
-
-if __name__ == "__main__":
-    main()
+    try:
+        if task.workers or hasattr(PEERS[task.peer], "connect_blocking"):
+            runner.send(run_threads(task, runner))
+        else:
+            runner.send(asyncio.run(run_async(task, runner)))
+    except Exception:  # noqa: BLE001 - the runner reports it
+        runner.send(BenchmarkError(f"the callers failed:\n{traceback.format_exc()}"))

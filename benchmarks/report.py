@@ -10,6 +10,8 @@ from pathlib import Path
 
 from benchmarks.chart import chart
 from benchmarks.samples import (
+    CLIENT_CORES,
+    CLIENT_CPU,
     DISK,
     LOADING,
     MEMORY,
@@ -60,19 +62,29 @@ lowest and the highest round.
 _RUNNING = """\
 ## How the systems are called
 
-Most workloads use each system's usual Python client. namestore's client combines concurrent calls
-into one message, which explains much of its lead with many callers. The rows for unary gRPC and
-HTTP show what other clients get: a minimal load generator sends one call for each new name.
+A **worker** is a process with a blocking client and one call at a time, as under Django. Other
+**callers** are coroutines of one process. They share namestore's client, which combines their calls
+into one message. That explains much of its lead with many callers. The rows for unary gRPC and HTTP
+show what clients in other languages get: a minimal load generator sends each call by itself.
 
-| workload | namestore | etcd |
-|---|---|---|
-| register | `register` | a transaction that creates a key if it does not exist |
-| reserved names | the policy refuses them | they are registered before the run |
-| reserve, then confirm | `register(ttl=…)`, then `confirm` | that transaction with a lease that \
-all callers share, then one that checks the owner and removes the lease |
-| release | `release` | a transaction that checks the owner and deletes the key |
-| unary gRPC | `Register` | `Txn` |
-| HTTP | `PUT /v1/names/NAME` | `POST /v3/kv/txn` |
+One Python process cannot keep the other systems busy. So etcd's callers use that minimal generator,
+and PostgreSQL's callers and workers are connections of `pgbench`. Workers of namestore and etcd are
+Python, which takes a larger share of the cores. Batches use each system's Python client.
+
+| workload | namestore | etcd | PostgreSQL |
+|---|---|---|---|
+| register | `register` | a transaction that creates a key if it does not exist | \
+`INSERT … ON CONFLICT DO NOTHING` |
+| sign up | `claim`, then `settle` | that transaction, then one that checks the owner and writes \
+the key again | that `INSERT`, then an `UPDATE`, each with its own commit |
+| check | `check` | `Range` | `SELECT` |
+| reserved names | the policy refuses them | they are registered before the run | the same |
+| reserve, then confirm | `register(ttl=…)`, then `confirm` | a sign-up with a lease that all \
+callers share | |
+| release | `release` | a transaction that checks the owner and deletes the key | |
+| unary gRPC | `Register` | `Txn` | |
+| HTTP | `PUT /v1/names/NAME` | `POST /v3/kv/txn` | |
+| sign-up over HTTP | `PUT /v1/claims/ID`, then `POST /v1/claims:settle` | two `POST /v3/kv/txn` | |
 
 ## Running the benchmarks
 
@@ -91,8 +103,9 @@ Stop the services that these packages start. These runs write their reports to `
     make bench ARGS="--peers namestore,namestore-tls"                    # the cost of TLS
     make bench ARGS="--peers namestore,etcd --workloads growth"          # with a million names
 
-For steadier figures, add `--rounds 5 --seconds 5`. The benchmark writes its data to `/var/tmp`, or
-to the directory given with `--directory`. `python -m benchmarks --help` lists all options.
+If `--peers` names `namestore-no-policy`, it takes part in all workloads. For steadier figures, add
+`--rounds 5 --seconds 5`. The benchmark writes its data to `/var/tmp`, or to the directory given
+with `--directory`. `python -m benchmarks --help` lists all options.
 """
 
 _FIGURES = {
@@ -100,7 +113,10 @@ _FIGURES = {
     P50: "p50, ms",
     P99: "p99, ms",
     SERVER_CPU: "servers' CPU, µs per name",
+    CLIENT_CPU: "callers' CPU, µs per name",
 }
+# A Python process that uses this much of a core may be slower than the servers.
+_LIMITING_CORES = 0.85
 _COSTS = {
     MEMORY: "memory, bytes per name and node",
     DISK: "disk, bytes per name and node",
@@ -118,6 +134,7 @@ def page(results: Results) -> str:
         _outage(results),
         _growth(results),
         _figures(results),
+        _limited(results),
         _systems(results),
         _failures(results),
         [_RUNNING.rstrip()],
@@ -251,6 +268,19 @@ def _figures(results: Results) -> list[str]:
         return []
     head = ["", "", *_FIGURES.values()]
     return ["## Figures", "", "Medians of all rounds.", "", *table(head, rows)]
+
+
+def _limited(results: Results) -> list[str]:
+    """The results that say more about the callers than about the servers."""
+    lines = [
+        f"- {results.workloads[name]}: {peer}"
+        for name in workloads_with(results, RATE)
+        for peer in peers_in(results, name)
+        if (cores := figure_of(results, name, peer, CLIENT_CORES))
+        and cores.median >= _LIMITING_CORES
+    ]
+    text = "Here a process of callers used a whole core, so more cores or `--processes` may help:"
+    return lines and [text, "", *lines]
 
 
 def _systems(results: Results) -> list[str]:

@@ -16,10 +16,32 @@ from pathlib import Path
 RATE = "names_per_s"
 P50, P99 = "p50_ms", "p99_ms"
 SERVER_CPU, CLIENT_CPU = "server_cpu_us_per_name", "client_cpu_us_per_name"
+CLIENT_CORES = "cores_of_the_busiest_process_of_callers"
 FAILED = "failed_calls_percent"
 OUTAGE = "outage_s"
 MEMORY, DISK = "memory_bytes_per_name_and_node", "disk_bytes_per_name_and_node"
 LOADING = "loading_names_per_s"
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What one process of callers measured.
+
+    Attributes:
+        names: Granted or looked up in calls that ended while it was timed.
+        seconds: Timed.
+        latencies_us: Of each of those calls.
+        failed: Calls that raised, at any time.
+        failure: The first of them, in words.
+        cpu_seconds: Of this process, while it was timed.
+    """
+
+    names: int = 0
+    seconds: float = 0.0
+    cpu_seconds: float = 0.0
+    latencies_us: list[int] = field(default_factory=list)
+    failed: int = 0
+    failure: str = ""
 
 
 @dataclass(frozen=True, slots=True)

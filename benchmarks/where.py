@@ -23,10 +23,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benchmarks.generating import Generator
-from benchmarks.load import Outcome
 from benchmarks.peers.interface import BenchmarkError
 from benchmarks.peers.namestore import Namestore
 from benchmarks.processes import find_program
+from benchmarks.samples import Outcome
 from benchmarks.workloads.calls import WORKLOADS
 from benchmarks.workloads.loading import load_names
 
@@ -84,7 +84,7 @@ def main() -> None:
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    names = [workload.name for workload in WORKLOADS]
+    names = [workload.name for workload in WORKLOADS if not workload.workers]
     parser.add_argument("--workload", choices=names, default="256", help="[%(default)s]")
     parser.add_argument("--seconds", type=int, default=10, help="of each run [%(default)s]")
     parser.add_argument("--flames", type=Path, help="where flame graphs go; none unless given")

@@ -36,6 +36,7 @@ class Cockroach:
         Postgres.facts,
         title="CockroachDB, 3 nodes",
         durable="after a majority's sync",
+        client="psycopg 3 (asyncio), with a pool of connections",
         lookup="SELECT",
     )
 

@@ -1,4 +1,4 @@
-"""etcd with three nodes, called through grpcio."""
+"""etcd with three nodes, called over gRPC and HTTP."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from pathlib import Path
 import grpc
 
 from benchmarks.peers import etcd_client, plain
-from benchmarks.peers.etcd_client import EtcdClient, PersistentEtcdClient
+from benchmarks.peers.etcd_client import EtcdClient, EtcdWorker, PersistentEtcdClient
 from benchmarks.peers.interface import (
     BASIC_KINDS,
     LIFECYCLE_KINDS,
     PLAIN_KINDS,
+    SIGN_UP_KINDS,
     Address,
     BenchmarkError,
     Facts,
@@ -47,11 +48,11 @@ class Etcd:
 
     name = "etcd"
     needs = Needs({}, {"grpc_tools": "grpcio-tools"}, _check_version)
-    kinds = BASIC_KINDS | LIFECYCLE_KINDS | PLAIN_KINDS
+    kinds = BASIC_KINDS | LIFECYCLE_KINDS | SIGN_UP_KINDS | PLAIN_KINDS
     facts = Facts(
         title="etcd, 3 nodes",
         durable="after a majority's fsync (etcd's default; unsafe-no-fsync is off)",
-        client="grpcio (asyncio), etcd's own messages, one channel to the leader",
+        client="workers and batches: grpcio; others: a minimal gRPC client; all at the leader",
         batch="a Txn with one nested Txn per name; all or nothing: one Txn",
         lookup="linearizable Range (serializable=false)",
     )
@@ -99,9 +100,15 @@ class Etcd:
 
     @staticmethod
     async def connect_plain(address: Address, callers: int, kind: str) -> plain.PlainClient:
+        endpoints = address["endpoints"]
         if kind == "grpc":
-            return await plain.connect_grpc(address["endpoints"], callers, etcd_client.GRPC)
-        return await plain.connect_http(address["endpoints"], callers, etcd_client.HTTP)
+            return await plain.connect_grpc(endpoints, callers, etcd_client.register_by_grpc)
+        flow = etcd_client.register_by_http if kind == "http" else etcd_client.sign_up_by_http
+        return await plain.connect_http(endpoints, callers, flow)
+
+    @staticmethod
+    def connect_worker(address: Address) -> EtcdWorker:
+        return EtcdWorker(address)
 
     @staticmethod
     async def connect_persistent(address: Address) -> PersistentEtcdClient:

@@ -11,13 +11,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
+from benchmarks.samples import Outcome
+
 OWNER = "account-17"
 # The kinds of call (see `load.Task`) that every peer supports.
 BASIC_KINDS = frozenset({"register", "mixed", "each", "all", "lookup", "read-mostly"})
 # A peer with these has a `LifecycleClient`.
-LIFECYCLE_KINDS = frozenset({"sign-up", "release"})
+LIFECYCLE_KINDS = frozenset({"reserve", "release"})
+# A peer with these is a `WorkerPeer`, or generates its own load for them.
+SIGN_UP_KINDS = frozenset({"sign-up", "check"})
 # A peer with these is a `PlainPeer`.
-PLAIN_KINDS = frozenset({"grpc", "http"})
+PLAIN_KINDS = frozenset({"grpc", "http", "http-sign-up"})
 
 # What a process of callers needs to find the servers; goes to it as JSON.
 Address = dict[str, list[str]]
@@ -101,9 +105,13 @@ class Client(Registering, Protocol):
 
 
 class LifecycleClient(Client, Protocol):
-    """A client that can also reserve and release names."""
+    """A client that can also claim, reserve and release names."""
 
     async def sign_up(self, name: str) -> bool:
+        """Claims a name for a new owner, then settles the claim. Returns whether it was free."""
+        ...
+
+    async def reserve(self, name: str) -> bool:
         """Reserves a name and confirms it in a second call. Returns whether it was free."""
         ...
 
@@ -124,6 +132,26 @@ class BlockingClient(Protocol):
     def lookup(self, name: str) -> bool: ...
 
     def close(self) -> None: ...
+
+
+class Worker(Protocol):
+    """The blocking client of a worker process, which makes one call at a time."""
+
+    def register(self, name: str) -> bool:
+        """See `Registering`."""
+        ...
+
+    def sign_up(self, name: str) -> bool:
+        """See `LifecycleClient`."""
+        ...
+
+    def is_taken(self, name: str) -> bool:
+        """Whether a registration would be refused, by a linearizable read."""
+        ...
+
+    def close(self) -> None:
+        """Ends the connections."""
+        ...
 
 
 class Peer(Protocol):
@@ -196,6 +224,26 @@ class AsyncPeer(Peer, Protocol):
     @staticmethod
     async def connect(address: Address, callers: int) -> Client:
         """For as many callers as said, in whatever process this is called."""
+        ...
+
+
+class WorkerPeer(Peer, Protocol):
+    """A peer that is also called from worker processes."""
+
+    @staticmethod
+    def connect_worker(address: Address) -> Worker:
+        """Connects the worker process in which it is called."""
+        ...
+
+
+@runtime_checkable
+class SelfCallingPeer(Peer, Protocol):
+    """A peer that has its own load generator for the kinds of call in `own_kinds`."""
+
+    own_kinds: frozenset[str]
+
+    def call(self, kind: str, callers: int, seconds: float) -> Outcome:
+        """Runs the generator for at least that long. Raises `BenchmarkError` if a call fails."""
         ...
 
 

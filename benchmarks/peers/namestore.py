@@ -1,11 +1,13 @@
-"""namestore with three nodes, called through its asyncio client."""
+"""namestore with three nodes, called through its clients, unary gRPC and HTTP."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Sequence
 from dataclasses import replace
+from http import HTTPStatus
 from pathlib import Path
+from secrets import token_hex
 from typing import Any
 from urllib.parse import quote
 
@@ -17,6 +19,7 @@ from benchmarks.peers.interface import (
     LIFECYCLE_KINDS,
     OWNER,
     PLAIN_KINDS,
+    SIGN_UP_KINDS,
     Address,
     BenchmarkError,
     Facts,
@@ -25,9 +28,10 @@ from benchmarks.peers.interface import (
 from benchmarks.processes import as_user, family
 from namestore import aio
 from namestore.client.credentials import Credentials
-from namestore.errors import NameNotFound
+from namestore.errors import NameNotFound, NameTaken
 from namestore.localcluster import LocalCluster
 from namestore.localcluster.process import SERVER_COMMAND
+from namestore.rpc.methods import REGISTER
 from namestore.v1.registry_pb2 import RegisterRequest, RegisterResponse
 
 _CALL_SECONDS = 30.0
@@ -35,28 +39,68 @@ _LONG_SECONDS = 1800.0
 # The fields of `Credentials` that the benchmark uses.
 _FILES = ("ca", "token_file")
 _RESERVATION_SECONDS = 600.0
+_DATABASE = "benchmark"
 _BODY = json.dumps({"owner": OWNER}).encode()
-_GRPC = plain.GrpcCall(
-    "/namestore.v1.NameRegistry/Register",
-    lambda name: RegisterRequest(name=name, owner=OWNER).SerializeToString(),
-    lambda data: RegisterResponse.FromString(data).registered,
-)
-_HTTP = plain.HttpCall(
-    lambda name: (f"PUT /v1/names/{quote(name, safe=':')}", _BODY),
-    lambda status, _: status == 201,
-)
+
+
+async def _register_by_grpc(channel: plain.Channel, name: str) -> bool:
+    request = RegisterRequest(name=name, owner=OWNER)
+    return bool((await channel.call(REGISTER.path, request, RegisterResponse)).registered)
+
+
+async def _register_by_http(http: plain.Http, name: str) -> bool:
+    status, _ = await http(f"PUT /v1/names/{quote(name, safe=':')}", _BODY)
+    return status == HTTPStatus.CREATED
+
+
+async def _sign_up_by_http(http: plain.Http, name: str) -> bool:
+    account = token_hex(16)
+    claim = {"database": _DATABASE, "owner": account, "names": [name]}
+    _, body = await http(f"PUT /v1/claims/{account}", json.dumps(claim).encode())
+    if not json.loads(body).get("claimed"):
+        return False
+    settle = {"database": _DATABASE, "committed": [account]}
+    _, body = await http("POST /v1/claims:settle", json.dumps(settle).encode())
+    return bool(json.loads(body).get("settled") == [account])
+
+
+def _arguments(address: Address) -> dict[str, Any]:
+    """Returns the arguments of either client."""
+    files = {option: Path(path) for option in _FILES for path in address.get(option, ())}
+    credentials = Credentials(**files).arguments()
+    return {"endpoints": address["endpoints"], "timeout": _CALL_SECONDS, **credentials}
+
+
+class NamestoreWorker:
+    """A worker process with the blocking client, as under Django."""
+
+    def __init__(self, address: Address) -> None:
+        self._store = namestore.NameStore(**_arguments(address))
+
+    def register(self, name: str) -> bool:
+        return bool(self._store.register(name, OWNER))
+
+    def sign_up(self, name: str) -> bool:
+        account = token_hex(16)  # also the id of its claim
+        try:
+            self._store.claim(account, _DATABASE, account, names=[name])
+        except NameTaken:
+            return False
+        self._store.settle(_DATABASE, committed=[account])
+        return True
+
+    def is_taken(self, name: str) -> bool:
+        return not self._store.check(name)
+
+    def close(self) -> None:
+        self._store.close()
 
 
 class NamestoreClient:
     """All callers of one process share one `NameStore`, as its documentation asks."""
 
     def __init__(self, address: Address) -> None:
-        files = {option: Path(path) for option in _FILES for path in address.get(option, ())}
-        self._store = aio.NameStore(
-            ",".join(address["endpoints"]),
-            timeout=_CALL_SECONDS,
-            **Credentials(**files).arguments(),
-        )
+        self._store = aio.NameStore(**_arguments(address))
 
     async def register(self, name: str) -> bool:
         return bool(await self._store.register(name, OWNER))
@@ -68,6 +112,15 @@ class NamestoreClient:
         return all(await self._store.register_many(names, OWNER, all_or_nothing=True))
 
     async def sign_up(self, name: str) -> bool:
+        account = token_hex(16)
+        try:
+            await self._store.claim(account, _DATABASE, account, names=[name])
+        except NameTaken:
+            return False
+        await self._store.settle(_DATABASE, committed=[account])
+        return True
+
+    async def reserve(self, name: str) -> bool:
         if not await self._store.register(name, OWNER, ttl=_RESERVATION_SECONDS):
             return False
         return (await self._store.confirm(name, OWNER)).expire_time is None
@@ -97,12 +150,12 @@ class Namestore:
     name = "namestore"
     has_policy = True
     has_tls = False
-    kinds = BASIC_KINDS | LIFECYCLE_KINDS | PLAIN_KINDS
+    kinds = BASIC_KINDS | LIFECYCLE_KINDS | SIGN_UP_KINDS | PLAIN_KINDS
     needs = Needs({}, {})
     facts = Facts(
         title="namestore, 3 nodes, with the username policy",
         durable="after a majority's sync (there is no other mode)",
-        client="namestore.aio, one NameStore for all callers",
+        client="workers: a blocking NameStore each; others: one namestore.aio.NameStore for all",
         batch="register_many; all or nothing: all_or_nothing=True",
         lookup="linearizable lookup (stale=False)",
     )
@@ -175,8 +228,13 @@ class Namestore:
     @staticmethod
     async def connect_plain(address: Address, callers: int, kind: str) -> plain.PlainClient:
         if kind == "grpc":
-            return await plain.connect_grpc(address["endpoints"], callers, _GRPC)
-        return await plain.connect_http(address["http"], callers, _HTTP)
+            return await plain.connect_grpc(address["endpoints"], callers, _register_by_grpc)
+        flow = _register_by_http if kind == "http" else _sign_up_by_http
+        return await plain.connect_http(address["http"], callers, flow)
+
+    @staticmethod
+    def connect_worker(address: Address) -> NamestoreWorker:
+        return NamestoreWorker(address)
 
     @staticmethod
     async def connect_persistent(address: Address) -> NamestoreClient:
@@ -212,6 +270,6 @@ class TlsNamestore(Namestore):
 
     name = "namestore-tls"
     has_tls = True
-    kinds = BASIC_KINDS | LIFECYCLE_KINDS
+    kinds = BASIC_KINDS | LIFECYCLE_KINDS | SIGN_UP_KINDS
     needs = Needs({}, {"cryptography": "cryptography"})
     facts = replace(Namestore.facts, title="namestore, 3 nodes, with the policy, TLS and tokens")

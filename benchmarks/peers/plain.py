@@ -1,4 +1,4 @@
-"""Minimal gRPC and HTTP clients that send each registration as a call of its own.
+"""Minimal gRPC and HTTP clients that send each call by itself.
 
 They stand in for applications in other languages. They do almost no work, because callers share
 the processor with the servers: a Python gRPC client would use more of it than a server does, and
@@ -12,7 +12,8 @@ import itertools
 import re
 import struct
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from functools import partial
+from typing import Any
 
 import hpack
 
@@ -28,33 +29,8 @@ _WINDOW_BYTES = 2**31 - 2**16  # enough for all answers of a round
 _MESSAGE = struct.Struct(">BI")  # gRPC's prefix: not compressed, length
 _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
 
-
-@dataclass(frozen=True, slots=True)
-class GrpcCall:
-    """How a system registers a name by unary gRPC.
-
-    Attributes:
-        path: The method.
-        request: Returns the encoded request for a name.
-        is_granted: Whether an encoded response grants the name.
-    """
-
-    path: str
-    request: Callable[[str], bytes]
-    is_granted: Callable[[bytes], bool]
-
-
-@dataclass(frozen=True, slots=True)
-class HttpCall:
-    """How a system registers a name by HTTP.
-
-    Attributes:
-        request: Returns the method with the path, and the JSON body, for a name.
-        is_granted: Whether a status and a body grant the name.
-    """
-
-    request: Callable[[str], tuple[str, bytes]]
-    is_granted: Callable[[int, bytes], bool]
+# Sends a request: the method with the path, and a JSON body. Returns the status and the body.
+Http = Callable[[str, bytes], Awaitable[tuple[int, bytes]]]
 
 
 class PlainClient:
@@ -79,18 +55,23 @@ class PlainClient:
             writer.close()
 
 
-async def connect_grpc(endpoints: Sequence[str], callers: int, call: GrpcCall) -> PlainClient:
+async def connect_grpc(
+    endpoints: Sequence[str], callers: int, register: Callable[[Channel, str], Awaitable[bool]]
+) -> PlainClient:
     """Opens one HTTP/2 connection to each node, and spreads the callers over them."""
-    links = [_GrpcConnection(each, *await _open(each), call) for each in endpoints]
-    slots = [links[number % len(links)].register for number in range(callers)]
+    links = [await Channel.open(each) for each in endpoints]
+    slots = [partial(register, links[number % len(links)]) for number in range(callers)]
     return PlainClient(slots, [link.writer for link in links])
 
 
-async def connect_http(endpoints: Sequence[str], callers: int, call: HttpCall) -> PlainClient:
+async def connect_http(
+    endpoints: Sequence[str], callers: int, register: Callable[[Http, str], Awaitable[bool]]
+) -> PlainClient:
     """Opens one HTTP/1.1 connection for each caller, spread over the nodes."""
     chosen = itertools.islice(itertools.cycle(endpoints), callers)
-    links = [_HttpConnection(each, *await _open(each), call) for each in chosen]
-    return PlainClient([link.register for link in links], [link.writer for link in links])
+    links = [_HttpConnection(each, *await _open(each)) for each in chosen]
+    slots = [partial(register, link.call) for link in links]
+    return PlainClient(slots, [link.writer for link in links])
 
 
 async def _open(endpoint: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -102,47 +83,59 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     return _FRAME.pack(len(payload) << 8 | kind, flags, stream) + payload
 
 
-class _GrpcConnection:
+class Channel:
     """Unary calls over one connection. Requests are too small to exhaust the server's window."""
 
     def __init__(
-        self,
-        endpoint: str,
-        reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-        call: GrpcCall,
+        self, endpoint: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        self.writer, self._reader, self._call = writer, reader, call
-        headers = {
-            ":method": "POST",
-            ":scheme": "http",
-            ":path": call.path,
-            ":authority": endpoint,
-            "content-type": "application/grpc",
-            "te": "trailers",
-        }
-        # The first request adds the headers to HPACK's table, and all later ones refer to them.
-        encode = hpack.Encoder().encode
-        self._headers = itertools.chain([encode(headers)], itertools.repeat(encode(headers)))
+        self.writer, self._reader, self._endpoint = writer, reader, endpoint
+        self._encoder = hpack.Encoder()
+        # By path: headers that only refer to HPACK's table.
+        self._short_headers: dict[str, bytes] = {}
         self._streams = itertools.count(1, 2)
         self._waiting: dict[int, tuple[asyncio.Future[bytes], bytearray]] = {}
         window = _frame(_WINDOW_UPDATE, 0, 0, _WINDOW_BYTES.to_bytes(4))
         writer.write(_PREFACE + _frame(_SETTINGS, 0, 0) + window)
         self._reading = asyncio.create_task(self._read())
 
-    async def register(self, name: str) -> bool:
+    @classmethod
+    async def open(cls, endpoint: str) -> Channel:
+        """Connects to a server."""
+        return cls(endpoint, *await _open(endpoint))
+
+    async def call(self, path: str, message: Any, response_type: Any) -> Any:
+        """Sends a protobuf message to a method, and returns the response."""
         if self._reading.done():
             raise BenchmarkError("the server closed the connection")
-        stream, request = next(self._streams), self._call.request(name)
+        stream, request = next(self._streams), message.SerializeToString()
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._waiting[stream] = answer, bytearray()
         self.writer.write(
-            _frame(_HEADERS, _END_HEADERS, stream, next(self._headers))
+            _frame(_HEADERS, _END_HEADERS, stream, self._headers(path))
             + _frame(_DATA, _END_STREAM, stream, _MESSAGE.pack(0, len(request)) + request)
         )
         if not (data := await answer):
             raise ConnectionError("the call ended with an error instead of a response")
-        return self._call.is_granted(data[_MESSAGE.size :])
+        return response_type.FromString(data[_MESSAGE.size :])
+
+    def _headers(self, path: str) -> bytes:
+        if path in self._short_headers:
+            return self._short_headers[path]
+        headers: dict[bytes | str, bytes | str] = {
+            ":method": "POST",
+            ":scheme": "http",
+            ":path": path,
+            ":authority": self._endpoint,
+            "content-type": "application/grpc",
+            "te": "trailers",
+        }
+        encoded = self._encoder.encode(headers)
+        if len(encoded) == len(headers):  # one index for each
+            self._short_headers[path] = encoded
+        else:  # the table has new entries, which move the others
+            self._short_headers.clear()
+        return encoded
 
     async def _read(self) -> None:
         try:
@@ -174,17 +167,13 @@ class _HttpConnection:
     """One request at a time over a connection that stays open."""
 
     def __init__(
-        self,
-        endpoint: str,
-        reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-        call: HttpCall,
+        self, endpoint: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        self.writer, self._reader, self._call = writer, reader, call
+        self.writer, self._reader = writer, reader
         self._headers = f"Host: {endpoint}\r\nContent-Type: application/json\r\n"
 
-    async def register(self, name: str) -> bool:
-        line, body = self._call.request(name)
+    async def call(self, line: str, body: bytes) -> tuple[int, bytes]:
+        """See `Http`."""
         head = f"{line} HTTP/1.1\r\n{self._headers}Content-Length: {len(body)}\r\n\r\n"
         self.writer.write(head.encode() + body)
         answer = await self._reader.readuntil(b"\r\n\r\n")
@@ -194,4 +183,4 @@ class _HttpConnection:
         status, body = int(answer.split(b" ", 2)[1]), await self._reader.readexactly(int(length[1]))
         if status >= 500:
             raise ConnectionError(f"HTTP status {status}: {body!r}")
-        return self._call.is_granted(status, body)
+        return status, body

@@ -1,4 +1,4 @@
-"""PostgreSQL with one node, or with two synchronous standbys, called through psycopg 3."""
+"""PostgreSQL with one node, or with two synchronous standbys, called by pgbench and psycopg 3."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from benchmarks.peers import pgbench
 from benchmarks.peers.interface import BASIC_KINDS, OWNER, Address, Facts, Needs
 from benchmarks.processes import Servers, run
+from benchmarks.samples import Outcome
 from namestore.localcluster.process import HOST, free_ports
 
 _VERSION = "15"
@@ -83,12 +85,13 @@ class Postgres:
     """A server of its own, without replication."""
 
     name = "postgres"
-    kinds = BASIC_KINDS
+    own_kinds = frozenset(pgbench.SCRIPTS)
+    kinds = BASIC_KINDS | own_kinds
     needs = Needs({f"{_BIN}/postgres": f"postgresql-{_VERSION}"}, {"psycopg": "psycopg[binary]"})
     facts = Facts(
         title="PostgreSQL, 1 node",
         durable="after its own fsync; not replicated",
-        client=f"psycopg 3 (asyncio), a pool of at most {_CONNECTIONS} connections",
+        client=f"pgbench with at most {_CONNECTIONS} connections; batches: psycopg 3",
         batch="INSERT … SELECT unnest(…) ON CONFLICT DO NOTHING; "
         "all or nothing: without ON CONFLICT",
         lookup="SELECT at the primary",
@@ -116,6 +119,7 @@ class Postgres:
         self._initialise()
         self._spawn("primary")
         self._execute(CREATE_TABLE)
+        self._execute(pgbench.LOAD_SEEN)
         for name in names[1:]:
             self._add_standby(name)
         if self.standbys:
@@ -143,6 +147,10 @@ class Postgres:
     @staticmethod
     async def connect(address: Address, callers: int) -> PostgresClient:
         return await PostgresClient.connect(address, callers)
+
+    def call(self, kind: str, callers: int, seconds: float) -> Outcome:
+        connections = min(callers, _CONNECTIONS)
+        return pgbench.measure(f"{_BIN}/pgbench", self._dsn("primary"), kind, connections, seconds)
 
     # -- inside ---------------------------------------------------------------------------------
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import closing
 from typing import Any, cast
 
 from benchmarks.peers.catalogue import PEERS
@@ -17,6 +18,7 @@ from benchmarks.peers.interface import (
     LifecycleClient,
     Peer,
     PlainPeer,
+    WorkerPeer,
 )
 
 _RACERS = 8
@@ -59,6 +61,8 @@ async def verify(peer: Peer) -> None:
             await _lifecycle(cast("LifecycleClient", clients[0]))
         for kind in sorted(peer.kinds & PLAIN_KINDS):
             await _plain(cast("PlainPeer", peer), kind, clients[0])
+        if hasattr(peer, "connect_worker"):
+            await asyncio.to_thread(_worker, cast("WorkerPeer", peer))
     finally:
         for client in clients:
             await client.close()
@@ -88,12 +92,23 @@ async def _batches(client: Client) -> None:
 
 
 async def _lifecycle(client: LifecycleClient) -> None:
-    name = "user:verify-life"
-    _same("a sign-up with a free name succeeds", await client.sign_up(name), True)
-    _same("a sign-up with a taken name succeeds", await client.sign_up(name), False)
+    for what, take in (("sign-up", client.sign_up), ("reservation", client.reserve)):
+        name = f"user:verify-{what}"
+        _same(f"a {what} of a free name succeeds", await take(name), True)
+        _same(f"a {what} of a taken name succeeds", await take(name), False)
     _same("a held name is released", await client.release(name), True)
     _same("a released name is found", await client.lookup(name), False)
     _same("a free name is released", await client.release(name), False)
+
+
+def _worker(peer: WorkerPeer) -> None:
+    with closing(peer.connect_worker(peer.address())) as worker:
+        for what, take in (("sign-up", worker.sign_up), ("registration", worker.register)):
+            name = f"user:worker-{what}"
+            _same("a worker finds a free name taken", worker.is_taken(name), False)
+            _same(f"a worker's {what} of a free name succeeds", take(name), True)
+            _same(f"a worker's {what} of a taken name succeeds", take(name), False)
+            _same("a worker finds a taken name taken", worker.is_taken(name), True)
 
 
 async def _plain(peer: PlainPeer, kind: str, reader: Client) -> None:

@@ -8,15 +8,16 @@ import pytest
 
 from benchmarks.chart import chart
 from benchmarks.generating import figures
-from benchmarks.load import Outcome
 from benchmarks.peers.interface import BenchmarkError
 from benchmarks.report import comparison
 from benchmarks.samples import (
+    CLIENT_CORES,
     CLIENT_CPU,
     P50,
     P99,
     RATE,
     SERVER_CPU,
+    Outcome,
     PeerNote,
     Results,
     Sample,
@@ -61,6 +62,7 @@ def test_figures_add_up_processes() -> None:
         P99: 9.0,
         SERVER_CPU: pytest.approx(3000.0),
         CLIENT_CPU: pytest.approx(2000.0),
+        CLIENT_CORES: 0.25,
     }
 
 
@@ -101,11 +103,11 @@ def test_bars_of_the_chart_are_proportional_to_the_medians() -> None:
     """A run on a busy machine says so in the image, which is shown without its report."""
     rounds = {"namestore": (900, 1234, 5000), "etcd": (2468,)}
     samples = [
-        Sample("one", peer, number, {RATE: rate})
+        Sample("sign-up-workers", peer, number, {RATE: rate})
         for peer, rates in rounds.items()
         for number, rate in enumerate(rates)
     ]
     image = chart(Results({}, {}, warnings=["The machine was busy."], samples=samples))
     bars = re.findall(r'<rect class="(ours|theirs)".* width="(.*?)".*\n<text.*>(.*)</text>', image)
-    assert bars == [("ours", "125.0", "1,230"), ("theirs", "250.0", "2,470")]
+    assert bars == [("ours", "115.0", "1,230"), ("theirs", "230.0", "2,470")]
     assert "unreliable" in image
