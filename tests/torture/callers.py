@@ -27,6 +27,7 @@ from namestore.errors import OutcomeUnknown, Unavailable
 from tests.support.callers import Caller, note
 from tests.support.history import Ask, History, Operation, Said, read_operations, write_operations
 from tests.support.linearizability import Violation
+from tests.torture.claims import claiming
 
 # Owners of all-or-nothing batches: one for each batch.
 BATCH_OWNER = "batch/"
@@ -193,8 +194,9 @@ def main() -> None:
     threads = [threading.Thread(target=work, args=(number,)) for number in range(_CALLERS)]
     for thread in threads:
         thread.start()
-    sys.stdin.read()
-    stop.set()
+    with claiming(task.endpoints, history, task.place, task.seed):
+        sys.stdin.read()
+        stop.set()
     for thread in threads:
         thread.join()
     write_operations(Path(task.path), history.operations)

@@ -26,8 +26,10 @@ from tests.support.eventually import eventually
 from tests.support.history import History
 from tests.support.linearizability import Violation
 from tests.support.postgres import Postgres
+from tests.torture.claims import claiming
 
 Fault = Callable[[], None]
+_ENDS = "RELEASED", "RENAMED_AWAY"
 _ANSWERS = 40
 
 
@@ -97,15 +99,16 @@ def torture(kind: str, seed: int, seconds: float, path: Path) -> None:
         )
         faults = [*database.faults, cluster.kill, cluster.pause, cluster.stop]
         began = time.monotonic()
-        while episodes < len(faults) or time.monotonic() < began + seconds:
-            if episodes % len(faults) == 0:
-                draw.shuffle(faults)
-            fault = faults[episodes % len(faults)]
-            victim = None if fault in database.faults else draw.choice(cluster.node_ids)
-            episodes += 1
-            _say(f"{time.monotonic() - began:5.0f} s: {fault.__name__} {victim or 'database'}")
-            happen = partial(fault, victim) if victim else fault
-            _episode(cluster, history, episodes, happen, victim)
+        with claiming(cluster.endpoints.split(","), history, "rows", seed):
+            while episodes < len(faults) or time.monotonic() < began + seconds:
+                if episodes % len(faults) == 0:
+                    draw.shuffle(faults)
+                fault = faults[episodes % len(faults)]
+                victim = None if fault in database.faults else draw.choice(cluster.node_ids)
+                episodes += 1
+                _say(f"{time.monotonic() - began:5.0f} s: {fault.__name__} {victim or 'database'}")
+                happen = partial(fault, victim) if victim else fault
+                _episode(cluster, history, episodes, happen, victim)
         said = finish(cluster, history)
         revision = _check_feed(cluster)
     answers = ", ".join(f"{count} {answer.value}" for answer, count in said.most_common())
@@ -164,7 +167,8 @@ def _check_feed(cluster: LocalCluster) -> int:
             name = event.record.name
             if event.revision != expected or (name in held) == (event.kind == "REGISTERED"):
                 raise Violation(f"the feed has {event} in place {expected}")
-            held ^= {name}
+            if event.kind in ("REGISTERED", *_ENDS):
+                held ^= {name}
         if held != {record.name for record in store.list()}:
             raise Violation("the feed and the names differ")
     return revision

@@ -18,7 +18,7 @@ from namestore.localcluster import LocalClusterError
 from tests.support.cluster import judge
 from tests.support.history import History
 from tests.support.linearizability import Violation
-from tests.torture import world
+from tests.torture import claims, world
 from tests.torture.callers import Task, check_batches, collect
 from tests.torture.faults import play
 from tests.torture.network import CALLERS, Network
@@ -86,8 +86,10 @@ def _play(path: Path, seed: int, nodes: int, seconds: float) -> str:
             raise
     said = Counter(each.said.value for each in history.operations)
     answers = ", ".join(f"{count} {answer}" for answer, count in said.most_common())
+    of_claims = sum(each.name.startswith(claims.PREFIX) for each in history.operations)
     return (
-        f"{episodes} episodes, {len(stage.leaders)} leaders, {network.lost} packets lost; {answers}"
+        f"{episodes} episodes, {len(stage.leaders)} leaders, {network.lost} packets lost; "
+        f"{answers}; {of_claims} of these about claimed names"
     )
 
 
