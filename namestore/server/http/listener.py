@@ -118,7 +118,7 @@ class HttpServer:
         """Starts to accept connections."""
         self._config = uvicorn.Config(
             self._watched(application),
-            http="h11",  # uvicorn's only implementation that limits the size of headers
+            http="h11",  # not httptools: see docs/decisions/http.md
             ws="none",
             lifespan="off",
             interface="asgi3",

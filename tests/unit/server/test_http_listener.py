@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
+from starlette.requests import Request
 from starlette.responses import PlainTextResponse, StreamingResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
@@ -169,6 +170,29 @@ async def test_nothing_is_read_after_a_body_with_two_lengths() -> None:
     async with serving() as served:
         connection = await served.connect(get("/", lengths) + b"0\r\n\r\n" + get("/"))
         assert (await connection.read()).count(b"done") == 1
+
+
+@pytest.mark.parametrize(
+    ("headers", "body"),
+    (
+        ("Connection: Upgrade\r\nUpgrade: h2c\r\nContent-Length: 2\r\n", b"{}"),
+        ("Transfer-Encoding: chunked\r\n", b"2\r\n{}\r\n0\r\nAuthorization: x\r\n\r\n"),
+    ),
+    ids=("offer of HTTP/2", "trailer"),
+)
+async def test_a_request_arrives_with_its_body_and_only_its_headers(
+    headers: str, body: bytes
+) -> None:
+    """A faster parser fails this; see docs/decisions/http.md."""
+
+    async def echo(scope: Scope, receive: Receive, send: Send) -> None:
+        request = Request(scope, receive)
+        said = f"{await request.body()!r} {'authorization' in request.headers} done"
+        await PlainTextResponse(said)(scope, receive, send)
+
+    async with serving(serve=echo) as served:
+        connection = await served.connect(get("/", headers) + body)
+        assert (await connection.readuntil(b"done")).endswith(b"b'{}' False done")
 
 
 async def test_a_port_in_use_is_refused() -> None:
