@@ -222,7 +222,7 @@ class Engine(Protocol):
             timeout: The longest time until `done` is called, in seconds.
             done: Receives one `Decision` per command, in order, or an error. After
                 `OutcomeUnknown` the commands may have been applied. After `Unavailable` and
-                `InvalidRequest` (too large) none was.
+                `InvalidRequest` (too large or costly) none was.
             steps: A list that receives the steps until the decision, complete when `done` is
                 called. None if the call is not traced.
         """
@@ -276,6 +276,7 @@ class RemoteState(Protocol):
         also on guessed values, so it must be deterministic and have no side effects.
 
         Raises:
+            InvalidRequest: It needs too many round trips.
             Unavailable: The state cannot be read now.
         """
         ...

@@ -16,8 +16,8 @@ from typing import TypeVar
 
 from namestore.core import keys
 from namestore.core.values import StateMeta
-from namestore.database.connections import Failed
 from namestore.database.tables import Fetched, Head, Row, Span
+from namestore.errors import InvalidRequest
 
 T = TypeVar("T")
 Fetch = Callable[[Collection[bytes], Mapping[Span, int]], Fetched]
@@ -26,6 +26,8 @@ _SPAN_ROWS_FIRST, _SPAN_GROWTH = 8, 16
 _REMEMBERED_MAX = 4096
 # More than the longest chain of redirects needs.
 _ROUNDS_MAX = 64
+# Most functions need no more rounds than this. Running their parts would cost more than it saves.
+_ROUNDS_BEFORE_PARTS = 3
 
 # The guesses. All other keys are guessed to be absent, as those of a new name are.
 # Policies rarely change, and decide which other keys are read.
@@ -33,8 +35,8 @@ _REMEMBERED = keys.NAMESPACE_PREFIX
 # A command that lowers a missing counter fails, and hides the keys that it would read next.
 _COUNTERS = (keys.NAME_COUNT_PREFIX, keys.OWNER_COUNT_PREFIX)
 _MANY = keys.number(1 << 32)
-# The oldest chunks of events are removed one after another.
-_READ_AHEAD, _READ_AHEAD_ROWS = keys.EVENTS_PREFIX, 4
+# The oldest chunks of events are removed one after another. Each round reads twice as many.
+_READ_AHEAD, _READ_AHEAD_ROWS_FIRST, _READ_AHEAD_ROWS_MAX = keys.EVENTS_PREFIX, 4, 256
 
 
 @dataclass(slots=True)
@@ -117,26 +119,35 @@ class Rounds:
             function: It runs at least twice, so it must be deterministic and have no side effects.
             last: A recent head, for the first guess.
             fetch: Reads keys and spans in one statement.
-            parts: Returns functions that each read a part of the same keys. If a guess makes
-                `function` fail early, they find the keys that it would have read next.
+            parts: Returns functions that each read a part of the same keys. A guess can end
+                `function` early: it fails, or takes a candidate that only seems free. The parts
+                find the keys that it would have read next.
+
+        Raises:
+            InvalidRequest: The function needs too many rounds.
         """
         wanted = _Wanted()
         with suppress(Exception):
             function(Rows(Fetched(last, {}, {}), wanted, self._policies))
-        for _ in range(_ROUNDS_MAX):
+        for number in range(1, _ROUNDS_MAX + 1):
             rows = Rows(self._fetch(wanted, fetch), wanted, self._policies_and_counters)
             try:
                 result = function(rows)
             except Exception:
                 if rows.is_complete:
                     raise
-                for part in parts():
-                    with suppress(Exception):
-                        part(rows)
             else:
                 if rows.is_complete:
                     return result
-        raise Failed(f"a call needs more than {_ROUNDS_MAX} round trips")
+                if number < _ROUNDS_BEFORE_PARTS:
+                    continue
+            for part in parts():
+                with suppress(Exception):
+                    part(rows)
+        raise InvalidRequest(
+            f"this call needs more than {_ROUNDS_MAX} round trips to the database, and was not "
+            "applied; send fewer names at once"
+        )
 
     def from_memory(self, function: Callable[[Rows], T], last: Head) -> T | None:
         """Runs a function on the remembered policies. Returns None if it reads anything else."""
@@ -147,7 +158,9 @@ class Rounds:
     def _fetch(self, wanted: _Wanted, fetch: Fetch) -> Fetched:
         special = [key for key in wanted.keys if key.startswith((_REMEMBERED, _READ_AHEAD))]
         if last := max((key for key in special if key.startswith(_READ_AHEAD)), default=None):
-            wanted.spans.setdefault(Span(last, _READ_AHEAD), _READ_AHEAD_ROWS)
+            earlier = sum(span.prefix == _READ_AHEAD for span in wanted.spans)
+            rows = min(_READ_AHEAD_ROWS_FIRST << earlier, _READ_AHEAD_ROWS_MAX)
+            wanted.spans.setdefault(Span(last, _READ_AHEAD), rows)
         fetched = fetch(wanted.keys, wanted.spans)
         read = {key: fetched.values.get(key) for key in special if key.startswith(_REMEMBERED)}
         if not read.items() <= self._remembered.items():

@@ -19,6 +19,7 @@ from msgspec import structs
 
 from namestore.core.closing import CAUSES
 from namestore.core.commands import (
+    Claim,
     Close,
     Command,
     Entry,
@@ -113,6 +114,7 @@ class State:
         """Runs commands on the present state, for `commit`. Changes nothing.
 
         Raises:
+            InvalidRequest: The commands need too many round trips.
             Overtaken: Two other commits happened in between, so more are likely to follow.
         """
         tokens = set()
@@ -225,6 +227,8 @@ def _apply(rows: Rows, commands: Sequence[bytes], term: int = 0) -> tuple[Head, 
 
 def _split(command: Command) -> list[Command]:
     """Returns a command for each name of a command. Only used to guess keys."""
+    if isinstance(command, Claim) and command.candidates:
+        return [structs.replace(command, candidates=(each,)) for each in command.candidates]
     places = range(names_count(command))
     if len(places) == 1:
         return [command]

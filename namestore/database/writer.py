@@ -17,12 +17,13 @@ from contextlib import suppress
 from itertools import islice
 
 from namestore.core.commands import names_asked
+from namestore.core.state_machine import Applied
 from namestore.database.calls import Call, Calls
 from namestore.database.connections import CONFLICTS, Connection, Failed
 from namestore.database.state import Overtaken, State
-from namestore.database.tables import TURN, WRITER
+from namestore.database.tables import TURN, WRITER, Head
 from namestore.engine import Durations, Step
-from namestore.errors import NoDatabase
+from namestore.errors import InvalidRequest, NoDatabase
 
 _BATCH_NAMES_MAX = 2000
 _LEASE_S, _RENEW_EVERY_S = 3.0, 1.0
@@ -132,14 +133,22 @@ class Writer:
 
     def _commit(self, batch: Sequence[Call]) -> bool:
         """Returns False if another node was in the way. Unanswered calls join the next batch."""
-        proposals = self._proposals
         commands = [command for call in batch for command in call.commands]
         try:
             head, applied = self._state.decide(self._connection, commands)
         except Overtaken:
             return False
-        if head.turn not in (None, self._holder):
-            return False
+        except InvalidRequest as error:  # only the call that causes it may fail
+            if half := len(batch) // 2:
+                return self._commit(batch[:half]) and self._commit(batch[half:])
+            for call in batch:
+                self._proposals.answer(call, error)
+            return True
+        return head.turn in (None, self._holder) and self._store(batch, head, applied)
+
+    def _store(self, batch: Sequence[Call], head: Head, applied: Applied) -> bool:
+        """Commits a decided batch, and answers its calls. Returns as `_commit` does."""
+        proposals = self._proposals
         term = head.meta.applied_term
         for call in batch:
             if call.terms and call.terms[0] != term:

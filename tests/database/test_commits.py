@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -11,15 +12,15 @@ from typing import Any
 
 import pytest
 
-from namestore import NameStore
+from namestore import NameStore, aio
 from namestore.config import DatabaseConfig
 from namestore.core import keys
 from namestore.core.commands import KeepEvents
 from namestore.core.values import Verdict
 from namestore.database.engine import DatabaseEngine
 from namestore.database.tables import Tables
-from namestore.errors import NoDatabase, OutcomeUnknown, Overloaded
-from namestore.policy import PRESETS, Policy
+from namestore.errors import InvalidRequest, NoDatabase, OutcomeUnknown, Overloaded
+from namestore.policy import PRESETS, HoldBack, Policy
 from tests.support.databases import DatabaseProxy, execute
 from tests.support.engines import ask, opened_state, propose, running_engine, wanting
 from tests.support.eventually import eventually
@@ -193,6 +194,53 @@ def test_the_round_trips_of_a_batch_do_not_grow_with_its_size(
         names.settle("eu", rolled_back=[f"new{number}" for number in range(20)])
         assert list(names.list()) == []
         assert len(trips) <= 6
+
+
+def test_the_round_trips_of_a_call_do_not_grow_with_its_candidates(
+    url: str, tmp_path: Path, trips: list[str]
+) -> None:
+    """The first guess finds the first candidate free, and would never ask about the next one."""
+    kinds = ("lisa", "gone", "1isa", "pending")
+    taken, held_back, alike, pending = ([f"user:{k}{n}x" for n in range(80)] for k in kinds)
+    with registry(tmp_path, url) as names:
+        assert names.put_namespace(
+            "user", Policy(look_alikes=True, hold_back=HoldBack(0, 600, 600))
+        )
+        assert all(names.register_many(taken + held_back, "ann"))
+        with ThreadPoolExecutor(20) as threads:
+            list(threads.map(lambda name: names.release(name, "ann"), held_back))
+            list(
+                threads.map(lambda name: names.claim(name[5:], "eu", "ann", names=[name]), pending)
+            )
+        for number, refused in enumerate((taken, held_back, alike, pending)):
+            trips.clear()
+            free = f"user:claimed{number}"
+            assert names.claim(f"c{number}", "us", "bob", names=[*refused, free]).name == free
+            assert len(trips) <= 8
+            trips.clear()
+            free = f"user:first{number}"
+            assert names.register_first([*refused, free], "bob").name == free
+            assert len(trips) <= 8
+
+
+async def test_a_call_with_too_many_round_trips_fails_alone(
+    url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The calls share a message, a proposal and a batch."""
+    monkeypatch.setattr("namestore.database.rounds._ROUNDS_MAX", 3)
+    taken = [f"user:{number}" for number in range(10)]
+    with served_node(tmp_path, engine=url) as node:
+        async with aio.NameStore(node.endpoint, timeout=60) as names:
+            assert all(await names.register_many(taken, "ann"))
+            before, costly, after = await asyncio.gather(
+                names.claim("before", "eu", "bob", names=["user:before"]),
+                names.claim("costly", "eu", "bob", names=taken),
+                names.claim("after", "eu", "bob", names=["user:after"]),
+                return_exceptions=True,
+            )
+            assert (before.name, after.name) == ("user:before", "user:after")
+            assert isinstance(costly, InvalidRequest)
+            assert "database" not in str((await names.status())[0].node.warnings)
 
 
 def test_a_full_feed_costs_no_further_round_trips(url: str, trips: list[str]) -> None:

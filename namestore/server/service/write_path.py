@@ -48,6 +48,7 @@ from namestore.core.values import Decision, Outcome, Restored, Verdict
 from namestore.engine import Engine, Step
 from namestore.errors import (
     ClusterClosed,
+    InvalidRequest,
     NamestoreError,
     OutcomeUnknown,
     Overloaded,
@@ -198,12 +199,20 @@ class WritePath:
     async def _write_all(self, commands: Sequence[Command], deadline: float) -> Results:
         """Returns the results for the names of all commands, in order. An error is a result."""
         whole = list(map(_Part.whole, commands))
-        try:
-            await self._decide_in_rounds(whole, deadline)
-        except NamestoreError as error:
-            for part in _undecided(whole):
-                part.record(repeat(error, len(part.places)))
+        await self._decide_or_fail(whole, deadline)
         return cast("Results", list(chain.from_iterable(part.results for part in whole)))
+
+    async def _decide_or_fail(self, parts: Sequence[_Part], deadline: float) -> None:
+        try:
+            await self._decide_in_rounds(parts, deadline)
+        except NamestoreError as error:
+            parts = _undecided(parts)
+            if isinstance(error, InvalidRequest) and len(parts) > 1:
+                # The engine has applied none of them, but only one may be at fault.
+                await asyncio.gather(*(self._decide_or_fail([part], deadline) for part in parts))
+                return
+            for part in parts:
+                part.record(repeat(error, len(part.places)))
 
     def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = self._callbacks.loop.create_task(work)
