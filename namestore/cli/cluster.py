@@ -119,12 +119,12 @@ def status_command(session: Session, scores: bool) -> int:
 def _warn_of_two_leaders(answers: Sequence[EndpointStatus]) -> None:
     """Each primary of a database has its own leader. Nodes cannot see this if their URLs differ."""
     leaders = {
-        node.database.address: node.node_id
+        (node.database.address, node.node_id)
         for node in _nodes(answers)
         if node.database is not None and node.role is NodeRole.LEADER
     }
     if len(leaders) > 1:
-        both = " and ".join(f"{shown(node)} on {shown(at)}" for at, node in sorted(leaders.items()))
+        both = " and ".join(f"{shown(node)} on {shown(at)}" for at, node in sorted(leaders))
         tell(
             f"there are two leaders, which can grant the same name: {both}\n"
             "  stop the old primary, or correct the URL of the database; then restart a node with "

@@ -154,7 +154,8 @@ class LocalCluster:
                     "remove the cluster with `namestore-local-cluster down --wipe`"
                 )
         # Once a node has run, missing tables mean that the database was lost.
-        if cluster.config.database is not None and not any(path.glob("*.log")):
+        has_run = any(cluster.process(each).log_path.exists() for each in cluster.node_ids)
+        if cluster.config.database is not None and not has_run:
             from namestore.database.opening import initialize  # optional driver
 
             initialize(cluster.config)

@@ -45,6 +45,8 @@ class Kubernetes:
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         metadata = {"name": name, "labels": labels}
         self.create("", {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
+        account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}}
+        self.create(name, account)  # as a controller would
 
     def helm(self, namespace: str, *command: str, **values: Any) -> Any:
         """The server does not know the kinds of cert-manager."""
@@ -115,7 +117,11 @@ VALUES: dict[str, dict[str, Any]] = {
     "guide": {},
     "custom": CUSTOM,
     "restore": {"recovery": {"restore": "s3://my-bucket/names"}},
-    "database": {"database": {"secret": "db"}, "spreadOver": "kubernetes.io/hostname"},
+    "database": {
+        "database": {"secret": "db"},
+        "closed": True,
+        "spreadOver": "kubernetes.io/hostname",
+    },
 }
 
 
@@ -127,7 +133,7 @@ def test_objects_are_valid_and_pods_are_restricted(kubernetes: Kubernetes, case:
     for each in objects.values():
         kubernetes.create(case, each)
     for (kind, name), each in objects.items():
-        if kind in ("StatefulSet", "Deployment"):
+        if kind in ("StatefulSet", "Deployment", "Job"):
             pod = {"apiVersion": "v1", "kind": "Pod", **each["spec"]["template"]}
             # The controller would add these.
             pod["metadata"]["name"] = pod["spec"]["hostname"] = f"{name}-11"

@@ -16,7 +16,7 @@ from namestore import NameStore, aio
 from namestore.config import DatabaseConfig
 from namestore.core import keys
 from namestore.core.commands import KeepEvents
-from namestore.core.values import Verdict
+from namestore.core.values import Verdict, encode_meta
 from namestore.database.engine import DatabaseEngine
 from namestore.database.tables import Tables
 from namestore.errors import InvalidRequest, NoDatabase, OutcomeUnknown, Overloaded
@@ -251,6 +251,22 @@ def test_a_full_feed_costs_no_further_round_trips(url: str, trips: list[str]) ->
             assert ask(engine, f"user:{number}") is Verdict.GRANTED
         assert engine.meta.oldest_revision > 1
         assert trips == ["fetch", "commit"]
+
+
+def test_a_long_chain_of_chunks_is_read_ahead(url: str) -> None:
+    """A large erasure removes hundreds of old chunks, and finds each through the one before."""
+
+    def last_chunk(rows: Any) -> int:
+        first = 1
+        while rows.get_many([keys.events_key(first)]) != [None]:
+            first += 1
+        return first - 1
+
+    with opened_state(url) as (state, connection):
+        head = state.head(connection)
+        chunks = {keys.events_key(first): b"chunk" for first in range(1, 1001)}
+        state.tables.commit(connection, head, {**chunks, keys.META_KEY: encode_meta(head.meta)})
+        assert state.read(connection, last_chunk) == 1000
 
 
 def test_a_view_does_not_change_and_scans_in_byte_order(url: str) -> None:

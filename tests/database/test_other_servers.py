@@ -1,4 +1,4 @@
-"""The contract tests on CockroachDB and through PgBouncer, and the races on PostgreSQL.
+"""The contract tests on CockroachDB and through PgBouncer, and more on PostgreSQL.
 
 Each runs in a process of its own, so that one server is started for all of its tests.
 """
@@ -14,11 +14,13 @@ from pathlib import Path
 import pytest
 
 from tests.support.drawn import DRAWN
+from tests.support.postgres import PROGRAMS_VARIABLE
 from tests.support.programs import run_program
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(900)]
 
 ROOT = Path(__file__).resolve().parents[2]
+NEWEST_VARIABLE = "NEWEST_POSTGRES_BIN"
 
 
 def run(needed: str, *arguments: object) -> str:
@@ -38,6 +40,19 @@ def test_the_contract_holds(server: str, files: str, tmp_path: Path) -> None:
     paths = [f"tests/contract/test_{each}.py" for each in files.split()]
     options = "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/run", f"--engine={server}"
     assert " passed" in run(server, "pytest", *options, *paths)
+
+
+@pytest.mark.full
+def test_all_of_this_holds_on_the_newest_postgresql(tmp_path: Path) -> None:
+    programs = os.environ.get(NEWEST_VARIABLE, "")
+    if not Path(programs, "initdb").exists():
+        pytest.skip(f"set {NEWEST_VARIABLE} to the programs of PostgreSQL, as .ci/run does")
+    paths = "tests/database", "tests/contract/test_claims.py", "tests/contract/test_export.py"
+    options = "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/run", f"--ignore={__file__}"
+    command = sys.executable, "-m", "pytest", *options, "--full", *paths
+    environment = os.environ | {PROGRAMS_VARIABLE: programs}
+    result = run_program(*command, cwd=ROOT, timeout=850, env=environment)
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def test_races_under_every_fault_find_nothing(postgres: object, tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ from namestore.localcluster.process import HOST, free_ports
 from tests.support.eventually import eventually
 
 # The folder with the programs of another version.
-PROGRAMS_VARIABLE = "NAMESTORE_TEST_POSTGRES"
+PROGRAMS_VARIABLE = "POSTGRES_BIN"
 # Debian keeps the server's programs outside the PATH.
 _PATH = os.environ.get(PROGRAMS_VARIABLE) or os.pathsep.join(
     [*map(str, Path("/usr/lib/postgresql").glob("*/bin")), *os.get_exec_path()]
