@@ -13,6 +13,7 @@ import asyncio
 import logging
 import os
 import re
+import sys
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -306,16 +307,18 @@ def _prepare_class(mapper: Any, class_: type) -> None:
 
 
 @event.listens_for(object, "attribute_instrument")
-def _prepare_attribute(class_: Any, _key: str, attribute: Any) -> None:
+def _prepare_attribute(class_: Any, key: str, _attribute: Any) -> None:
     """Finds the columns that were added to a finished class."""
     mapper: Any = sa.inspect(class_, raiseerr=False)
-    if mapper is not None:
-        _prepare(mapper, getattr(attribute.property, "columns", ()))
+    if mapper is not None and key in mapper.columns:
+        _prepare(mapper, [mapper.columns[key]])
 
 
-def _refuse_dropped_columns(class_: type) -> None:
+def _refuse_dropped_columns(class_: Any) -> None:
     """SQLModel takes only a `Column`. It replaces a `mapped_column` without a word."""
-    for key, given in getattr(class_, "model_fields", {}).items():
+    if not issubclass(class_, getattr(sys.modules.get("sqlmodel"), "SQLModel", ())):
+        return
+    for key, given in class_.model_fields.items():
         parts = (getattr(each, "sa_column", None) for each in (given, *given.metadata))
         for each in (given.default, *parts):
             if isinstance(each, orm.MappedColumn) and _KEY in each.column.info:
@@ -328,10 +331,12 @@ def _refuse_dropped_columns(class_: type) -> None:
 def _is_version(column: Any) -> bool:
     """Returns True for a copy of a column in a table that keeps the versions of the rows.
 
-    A row has several versions, so their table needs another primary key.
+    A row has several versions, so their table has another primary key, and names repeat in it.
     """
     original = column.info[_KEY].table
-    return original is not None and _names(original.primary_key) != _names(column.table.primary_key)
+    if original is None or column.unique:
+        return False
+    return _names(original.primary_key) != _names(column.table.primary_key)
 
 
 def _prepare(mapper: Any, columns: Any) -> None:
@@ -544,29 +549,41 @@ def _refuse_bulk(
     if root is None or not _WRITES.search(sql):
         return
     work: _Work | None = connection.info.get(_KEY)
-    for statement, table in _written_tables(root):
+    for statement, table, before in _written_tables(root):
         named = _fields_named(table)
         declared = [own for own in named if table in {each.table for each in own.columns}]
         if work is not None and any(own.mapper.base_mapper is work.writing for own in declared):
             continue
         for own in declared or (own for own in named if _can_stand_for(table, own)):
             columns = "|".join(re.escape(column.name) for column in own.columns)
-            if not statement.is_update or re.search(
-                rf"(?i)(SET|,) (\S+\.)?\W?({columns})\W?=", sql
-            ):
+            assignment = rf"(?i)(SET|,) {before}\W?({columns})\W?="
+            if not statement.is_update or re.search(assignment, sql):
                 raise sa.exc.InvalidRequestError(
                     f"this statement would change {own.title} without the registry; use "
                     "session.add_all() and session.delete(), or assign to the attribute"
                 )
 
 
-def _written_tables(root: Any) -> Iterator[tuple[Any, Any]]:
-    """Yields each INSERT, UPDATE and DELETE with its table, also inside lambdas and CTEs."""
+def _written_tables(root: Any) -> Iterator[tuple[Any, Any, str]]:
+    """Finds each INSERT, UPDATE and DELETE, also inside lambdas and CTEs.
+
+    Yields:
+        The statement, a table that it may write, and the pattern that precedes a column in SET.
+    """
+
+    def tables(clause: Any) -> set[Any]:
+        return {each for each in visitors.iterate(clause) if isinstance(each, sa.TableClause)}
+
     for statement in visitors.iterate(root):
         if isinstance(statement, sa.UpdateBase):
-            for table in visitors.iterate(statement.table):  # of an alias or a join
-                if isinstance(table, sa.TableClause):
-                    yield statement, table
+            yield from ((statement, table, r"(\S+\.)?") for table in tables(statement.table))
+        if isinstance(statement, sa.Update):  # MySQL can assign to any table in the statement
+            columns: Any = (
+                each for each in visitors.iterate(statement) if isinstance(each, sa.ColumnClause)
+            )
+            for joined in {each.table for each in columns if each.table is not None}:
+                for table in tables(joined):
+                    yield statement, table, rf"(\S+\.)?\W?{re.escape(joined.name)}\W?\."
 
 
 def _can_stand_for(table: Any, own: _Field) -> bool:

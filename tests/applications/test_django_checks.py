@@ -78,14 +78,16 @@ def test_an_owner_that_could_be_shared_or_changed_is_reported(
 
 
 def test_a_copy_of_a_field_stays_registered_unless_its_table_keeps_versions() -> None:
-    def copied(key: str) -> Any:
+    def copied(key: str, *, unique: bool) -> Any:
         given = {each.name: copy.copy(each) for each in User._meta.fields if each.name != "id"}
+        given["username"].unique = unique
         given |= {key: models.AutoField(primary_key=True), "__module__": User.__module__}
-        return type(f"With_{key}", (models.Model,), given)._meta.get_field("username")
+        return type(f"With_{key}_{unique}", (models.Model,), given)._meta.get_field("username")
 
     with isolate_apps("tests.applications.django_site"):
-        assert type(copied("id")) is UniqueNameField
-        assert type(copied("version")) is models.CharField
+        assert type(copied("id", unique=False)) is UniqueNameField
+        assert type(copied("version", unique=True)) is UniqueNameField
+        assert type(copied("version", unique=False)) is models.CharField
 
 
 def test_tests_get_their_own_registry_if_their_database_has_the_real_name(tmp_path: Path) -> None:

@@ -22,7 +22,7 @@ from namestore.contrib.sqlalchemy import Database, NameRefused, attach, unique_n
 from namestore.errors import ConfigError, NoQuorum, OutcomeUnknown
 from namestore.policy import Policy, Profile
 from namestore.testing import MemoryStore
-from tests.applications.databases import SCOPES, keep_deleted_rows
+from tests.applications.databases import MYSQLS, SCOPES, keep_deleted_rows
 from tests.support.programs import run_python
 
 
@@ -401,6 +401,17 @@ def test_a_listener_s_statement_is_refused_during_a_flush(
     assert settled(session, names) == []
 
 
+@pytest.mark.parametrize("database_url", MYSQLS, indirect=True)
+def test_an_update_of_several_tables_cannot_change_a_name(session: Session) -> None:
+    saved(session, User(username="ann"))
+    users, pages = (Base.metadata.tables[name] for name in ("users", "pages"))
+    for table in (users, users.alias("u")):
+        statement = pages.update().where(pages.c.id == table.c.id)
+        session.execute(statement.values({table.c.email: table.c.username}))
+        with pytest.raises(InvalidRequestError, match="without the registry"):
+            session.execute(statement.values({table.c.username: "cem"}))
+
+
 def test_another_table_with_the_same_name_is_not_refused(names: MemoryStore) -> None:
     engine = sa.create_engine("sqlite://", poolclass=sa.NullPool)
     attach(engine, names, database="eu")
@@ -587,10 +598,15 @@ def test_a_copy_of_a_column_stays_registered_unless_its_table_keeps_versions(
     own, engine = sa.orm.registry(), sa.create_engine("sqlite://")
     attach(engine, names, database="eu")
     rows = []
-    for name in ("shard", "versions"):
+    for name in ("shard", "unique", "versions"):
         table = Base.metadata.tables["users"].to_metadata(own.metadata, name=name)
-        if name == "versions":
+        table.c.username.unique = name == "unique"
+        if name != "shard":
             table.append_column(sa.Column("version", sa.Integer, primary_key=True, default=1))
+        if name == "unique":
+            with pytest.raises(ConfigError, match="owner must be one column"):
+                sa.orm.registry().map_imperatively(type(name, (), {}), table)
+            continue
         rows.append(own.map_imperatively(type(name, (), {}), table).class_(username=name))
     own.metadata.create_all(engine)
     with Session(engine) as session, session.begin():

@@ -16,8 +16,10 @@ def is_version(field: Any) -> bool:
     model, original = field.model, field.copied_from
     if hasattr(model, "pgh_tracked_model"):  # django-pghistory builds new fields, with no trace
         return True
-    # A row has several versions, so their table needs another primary key.
-    return original is not None and original._meta.pk.name != model._meta.pk.name
+    # A row has several versions, so their table has another primary key, and names repeat in it.
+    return (
+        original is not None and original._meta.pk.name != model._meta.pk.name and not field.unique
+    )
 
 
 def replaced_by(field: Any) -> Any:

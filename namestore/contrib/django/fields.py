@@ -240,21 +240,6 @@ class UniqueNameField(models.CharField):
         writes.refuse_unless_bypassed(self, "bulk_create()")
         return super().pre_save(model_instance, add)
 
-    def get_db_prep_save(self, value: Any, connection: Any) -> Any:
-        """Refuses packages that build their own SQL, such as django-pgbulk."""
-        # Django also calls this for a default in a migration, and for a foreign key to this field.
-        if value and self.model.__module__ != "__fake__" and not self._is_referenced():
-            writes.refuse_unless_bypassed(self, "A bulk operation")
-        return super().get_db_prep_save(value, connection)
-
-    def _is_referenced(self) -> bool:
-        return any(
-            self in getattr(other.field, "foreign_related_fields", ())
-            for model in (self.model, *writes.subclasses(self.model))
-            for other in model._meta.get_fields(include_hidden=True)
-            if isinstance(other, models.ForeignObjectRel)
-        )
-
     @contextmanager
     def _translated_errors(self, prefix: str) -> Iterator[None]:
         try:
@@ -449,6 +434,7 @@ def name_fields(model: type[models.Model]) -> list[UniqueNameField]:
 def _connect(sender: type[models.Model], **_: Any) -> None:
     """Runs for every model class, including proxies and the historical models of migrations."""
     _prepared.add(sender)
+    writes.unguard_copies(sender)
     for field in filter(copies.is_version, name_fields(sender)):
         field._become_plain()
     if name_fields(sender):
@@ -468,7 +454,7 @@ def guard_shared_tables() -> None:
         for column in model._meta.local_concrete_fields:
             is_name = guarded.get((model._meta.db_table, column.column))
             if is_name is not None:
-                writes.refuse_writes(column, inserts=is_name)
+                writes.guard(column, is_name=is_name)
 
 
 def _is_prepared(model: type[models.Model]) -> bool:

@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from django.db import NotSupportedError, connections
-from django.db.models import Field, Model
+from django.db.models import Field, ForeignObjectRel, Model
 from django.db.models.signals import post_delete, pre_delete
-from django.db.models.sql import InsertQuery, UpdateQuery
+from django.db.models.sql import UpdateQuery
 
 from namestore.claims import lock_sqlite
 from namestore.contrib.django.connections import Database
@@ -28,6 +29,8 @@ Fields = Callable[[], Sequence["UniqueNameField"]]
 
 # The attribute of an instance's `_state` with the names that its row had before a deletion.
 _HELD = "namestore_held"
+# The attribute of a guarded column with the column itself, and the hooks that `guard` replaced.
+_GUARD = "namestore_guard"
 
 _is_bypassed = ContextVar("namestore_is_bypassed", default=False)
 # The model whose row `save()` is writing, after it has claimed the names.
@@ -57,16 +60,16 @@ def refuse_unless_bypassed(field: Field[Any, Any], operation: str) -> None:
         )
 
 
-def subclasses(model: type[Model]) -> Iterator[type[Model]]:
+def _subclasses(model: type[Model]) -> Iterator[type[Model]]:
     """Yields the proxies and the children of a model, at any depth."""
     for each in model.__subclasses__():
         yield each
-        yield from subclasses(each)
+        yield from _subclasses(each)
 
 
 def connect(model: type[Model], fields: Fields) -> None:
     """Makes a model's writes go through the registry. Call it again after adding a field."""
-    for sender in (model, *subclasses(model)):
+    for sender in (model, *_subclasses(model)):
         if sender._meta.concrete_model is model._meta.concrete_model:
             _watch_deletions(sender, fields)
     if not model._meta.proxy:
@@ -74,7 +77,7 @@ def connect(model: type[Model], fields: Fields) -> None:
             _wrap_save(model, fields)
         for field in fields():
             for column in field.columns:
-                refuse_writes(column)
+                guard(column, is_name=column is field)
 
 
 def _watch_deletions(model: type[Model], fields: Fields) -> None:
@@ -170,38 +173,59 @@ def _locked_rows(
 
 
 def is_guarded(column: Any) -> bool:
-    """Returns True if `refuse_writes` has seen the column itself, not only its original."""
-    return getattr(column, "namestore_guards", None) is column
+    """Returns True if `guard` has seen the column itself, and not only the original of a copy."""
+    return hasattr(column, _GUARD) and getattr(column, _GUARD)[0] is column
 
 
-def refuse_writes(column: Any, *, inserts: bool = False) -> None:
-    """Refuses an UPDATE of a column from any manager, when Django compiles it.
+def unguard_copies(model: type[Model]) -> None:
+    """Removes the guards that came along when a package copied columns into a new model."""
+    for column in model._meta.local_fields:
+        if hasattr(column, _GUARD) and not is_guarded(column):
+            _, hooks = vars(column).pop(_GUARD)
+            for hook in hooks:
+                delattr(column, hook)
 
-    With `inserts`, it also refuses an INSERT. Only the first call for a column has an effect.
-    """
+
+def guard(column: Any, *, is_name: bool) -> None:
+    """Refuses to write a name, an owner or a scope outside `save()`, from any manager."""
     if is_guarded(column):
         return
-    column.namestore_guards = column
+    # Django 6.1 replaces the first with the second.
+    placeholder = getattr(column, "get_placeholder", lambda *_: "%s")
+    placeholder_sql = getattr(column, "get_placeholder_sql", _placeholder_sql)
+    prepare = column.get_db_prep_save
 
-    def guarded(hook: str, default: Any) -> None:
-        original = getattr(column, hook, default)
+    def compiling(original: Any, value: Any, compiler: Any, connection: Any) -> Any:
+        if isinstance(compiler.query, UpdateQuery):
+            refuse_unless_bypassed(column, "update() or bulk_update()")
+        return original(value, compiler, connection)
 
-        def placeholder(value: Any, compiler: Any, connection: Any) -> Any:
-            # A copy of the column has this function, too.
-            query: Any = compiler.query
-            kind = type(query)
-            if inserts and issubclass(kind, InsertQuery) and query.model is column.model:
-                refuse_unless_bypassed(column, "An INSERT")
-            if issubclass(kind, UpdateQuery) and any(each[0] is column for each in query.values):
-                refuse_unless_bypassed(column, "update() or bulk_update()")
-            return original(value, compiler, connection)
+    def preparing(value: Any, connection: Any) -> Any:
+        """Sees each INSERT, and packages that build their own SQL, such as django-pgbulk."""
+        # It also gets the defaults of migrations, and values that only identify a row.
+        is_migration = column.model.__module__ == "__fake__"
+        is_key = (column.primary_key and not is_name) or _is_referenced(column)
+        if value and not (is_migration or is_key):
+            refuse_unless_bypassed(column, "This operation")
+        return prepare(value, connection)
 
-        setattr(column, hook, placeholder)
+    hooks = {
+        "get_placeholder": partial(compiling, placeholder),
+        "get_placeholder_sql": partial(compiling, placeholder_sql),
+        "get_db_prep_save": preparing,
+    }
+    vars(column).update(hooks, **{_GUARD: (column, hooks)})
 
-    guarded("get_placeholder", lambda *_: "%s")  # until Django 6.0
-    guarded(
-        "get_placeholder_sql",
-        lambda value, compiler, _: (
-            compiler.compile(value) if hasattr(value, "as_sql") else ("%s", [value])
-        ),
+
+def _placeholder_sql(value: Any, compiler: Any, _connection: Any) -> Any:
+    return compiler.compile(value) if hasattr(value, "as_sql") else ("%s", [value])
+
+
+def _is_referenced(column: Any) -> bool:
+    """Returns True if a foreign key refers to the column. It lets the column prepare its values."""
+    return any(
+        column in getattr(other.field, "foreign_related_fields", ())
+        for model in (column.model, *_subclasses(column.model))
+        for other in model._meta.get_fields(include_hidden=True)
+        if isinstance(other, ForeignObjectRel)
     )

@@ -4,11 +4,14 @@ import pgbulk
 import pytest
 from django.db import NotSupportedError, models
 
+from namestore.contrib.django.fields import UniqueNameField
 from tests.applications.packages.shop import Named
 
 
 class Shop(Named):
     visits = models.IntegerField(default=0)
+    city = models.CharField(max_length=30, default="rome")
+    sign = UniqueNameField(namespace="sign", owner_field="uid", scope="city", max_length=30)
 
 
 def run(held):
@@ -16,6 +19,8 @@ def run(held):
     shop.name, shop.visits = "apex", 1
     for write in (
         lambda: pgbulk.update(Shop, [shop], ["name"]),
+        lambda: pgbulk.update(Shop, [shop], ["uid"]),
+        lambda: pgbulk.update(Shop, [shop], ["city"]),
         lambda: pgbulk.upsert(Shop, [shop], ["uid"], ["name"]),
         lambda: pgbulk.copy(Shop, [Shop(name="peak")]),
     ):
