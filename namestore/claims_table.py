@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager, nullcontext
 from enum import Enum, auto
 from functools import cached_property
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from namestore.errors import ConfigError
 
@@ -228,6 +228,12 @@ class _PostgreSQL(Table):
             return f"{found}/{self._schema}"
         raise self._missing()
 
+    def _probe(self, claim_id: str, until: float) -> Transaction:
+        with self._connection.atomic():
+            if self.has(claim_id):  # a failed insert would be an error in the server's log
+                return Transaction.COMMITTED
+        return super()._probe(claim_id, until)
+
     def _limit_waiting(self, until: float) -> None:
         wait_ms = max(1, round(1000 * (until - time.monotonic())))  # 0 would mean no limit
         self._run(f"SET LOCAL lock_timeout = {wait_ms}")
@@ -275,13 +281,9 @@ _NO_GAP_LOCKS = (("transaction_isolation", "READ-COMMITTED"), ("tx_isolation", "
 _NOTE = "primary."
 _POLL_SECONDS = 0.02
 
-
-class _Server(NamedTuple):
-    """`created` is when this server created the table, in seconds since 1970."""
-
-    description: str
-    created: int
-    locks_gaps: bool
+# The databases whose settings this process has checked. That takes longer than a whole claim, so
+# only probes and sweeps repeat it.
+_checked: set[str] = set()
 
 
 class _MySQL(Table):
@@ -317,6 +319,7 @@ class _MySQL(Table):
 
     def begin_sweep(self) -> None:
         with self._connection.atomic():
+            self._check_settings()
             own = f"{_NOTE}{self.identity()}."
             (now,) = self._run("SELECT UNIX_TIMESTAMP()")
             note = f"{own}{now}"
@@ -334,35 +337,45 @@ class _MySQL(Table):
         for engine in self._run(sql, name=table, **({"schema": schema} if schema else {})):
             _require_innodb(table, engine)
 
-    @cached_property
-    def _server(self) -> _Server:
+    def _check_settings(self) -> bool:
+        """Raises `ConfigError` for an unsafe setting. Returns True if queries lock gaps."""
         pairs = ", ".join(f"('{name}', '{value}')" for name, value in (*_UNSAFE, *_NO_GAP_LOCKS))
-        settings = self._run(f"SHOW VARIABLES WHERE (Variable_name, Value) IN ({pairs})")
+        found = self._run(f"SHOW VARIABLES WHERE (Variable_name, Value) IN ({pairs})")
         for (name, value), reason in _UNSAFE.items():
-            if name in settings:
+            if name in found:
                 raise ConfigError(
                     f"claims are not safe with {name} = {value}, because {reason}; use a single "
                     "primary without this setting"
                 )
+        return not found
+
+    @cached_property
+    def _locks_gaps(self) -> bool:
+        return self._check_settings()
+
+    def _describe(self) -> str:
+        """It begins with the time at which this server created the table."""
         for found in self._run(
             f"SELECT CONCAT_WS('/', engine, FLOOR(UNIX_TIMESTAMP(create_time)), {self._SERVER_ID}) "
             "FROM information_schema.tables WHERE table_schema = :schema AND table_name = :name",
             schema=self._schema,
             name=TABLE,
         ):
-            engine, _, description = found.partition("/")
+            engine, _, description = f"{found}/{self._schema}".partition("/")
             _require_innodb(TABLE, engine)
-            locks_gaps = not any(name in settings for name, _ in _NO_GAP_LOCKS)
-            return _Server(description, int(description.partition("/")[0]), locks_gaps)
+            if description not in _checked:
+                self._check_settings()
+                _checked.add(description)
+            return description
         raise self._missing()
-
-    def _describe(self) -> str:
-        return f"{self._server.description}/{self._schema}"
 
     def _is_own(self, identity: str) -> bool:
         """A note that is older than this server's table came with a dump, not by replication."""
-        return identity == self.identity() or any(
-            noted == identity and int(seconds) > self._server.created
+        if super()._is_own(identity):
+            return True
+        created = int(self._describe().partition("/")[0])
+        return any(
+            noted == identity and int(seconds) > created
             for _, noted, seconds in (each.split(".") for each in self._notes())
         )
 
@@ -375,7 +388,7 @@ class _MySQL(Table):
         # No savepoint: an error undoes only its statement, or after a deadlock, everything.
         is_inside = self._connection.in_transaction
         with nullcontext() if is_inside else self._connection.atomic():
-            attempt = self._by_insert if self._server.locks_gaps and is_inside else self._by_query
+            attempt = self._by_insert if self._locks_gaps and is_inside else self._by_query
             while True:
                 try:
                     return attempt(claim_id)
@@ -402,7 +415,7 @@ class _MySQL(Table):
         return self._without_id(claim_id)
 
     def _is_busy(self, open_ids: Sequence[str]) -> bool:
-        return bool(open_ids) and self._server.locks_gaps and self._connection.in_transaction
+        return bool(open_ids) and self._locks_gaps and self._connection.in_transaction
 
 
 class _MariaDB(_MySQL):

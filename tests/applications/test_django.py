@@ -34,6 +34,7 @@ from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications import django_site
 from tests.applications.databases import SCOPES, keep_deleted_rows
+from tests.applications.databases import SERVERS
 from tests.applications.django_site.models import (
     Account,
     Drawer,
@@ -504,7 +505,7 @@ def test_each_author_has_the_same_scope_in_all_databases(names: MemoryStore) -> 
 
 def test_reconciling_imports_an_existing_table(names: MemoryStore) -> None:
     with bypass():
-        users = User.objects.bulk_create([User(username=each) for each in ("Alice", "admin")])
+        users = [sign_up(each) for each in ("Alice", "admin")]
         Note.objects.create(author=users[0], slug="hello")
         sign_up("ALICE", using="other")
     assert "exit 1: differences that remain: 4" in command("namestore_reconcile")
@@ -554,6 +555,16 @@ def test_a_database_with_the_same_name_leaves_the_other_one_s_claims_alone(
             assert "exit 2: other: another database" in command("namestore_sweep")
             with pytest.raises(NameRefused):
                 sign_up("alice", using="other")
+    assert held(names) == ["user:alice"]
+
+
+@pytest.mark.parametrize("database_url", SERVERS[:1], indirect=True)
+def test_the_table_of_claims_can_be_in_another_schema(names: MemoryStore) -> None:
+    with connections["default"].cursor() as cursor:
+        cursor.execute("CREATE SCHEMA shop; ALTER TABLE namestore_claims SET SCHEMA shop")
+    assert "exit 2: default: the schema 'public' has no table" in command("namestore_sweep")
+    with override_settings(NAMESTORE={"ENDPOINTS": "a:1", "DATABASE": "eu", "SCHEMA": "shop"}):
+        sign_up("alice")
     assert held(names) == ["user:alice"]
 
 
