@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from typing import Any
+from typing import Any, ClassVar
 from uuid import UUID, uuid4
 
 import sqlalchemy as sa
@@ -15,7 +15,8 @@ from namestore.testing import MemoryStore
 
 
 class Base(DeclarativeBase):
-    pass
+    # mysql-connector-python cannot send the UUIDs of MariaDB.
+    type_annotation_map: ClassVar[dict[Any, Any]] = {UUID: sa.Uuid(native_uuid=False)}
 
 
 class Page(Base):

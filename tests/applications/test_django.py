@@ -33,8 +33,7 @@ from namestore.errors import ConfigError
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications import django_site
-from tests.applications.databases import SCOPES, keep_deleted_rows
-from tests.applications.databases import SERVERS
+from tests.applications.databases import SCOPES, SERVERS, keep_deleted_rows
 from tests.applications.django_site.models import (
     Account,
     Drawer,
