@@ -206,8 +206,8 @@ async def run_async(task: Task, runner: Connection) -> Outcome:
         client = await peer.connect(task.address, task.callers)
     calls, clock = Calls(client, task), time.monotonic
     if task.kind == "release":
-        # Batches are several times as fast as releases, so this also covers the warm-up.
-        await calls.stock(max(task.seconds / 2, 0.5))
+        # Batches are much faster than releases, so this also covers the warm-up.
+        await calls.stock(max(task.seconds, 0.5))
     meter = Meter(task, await asyncio.to_thread(agree_on_begin, runner))
 
     async def caller() -> None:
