@@ -150,8 +150,7 @@ class WritePath:
     async def write(self, command: Command, timeout: float) -> Results:
         """Checks and proposes a command. Returns a result for each of its names.
 
-        Small commands that wait together share a proposal. Traced commands do not, because each has
-        its own span.
+        Small commands that wait together share a proposal. None waits for an earlier proposal.
 
         Args:
             command: Its names are in NFC, and not checked against policies.
@@ -161,10 +160,10 @@ class WritePath:
             NamestoreError: No name was decided.
         """
         deadline = self._clock() + timeout
-        if names_count(command) > SMALL_CALL_NAMES_MAX or tracing.is_sampled():
-            results = await self._write_all([command], deadline)
-        else:
+        if self._may_join(command):
             results = await self._join(command, deadline, round(timeout / _TIMEOUT_STEP_S))
+        else:
+            results = await self._write_all([command], deadline)
         if all(isinstance(result, NamestoreError) for result in results):
             raise copy(cast("NamestoreError", results[0]))  # each caller raises its own
         return results
@@ -173,6 +172,14 @@ class WritePath:
         """Like `write`, for a command with one result."""
         (result,) = await self.write(command, timeout)
         return result
+
+    def _may_join(self, command: Command) -> bool:
+        """A traced command has its own span. One with a slow check would delay the others."""
+        return (
+            names_count(command) <= SMALL_CALL_NAMES_MAX
+            and not tracing.is_sampled()
+            and not self._reads.needs_thread(policy_check.written_names([command]))
+        )
 
     def _join(self, command: Command, deadline: float, step: int) -> asyncio.Future[Results]:
         """Adds a command to the open group of its `step` of timeouts."""

@@ -275,6 +275,15 @@ async def test_a_claim_weighs_as_much_as_its_candidates(node: Node, fake: FakeEn
     assert [sum(map(names_asked, each)) for each in fake.calls.proposals] == [300, 100]
 
 
+async def test_a_small_write_with_a_slow_check_joins_no_others(
+    node: Node, fake: FakeEngine
+) -> None:
+    govern(fake, USERNAME)
+    slow = pb.RegisterManyRequest(names=["user:" + "\u00e9" * 200] * 2 + ["user:bob"])
+    await asyncio.gather(node.register_many(slow, WAIT), node.register(wish("user:ann"), WAIT))
+    assert len(fake.calls.proposals) == 2
+
+
 async def test_a_settle_needs_no_thread_under_a_policy(
     node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
