@@ -213,7 +213,12 @@ class Judge:
                 finding = f"contains '{breaker}', which has a special meaning in a URL"
                 message = f"{shown(label)} {finding}; choose another"
                 return Refusal(Reason.RESERVED_WORD, message, breaker)
-            if not (is_ascii and canonical[0].isalpha()):  # most names need no further check
+            # Only for speed. ASCII text in lower case has a letter.
+            if (
+                not is_ascii
+                or canonical[0] in "-."
+                or (policy.require_letter and not canonical.islower())
+            ):
                 self._check_letters(label, canonical)
         squeezed = squeeze(canonical) if policy.squeeze else None
         grouped = self._grouped(scope, canonical) if policy.exclusion_group else None
