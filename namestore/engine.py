@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum
+from math import inf
 from typing import NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from namestore.core.values import Decision, StateMeta
@@ -137,6 +138,8 @@ class EngineStatus:
         disk_is_slow: Whether every sync of the log takes longer than a heartbeat. Another node
             should lead then.
         is_damaged: Whether the node knows of damage in its state. It still takes part.
+        purged_index: The node's files have no data that was erased up to this entry. Infinite if
+            it has no files.
         syncs: The durations of all log syncs since the start. The object continues to count.
     """
 
@@ -164,6 +167,7 @@ class EngineStatus:
     predecessors: tuple[str, ...] = ()
     disk_is_slow: bool = False
     is_damaged: bool = False
+    purged_index: float = inf
     syncs: Durations = field(default_factory=Durations)
 
 

@@ -10,6 +10,7 @@ be replaced: the caller says up to which index the log is committed.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 
 from namestore.storage.errors import newer_format
@@ -37,7 +38,8 @@ class LogReader:
 
     Args:
         directory: Directory of the log.
-        after: Index of the entry before the first wanted one. The log must contain it.
+        after: Index of the entry before the first wanted one. The log must contain it, or
+            begin right after it.
         term: Term of that entry. If two logs have an entry with the same index and term, they are
             equal up to there (Raft paper, section 5.3).
 
@@ -53,7 +55,11 @@ class LogReader:
         self._entries: list[LogEntry] = []
         self._next = after
         # Position of the next record: segment, offset and sequence number.
-        self._segment, self._offset, self._sequence = self._find(after), SEGMENT_HEAD_BYTES, 0
+        self._offset, self._sequence = SEGMENT_HEAD_BYTES, 0
+        self._segment, first = self._find(after, term)
+        if first > after:
+            self._next = first
+            return
         (last,) = self.take(after, 1) or (None,)
         if last is None or last.term != term:
             raise EntriesGone
@@ -81,16 +87,22 @@ class LogReader:
         self._next += count
         return taken
 
-    def _find(self, index: int) -> str:
-        """Returns the newest segment that begins at or before an entry.
+    def _find(self, index: int, term: int) -> tuple[str, int]:
+        """Returns the newest segment that begins at or before an entry, and its first index.
+
+        That may also be the segment with which the log begins right after the entry.
 
         If the entry was replaced, its last version is in this segment or in a later one.
         """
         names = sorted(path.name for path in self._directory.iterdir() if is_segment(path.name))
         for name in reversed(names):
-            record = next(self._records(name, SEGMENT_HEAD_BYTES), None)
-            if record is not None and _first_index(record[0]) <= index:
-                return name
+            for record, _ in islice(self._records(name, SEGMENT_HEAD_BYTES), 1):
+                first, base = (
+                    _first_index(record),
+                    (record.meta.first_index - 1, record.meta.base_term),
+                )
+                if first <= index or (first == index + 1 and base == (index, term)):
+                    return name, first
         raise EntriesGone
 
     def _read(self) -> None:

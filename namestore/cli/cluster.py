@@ -293,6 +293,7 @@ def _as_json(answer: EndpointStatus, answers: Sequence[EndpointStatus]) -> dict[
         "warnings": node.warnings,
         "watchers": node.watchers,
         "busy": node.busy,
+        "has_erased_data": node.has_erased_data,
         "closure": node.closure,
         **({} if node.database is None else {"database": fields_of(node.database)}),
     }

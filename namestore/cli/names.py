@@ -424,10 +424,17 @@ def release_command(
 
 @command("erase", group=group)
 @click.option("--namespace", default="", help="Erase only in this namespace.  [default: in all]")
+@click.option(
+    "--purge",
+    is_flag=True,
+    help="Make the nodes remove the data from their files now.  [default: within a day]",
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @request_id_option
 @owner_option
-def erase_command(session: Session, namespace: str, yes: bool, request_id: bytes | None) -> int:
+def erase_command(
+    session: Session, namespace: str, purge: bool, yes: bool, request_id: bytes | None
+) -> int:
     """Release all names of --owner, and remove its data from the history.
 
     This cannot be undone. Hold-backs, logs and backups can keep names for some time. If the command
@@ -445,11 +452,14 @@ def erase_command(session: Session, namespace: str, yes: bool, request_id: bytes
         released = store.erase(
             owner,
             namespace=namespace,
+            purge=purge,
             request_id=request_id,
             timeout=session.timeout or _ERASE_SECONDS,
         )
     value = {"erased": True, "namespace": namespace or None, "released": released}
     session.result(f"erased  names released: {released:,}", value)
+    if purge:
+        tell("one node has purged its files; for the others, see has_erased_data in --json status")
     return DONE
 
 

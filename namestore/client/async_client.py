@@ -602,6 +602,7 @@ class NameStore:
         owner: str,
         *,
         namespace: str = "",
+        purge: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -610,6 +611,7 @@ class NameStore:
             owner=_checked_text(owner),
             namespace=_checked_text(namespace, "namespace"),
             request_id=_checked_request_id(request_id),
+            purge=purge,
         )
         response = await self._call(request, self._seconds(timeout, ERASE_SECONDS))
         return int(response.released)

@@ -685,6 +685,7 @@ class NameStore:
         owner: str,
         *,
         namespace: str = "",
+        purge: bool = False,
         request_id: bytes | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -696,6 +697,8 @@ class NameStore:
         Args:
             owner: Not empty.
             namespace: Erase only in this namespace, given without a colon. Empty: in all.
+            purge: Makes all nodes remove the data from their files now, instead of within a day.
+                Returns once the node that answers has done so. Needs the right `operate`.
             request_id: See the class.
             timeout: Seconds; default 600, because the node reads the whole history.
 
@@ -704,12 +707,18 @@ class NameStore:
 
         Raises:
             ChangeUnderWay: The owner has a pending name. Repeat the call once it is settled.
+            InvalidRequest: `purge` is set, and the registry is on a database.
             OutcomeUnknown: A part of the data may be left.
 
         Retry: safe. With a new `request_id`, it also erases names that the owner has got since.
         """
         return _run(
-            self._names.erase, owner, namespace=namespace, request_id=request_id, timeout=timeout
+            self._names.erase,
+            owner,
+            namespace=namespace,
+            purge=purge,
+            request_id=request_id,
+            timeout=timeout,
         )
 
     # -- claims -------------------------------------------------------------------------------

@@ -735,6 +735,8 @@ class NodeStatus:
         serving: False: it is joining, catching up or stopping, or has no leader.
         cluster_id: A restored cluster has a new one. Empty: the node never knew a leader.
         damaged: Whether it knows of damage in its files, which it has not repaired yet.
+        has_erased_data: Whether its files may still contain the data of an erased owner. Always
+            False on a database.
         closure: None: the cluster is open.
         claim_count: The number of claims that are not settled.
         replication_delay_ms: How long the node takes to learn of all acknowledged writes. It keeps
@@ -775,6 +777,7 @@ class NodeStatus:
     serving: bool = True
     cluster_id: str = ""
     damaged: bool = False
+    has_erased_data: bool = False
     closure: Closure | None = None
     claim_count: int = 0
     replication_delay_ms: float = 0.0
@@ -846,6 +849,7 @@ def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
         certificate_expire_time=time_from(message.certificate_expire_time) if expires else None,
         serving=not message.not_serving,
         damaged=message.damaged,
+        has_erased_data=message.has_erased_data,
         closure=closure if message.HasField("closure") else None,
         database=_database_from(message.database) if message.HasField("database") else None,
         claim_count=message.claim_count,

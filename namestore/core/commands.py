@@ -399,6 +399,7 @@ class Erase(Command, frozen=True, tag=25):
         owner: The owner.
         namespace: Restricts the erasure to one namespace; empty for all.
         by: The caller that sent the request; empty if unknown.
+        purge: Whether the nodes purge their files as soon as the erasure is complete.
     """
 
     rows: Annotated[tuple[bytes, ...], Meta(max_length=ERASED_ROWS_MAX)]
@@ -406,6 +407,7 @@ class Erase(Command, frozen=True, tag=25):
     owner: Annotated[str, Meta(min_length=1)]
     namespace: str = ""
     by: str = ""
+    purge: bool = False
 
 
 # -- policies and background work ---------------------------------------------------------------

@@ -54,7 +54,11 @@ _REFUSALS = frozenset(
 def erase(txn: Transaction, command: Erase) -> Decision:
     """Executes one step. Each row has the verdict RELEASED if it was a record, else ACCEPTED."""
     request, asked = id_of(command), asked_by_command(command)
-    if (known := answer_to_command(txn, request, asked)) is not None:
+    known = answer_to_command(txn, request, asked)
+    if known is not None or not command.rows:  # a late step also brings the owner into the log
+        txn.erased_index = txn.index
+        txn.purge_index = txn.index if command.purge else txn.purge_index
+    if known is not None:
         return (known,) * max(1, len(command.rows))
     if not command.rows:
         outcome = Outcome(Verdict.ERASED, txn.revision)

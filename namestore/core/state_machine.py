@@ -111,6 +111,8 @@ def apply_entry(
         claim_count=txn.claim_count,
         oldest_claim_ms=oldest_claim_ms(txn),
         chunks_erased=txn.chunks_erased,
+        erased_index=txn.erased_index,
+        purge_index=txn.purge_index,
     )
     moved = skip_revisions(txn, moved)
     txn.changes[keys.META_KEY] = encode_meta(moved)

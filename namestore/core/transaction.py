@@ -48,7 +48,9 @@ class Transaction:
         events_kept_ms: The age up to which the feed keeps events, in milliseconds.
         events_kept_ms_min: The age up to which it keeps events beyond `events_kept_max`.
         next_hold_end_ms: A lower limit of the time at which the next hold-back ends.
-        chunks_erased: As in `StateMeta`, up to date with the changes.
+        chunks_erased: As in `StateMeta`, up to date with the changes; so are the next two.
+        erased_index: The last entry that completed or repeated an erasure.
+        purge_index: The last one of them that asked for a purge.
         has_settled: Whether this entry has settled a claim.
         restored: As in `StateMeta`, up to date with the changes.
         changes: Key to new value; None deletes the key.
@@ -71,6 +73,8 @@ class Transaction:
         self.events_kept_ms_min = meta.events_kept_ms_min
         self.next_hold_end_ms = meta.next_hold_end_ms
         self.chunks_erased = meta.chunks_erased
+        self.erased_index = meta.erased_index
+        self.purge_index = meta.purge_index
         self.has_settled = False
         self.restored = meta.restored
         self.changes: dict[bytes, bytes | None] = {}

@@ -658,6 +658,9 @@ class StateMeta(NamedTuple):
         restored: The last restore of this registry; None if there was none.
         chunks_erased: How often an erasure has rewritten events. Copies of events are outdated once
             it changes.
+        erased_index: The index of the last entry that completed or repeated an erasure; 0 if there
+            is none. Nodes purge their files of all that is older; see `raft.purger`.
+        purge_index: The same, for the last erasure that asked them to do so at once.
     """
 
     applied_index: int = 0
@@ -677,6 +680,8 @@ class StateMeta(NamedTuple):
     events_kept_ms_min: int = EVENTS_KEPT_MS_MIN
     restored: Restored | None = None
     chunks_erased: int = 0
+    erased_index: int = 0
+    purge_index: int = 0
 
     @property
     def closure(self) -> Restored | None:

@@ -88,6 +88,7 @@ from namestore.raft.messages import (
     SnapshotResult,
 )
 from namestore.raft.proposals import Proposal, Proposals, why_unavailable
+from namestore.raft.purger import Purger
 from namestore.raft.raft import Raft
 from namestore.raft.read_index import Read, ReadIndex
 from namestore.raft.scrubber import Scrubber
@@ -269,6 +270,7 @@ class RaftNode(pysyncobj.SyncObj):
         self.arrivals = SnapshotReceiver(raft, settings, self._installed)
         self.compaction = LogCompaction(settings, self.snapshots.droppable_through)
         self.scrubber = Scrubber(settings, self.snapshots.droppable_through)
+        self.purger = Purger(settings, self.snapshots.droppable_through)
         self.checksums = Checksums(raft, seams.state)
         self.apply = Applier(raft, self.proposals, self.checksums, seams.state, seams.clock)
         raft.leadership_changed = self._leadership_changed
@@ -423,6 +425,7 @@ class RaftNode(pysyncobj.SyncObj):
             self.snapshots.advance(now)
             self.checksums.advance(now)
             self.scrubber.advance(now)
+            self.purger.advance(now)
         self.proposals.advance(now)
         if raft.is_leader:
             raft.replicate(now)
@@ -541,6 +544,7 @@ class RaftNode(pysyncobj.SyncObj):
             log_time_ms=cluster_time and cluster_time[0] + int((now - cluster_time[1]) * 1000),
             disk_is_slow=self._disk.sync_s(now) >= self.settings.timing.heartbeat,
             is_damaged=bool(self._state.known_damage),
+            purged_index=self._state.purged_index,
             syncs=self._disk.durations,
             cluster_id=raft.agreed_membership.cluster_id,
         )

@@ -30,6 +30,9 @@ class Timing:
         rest: The time without writes after which the state store may compact its files.
         compare: The interval between two comparisons of the running checksums.
         verify: The pause between two passes of the verification of files.
+        purge: The pause between two purges of erased data, unless a caller asks for one.
+        before_purge: The time that followers and the continuous backup get to read the entries
+            that a purge drops.
     """
 
     heartbeat: float = 0.1
@@ -38,6 +41,8 @@ class Timing:
     rest: float = 10.0
     compare: float = 1.0
     verify: float = 10.0
+    purge: float = 12 * 3600.0
+    before_purge: float = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,6 +178,7 @@ def timing(config: ClusterConfig) -> Timing:
         raft.heartbeat_ms / 1000,
         raft.election_timeout_ms_min / 1000,
         raft.election_timeout_ms_max / 1000,
+        before_purge=1.0 if config.backup is None else 30.0,  # it reads the log every few seconds
     )
 
 

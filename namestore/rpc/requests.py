@@ -326,6 +326,7 @@ def erase_command(request: pb.EraseRequest) -> Erase:
         _request_id_of(request),
         checked_owner(request.owner, "owner"),
         request.namespace and checked_namespace(request.namespace, "namespace"),
+        purge=request.purge,
     )
 
 

@@ -90,6 +90,13 @@ class LogStore(Protocol):
         """
         ...
 
+    def file_end(self, index: int) -> int | None:
+        """The last entry of the oldest file that reaches to `index`; None if that is the newest.
+
+        Dropping this entry removes that file, and all older ones.
+        """
+        ...
+
     def term_at(self, index: int) -> int | None:
         """The term of an entry from `first_index - 1` to `last_index`; otherwise None."""
         ...
@@ -244,6 +251,11 @@ class StateStore(StateReader, Protocol):
         ...
 
     @property
+    def purged_index(self) -> int:
+        """The files have no value that was replaced or deleted up to this entry; see `purge`."""
+        ...
+
+    @property
     def known_damage(self) -> str:
         """Damage that `verify` or an earlier process found, with the remedy.
 
@@ -273,6 +285,16 @@ class StateStore(StateReader, Protocol):
 
     def tidy(self) -> None:
         """Does maintenance that can wait for a period without writes. Thread-safe."""
+        ...
+
+    def purge(self, index: int) -> bool:
+        """Rewrites the next part of the files, and after the last one raises `purged_index`.
+
+        Thread-safe, for one thread at a time. The state must be flushed up to `index`.
+
+        Returns:
+            False if it must wait: the files are damaged, or a view or checkpoint keeps old ones.
+        """
         ...
 
     def checkpoint(self) -> Checkpoint:

@@ -130,8 +130,9 @@ def _options(limits: StateLimits, create: bool) -> Options:
     options.set_target_file_size_base(64 * 1024 * 1024)
     options.set_max_background_jobs(2)
     options.set_max_open_files(open_files_max())
-    # Every snapshot contains the manifest. RocksDB's own logs are of no use here.
-    options.set_max_manifest_file_size(4 * 1024 * 1024)
+    # A manifest keeps the first and the last key of every file that it has listed. With this size,
+    # each flush and each compaction begins a new one. RocksDB's own logs are of no use here.
+    options.set_max_manifest_file_size(1)
     options.set_max_log_file_size(1024 * 1024)
     options.set_keep_log_file_num(2)
     options.set_stats_dump_period_sec(0)
@@ -294,14 +295,46 @@ def compact_new(database: Rdict, directory: Path, files_min: int) -> None:
             database.compact_range(META_KEY, META_KEY)
 
 
-def compact_tombstones(database: Rdict, directory: Path, start: bytes, end: bytes) -> None:
-    """Compacts a range so that its tombstones disappear. Takes seconds, without the lock."""
+def compact_tombstones(
+    database: Rdict, directory: Path, start: bytes | None, end: bytes | None
+) -> None:
+    """Compacts a range so that its tombstones and old values disappear. None: no limit.
+
+    Takes seconds, without the lock.
+    """
     options = CompactOptions()
     # Otherwise RocksDB moves files without overlap unchanged, including their tombstones.
     options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
     options.set_exclusive_manual_compaction(False)
     with translated_errors(directory, "compacting the state"):
         database.compact_range(start, end, options)
+
+
+def files_with_keys(directory: Path) -> list[str]:
+    """The names of all tables and manifests, also of those that are no longer in use."""
+    return [path.name for pattern in ("*.sst", "MANIFEST-*") for path in directory.glob(pattern)]
+
+
+def purge_after(database: Rdict, directory: Path, after: bytes) -> bytes | None:
+    """Compacts about one file's range of keys after `after`, so that its old values disappear.
+
+    Returns:
+        The `after` for the next call. None: this was the last range, and the files in which RocksDB
+        keeps notes about former keys are emptied, too.
+    """
+    with translated_errors(directory, "purging the state"):
+        files = database.live_files()
+    bottom = max((file["level"] for file in files), default=0)
+    ends = sorted(file["end_key"] for file in files if file["level"] == bottom)
+    end = next((each for each in ends[:-1] if each > after), None)
+    compact_tombstones(database, directory, after + b"\0", end)
+    if end is None:
+        # The manifest of a compaction still lists the files from before it.
+        compact_tombstones(database, directory, META_KEY, META_KEY)
+        with translated_errors(directory, "purging the state"):
+            for path in directory.glob("LOG*"):  # they have the ranges of compactions
+                os.truncate(path, 0)
+    return end
 
 
 def checkpoint(database: Rdict, directory: Path, target: Path) -> None:

@@ -102,7 +102,7 @@ class Checkpoints:
         Raises:
             StorageError: The directory cannot be written.
         """
-        self._directory = directory
+        self.directory = directory
         self._lock = threading.Lock()
         self._newest: tuple[int, int] = (0, 0)
         self._held: dict[Path, tuple[DirectoryCheckpoint, int]] = {}
@@ -126,7 +126,7 @@ class Checkpoints:
             InvariantViolation: There was already a newer checkpoint.
         """
         position = meta.applied_index, meta.applied_term
-        path = self._directory / f"{meta.applied_index}-{meta.applied_term}"
+        path = self.directory / f"{meta.applied_index}-{meta.applied_term}"
         with self._lock:
             if position < self._newest:
                 raise InvariantViolation(

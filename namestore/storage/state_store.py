@@ -3,6 +3,7 @@
     state/CURRENT   the format, the number of the valid generation, the index of the snapshot with
                     which it began (0: none), and a checksum
     state/7/        the RocksDB of generation 7
+    state/7/PURGED  its `purged_index`, if it was ever purged
 
 A snapshot from another node becomes a new generation. Rewriting CURRENT makes it valid in one step.
 All other generations are removed when the state is opened.
@@ -20,7 +21,8 @@ import threading
 import time
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -54,7 +56,7 @@ from namestore.storage.snapshots import Checkpoints, DirectoryCheckpoint
 
 STATE_DIRECTORY_FORMAT = 1
 
-_CURRENT = "CURRENT"
+_CURRENT, _PURGED = "CURRENT", "PURGED"
 # The approximate memory of a change besides its key and value.
 _CHANGE_OVERHEAD_BYTES = 48
 # Outcomes lie between the other keys, and most of them are tombstones. A view therefore has one
@@ -89,6 +91,8 @@ class RocksState:
         self._flush_lock = threading.Lock()
         # Held while a change becomes visible, so that all parts of a view show the same moment.
         self._visible = threading.Lock()
+        # The applied index of each open view. RocksDB keeps the values that a view can read.
+        self._views: dict[RocksView, int] = {}
         self._tombstones = TombstoneCompaction(self._compact_tombstones)
 
     @classmethod
@@ -146,6 +150,11 @@ class RocksState:
         return self._generation.installed_index
 
     @property
+    def purged_index(self) -> int:
+        """See `StateStore.purged_index`. Thread-safe."""
+        return self._generation.purged_index
+
+    @property
     def known_damage(self) -> str:
         """See `StateStore.known_damage`."""
         return self._generation.known_damage
@@ -164,10 +173,13 @@ class RocksState:
             with self._visible:
                 scanners = [Scanner(database, directory, end, refuse) for end in _VIEW_ENDS]
                 view = RocksView(database.snapshot(), scanners, directory)
+                self._views[view] = generation.meta.applied_index
+            del scanners  # only the view may keep old files
             try:
                 yield view
             finally:
                 view.close()
+                del self._views[view]
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """See `StateReader.get_many`."""
@@ -225,6 +237,15 @@ class RocksState:
                 rocksdb.compact_new(
                     generation.database, generation.directory, rocksdb.COMPACTED_FILES_IDLE
                 )
+
+    def purge(self, index: int) -> bool:
+        """See `StateStore.purge`."""
+        with self._held() as generation:
+            with self._visible:
+                oldest = min(self._views.copy().values(), default=index)
+            if generation.known_damage or oldest < index:
+                return False
+            return generation.purge(index, self._checkpoints.directory)
 
     def checkpoint(self) -> DirectoryCheckpoint:
         """See `StateStore.checkpoint`."""
@@ -364,6 +385,21 @@ class RocksState:
 # -- generations --------------------------------------------------------------------------------
 
 
+@dataclass(slots=True)
+class _Purge:
+    """A purge up to an entry.
+
+    Attributes:
+        index: The index of that entry.
+        old_files: The names of the files at its beginning. It is complete once they are gone.
+        after: The last key that it has passed. None: it has passed all.
+    """
+
+    index: int
+    old_files: list[str]
+    after: bytes | None = b""
+
+
 class Generation:
     """One open RocksDB. Its files are removed once it is retired and no longer in use.
 
@@ -371,6 +407,7 @@ class Generation:
         meta: The metadata of the state.
         durable_index: See `StateStore.durable_index`.
         installed_index: See `StateStore.installed_index`.
+        purged_index: See `StateStore.purged_index`.
         known_damage: See `StateStore.known_damage`.
         checksums: The checksums of its files. Hold `verifying` to use them.
     """
@@ -383,6 +420,8 @@ class Generation:
         self.meta = meta
         self.durable_index = meta.applied_index
         self.installed_index = installed_index
+        self.purged_index = _purged_index(directory)
+        self._purge = _Purge(0, [])
         self.known_damage = _known_damage(directory)
         self.checksums = FileChecksums(directory, self.live_files())
         self.verifying = threading.Lock()
@@ -425,6 +464,24 @@ class Generation:
     def live_files(self) -> set[str]:
         """See `rocksdb.live_files`."""
         return rocksdb.live_files(self.database, self.directory)
+
+    def purge(self, index: int, checkpoints: Path) -> bool:
+        """See `StateStore.purge`. `checkpoints` is their directory."""
+        try:
+            if self._purge.index != index:
+                self._purge = _Purge(index, rocksdb.files_with_keys(self.directory))
+            purge = self._purge
+            if purge.after is not None:
+                purge.after = rocksdb.purge_after(self.database, self.directory, purge.after)
+                return True
+            places = self.directory, *checkpoints.iterdir()
+            if any((place / name).exists() for place in places for name in purge.old_files):
+                return False
+            write_atomically(self.directory / _PURGED, _with_checksum(str(index)))
+        except OSError as error:
+            raise failed(self.directory, "purging the state", error) from error
+        self.purged_index = index
+        return True
 
     def note_damage(self, finding: str) -> None:
         """Records damage, also for later processes."""
@@ -470,6 +527,15 @@ class Generation:
 def _known_damage(directory: Path) -> str:
     found = rocksdb.noted_damage(directory)
     return damaged(directory, f"an earlier run found damage: {found}").message if found else ""
+
+
+def _purged_index(directory: Path) -> int:
+    """A file that is missing or damaged only causes another purge."""
+    with suppress(OSError, ValueError):
+        data = (directory / _PURGED).read_bytes()
+        index = int(data.partition(b" ")[0])
+        return index if data == _with_checksum(str(index)) else 0
+    return 0
 
 
 def _open_current(root: Path, limits: StateLimits) -> Generation:
@@ -531,7 +597,10 @@ def _sync_all(directory: Path) -> None:
 
 
 def _encode_current(number: int, installed_index: int) -> bytes:
-    body = f"{STATE_DIRECTORY_FORMAT} {number} {installed_index}"
+    return _with_checksum(f"{STATE_DIRECTORY_FORMAT} {number} {installed_index}")
+
+
+def _with_checksum(body: str) -> bytes:
     return f"{body} {zlib.crc32(body.encode()):08x}\n".encode()
 
 

@@ -141,6 +141,10 @@ class Wal:
         """See `LogStore.far_back`."""
         return (self._segments or self._refuse()).far_back(size_bytes)
 
+    def file_end(self, index: int) -> int | None:
+        """See `LogStore.file_end`."""
+        return (self._segments or self._refuse()).file_end(index)
+
     def term_at(self, index: int) -> int | None:
         """See `LogStore.term_at`."""
         segments = self._segments or self._refuse()
@@ -365,6 +369,11 @@ class Segments:
                 return segment.end_index - 1, behind
             behind += segment.size
         return 0, behind
+
+    def file_end(self, index: int) -> int | None:
+        """See `LogStore.file_end`."""
+        ends = (segment.end_index - 1 for segment in self._segments[:-1])
+        return next((end for end in ends if end >= index), None)
 
     def append(
         self, meta: WalMeta, added: Sequence[LogEntry], *, new_segment: bool = False

@@ -1407,22 +1407,28 @@ class EraseRequest(_message.Message):
     OWNER_FIELD_NUMBER: _builtins.int
     NAMESPACE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    PURGE_FIELD_NUMBER: _builtins.int
     owner: _builtins.str
     """Not empty."""
     namespace: _builtins.str
     """Restricts the erasure to one namespace, such as "user". Empty: all namespaces."""
     request_id: _builtins.bytes
     """See RegisterRequest. Once the erasure is complete, a retry changes nothing."""
+    purge: _builtins.bool
+    """Makes all nodes remove the erased data from their files now, instead of within a day. The call
+    returns once the node that answers has done so. Needs the right `operate`. Not on a database.
+    """
     def __init__(
         self,
         *,
         owner: _builtins.str = ...,
         namespace: _builtins.str = ...,
         request_id: _builtins.bytes = ...,
+        purge: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "owner", b"owner", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "owner", b"owner", "purge", b"purge", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

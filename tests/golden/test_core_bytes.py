@@ -112,7 +112,7 @@ def life() -> RegistryDriver:
     registry.apply(register([replace(_judged("l0", version, "lo"), owner="cy", override=True)]))
     registry.apply(Erase((keys.name_key("user:l0"),), b"e1", "cy", by="ops"))
     erased = tuple(filter(None, erasure.search(registry.view(), Erase((), b"e1", "cy"))))
-    registry.apply(Erase(erased, b"e1", "cy"), Erase((), b"e1", "cy"))
+    registry.apply(Erase(erased, b"e1", "cy"), Erase((), b"e1", "cy", purge=True))
     pending = PutNamespace(b"n4", "user", encode_policy(Policy(length_max=9)), version)
     registry.apply(
         pending, Restore(((keys.name_key("post:y"), b""),), encode_meta(StateMeta()), is_last=False)

@@ -502,6 +502,7 @@ class Wishes:
         else:
             owner, namespace = rng.choice(_OWNERS), rng.choice(NAMESPACES)
             request = pb.EraseRequest(owner=owner, namespace=namespace, request_id=self._identity())
+            request.purge = request.request_id[-1] % 2 == 0
         return Wish(methods.METHODS[type(request)], request)
 
     # -- reads ------------------------------------------------------------------------------

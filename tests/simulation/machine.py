@@ -43,7 +43,7 @@ _PACES = (0.98, 1.02)
 # Twice the number of file changes while a log is opened, so half of the planned kills happen.
 _OPENING_CHANGES = 13
 # Runs are short, and few have ten seconds without a write, or after damage.
-_TIMING = Timing(rest=2.0, verify=3.0)
+_TIMING = Timing(rest=2.0, verify=3.0, purge=20.0)
 _TABLE = frozenset({"entries", "commands", "decisions", "data", "files"})
 
 

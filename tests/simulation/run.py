@@ -335,7 +335,7 @@ class Run:
         return ledger
 
     def _left_undone(self) -> list[str]:
-        """Returns overdue work: expired reservations, pending policies, and late watchers."""
+        """Returns overdue work: expired reservations, pending policies, purges, late watchers."""
         if not isinstance(self.watch, NamesWatch):
             return []
         members, state = self._members(), self._sound_state()
@@ -343,6 +343,11 @@ class Run:
         passed_ms = int(self.world.now * 1000) + clocks[len(members) // 2] - _HOUSE_LATE_MS
         passed_ms = max(passed_ms, state.meta.time_ms)  # log time has certainly passed
         late = [f"watcher {f.number}" for f in self.followers if not f.reached(state.meta.revision)]
+        late += [
+            f"the purge of {host.node_id}"
+            for host in members
+            if host.state.purged_index < state.meta.purge_index
+        ]
         return [*late, *unfinished(state, passed_ms), *self._still_reserved(state)]
 
     def _still_reserved(self, state: Any) -> list[str]:

@@ -137,7 +137,7 @@ class MemoryState:
         self.checkpoints_held: dict[tuple[int, int], int] = {}
         self._failed = self._closed = False
         self._table = self._durable = _Table({}, [], StateMeta())
-        self._installed_index = 0
+        self._installed_index = self.purged_index = 0
         self._known_damage = ""
         self._newest_checkpoint = (0, 0)
         # Changes since the last flush. A crash keeps the first few of them.
@@ -184,7 +184,7 @@ class MemoryState:
     def take_files_of(self, other: MemoryState) -> None:
         """Replaces this state by the durable part of another."""
         self._table = self._durable = other._durable.copy()
-        self._installed_index = other._installed_index
+        self._installed_index, self.purged_index = other._installed_index, other.purged_index
 
     @property
     def is_intact(self) -> bool:
@@ -254,6 +254,12 @@ class MemoryState:
     def tidy(self) -> None:
         """Does nothing, because there are no files to compact."""
 
+    def purge(self, index: int) -> bool:
+        if index > self.durable_index:
+            raise InvariantViolation(f"a purge up to {index} of a state at {self.durable_index}")
+        self.purged_index = index
+        return True
+
     def flush(self) -> None:
         self._check_usable()
         self._fail_if_told()
@@ -279,6 +285,7 @@ class MemoryState:
         self._table = self._durable = table
         self._shared, self._unflushed = True, []
         self._installed_index, self._known_damage = table.meta.applied_index, ""
+        self.purged_index = 0
 
     def close(self) -> None:
         if not self._closed and not self._failed:

@@ -268,6 +268,8 @@ _GIVE_UP = Rule(("change",), lambda request: [*filter(None, [request.old_name])]
 # For a caller that is bound to an owner, and lists only the names of that owner.
 _LIST_OWN = Rule(("list", "read", "register", "change"), _prefix, is_folded=True)
 _OPERATE = Rule(("operate",), is_logged=True)
+# A purge makes every node rewrite all its files.
+_PURGE = Rule(("operate",), lambda request: ("",) if request.purge else ())
 
 # By the name of the call in `Node`. The calls of a `Session` have the rules of the unary calls.
 RULES = {
@@ -316,7 +318,7 @@ RULES = {
     ),
     "settle": _CLAIM,
     "list_claims": _CLAIM,
-    "erase": Rule(("erase",), _namespace, owners=_owner, is_logged=True),
+    "erase": Rule(("erase",), _namespace, owners=_owner, is_logged=True, also=(_PURGE,)),
     "list": Rule(("list",), _prefix, is_folded=True),
     "export": Rule(("list",), _prefix),
     "watch": Rule(("watch",), _prefix),

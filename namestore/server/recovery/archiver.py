@@ -140,7 +140,11 @@ class Archiver:
         try:
             await self._archive_log(self._archive, Moment.of(meta))
         except EntriesGone:
-            await self._begin_anew(meta)
+            try:  # a purge may have moved them to a new file
+                await self._read_after(self._end)
+                await self._archive_log(self._archive, Moment.of(meta))
+            except EntriesGone:
+                await self._begin_anew(meta)
         if self._making is not None and self._making.done():
             self._making = None
         # If the clock was set back, the next state is not postponed.

@@ -20,7 +20,15 @@ from msgspec.structs import replace
 from namestore.core.commands import ERASED_ROWS_MAX, Erase, encode_command, sent_by
 from namestore.core.erasure import search
 from namestore.core.values import Outcome
-from namestore.errors import ChangeUnderWay, NamestoreError, OutcomeUnknown, Overloaded, Unavailable
+from namestore.engine import Engine
+from namestore.errors import (
+    ChangeUnderWay,
+    InvalidRequest,
+    NamestoreError,
+    OutcomeUnknown,
+    Overloaded,
+    Unavailable,
+)
 from namestore.rpc.requests import erase_command
 from namestore.rpc.responses import erased_step
 from namestore.server.service.export import Exports
@@ -35,18 +43,23 @@ _ROWS_AT_ONCE = 2000
 # more only if the owner gets new names meanwhile.
 _SEARCHES_MAX = 10
 _STEP_S_MAX = 5.0
+_PURGED_POLL_S = 0.1
 
 
 class Erasures:
     """`Erase` on one node. Belongs to one event loop.
 
     Args:
+        engine: This node's engine.
         proposer: Proposes the steps.
         exports: Reads the state in parts.
         clock: Returns monotonic seconds.
     """
 
-    def __init__(self, proposer: Proposer, exports: Exports, clock: Callable[[], float]) -> None:
+    def __init__(
+        self, engine: Engine, proposer: Proposer, exports: Exports, clock: Callable[[], float]
+    ) -> None:
+        self._engine = engine
         self._proposer = proposer
         self._exports = exports
         self._clock = clock
@@ -59,10 +72,20 @@ class Erasures:
         """Releases the names of an owner, and removes its data from the state."""
         with self._proposer.unmeasured("Erase"):
             command = sent_by(erase_command(request), by)
+            if command.purge and self._engine.status().database is not None:
+                raise InvalidRequest(
+                    "nodes cannot purge the files of a database; erase without purge, and then "
+                    "follow docs/guides/erasing-an-account.md",
+                    field="purge",
+                )
             erasure = _Erasure(self._proposer, self._exports, command, self._clock, timeout)
             try:
-                async with asyncio.timeout(engine_timeout(timeout)), self._turn:
-                    return await erasure.run()
+                async with asyncio.timeout(engine_timeout(timeout)):
+                    async with self._turn:
+                        response = await erasure.run()
+                    if command.purge:
+                        await self._purged()
+                    return response
             except TimeoutError:
                 failure: NamestoreError = Overloaded("it did not finish in time; allow more time")
             except (Unavailable, ChangeUnderWay) as error:
@@ -72,6 +95,14 @@ class Erasures:
             raise OutcomeUnknown(
                 f"the erasure is not complete ({failure.message}); repeat the request"
             ) from failure
+
+    async def _purged(self) -> None:
+        """Waits until this node has purged its files, which it does by itself."""
+        await self._proposer.catch_up(_STEP_S_MAX)
+        index = self._engine.meta.purge_index
+        while self._engine.status().purged_index < index:
+            with self._proposer.unmeasured():  # raises once the node stops
+                await asyncio.sleep(_PURGED_POLL_S)
 
 
 class _Erasure:

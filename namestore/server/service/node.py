@@ -126,7 +126,7 @@ class Node:
         self._exports = Exports(self, engine)
         self.export = self._exports.export
         self.backup = self._exports.backup
-        self.erase = Erasures(self, self._exports, clock).erase
+        self.erase = Erasures(engine, self, self._exports, clock).erase
         self._watches = Watches(self, engine, callbacks, config.limits.watchers_max, clock)
         self.watch = self._watches.watch
         self._members = MembershipChanges(engine, callbacks, self.unmeasured)

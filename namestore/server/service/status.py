@@ -145,6 +145,7 @@ class StatusReport:
             peers=[_peer(peer) for peer in status.peers],
             has_quorum=status.has_quorum,
             damaged=status.is_damaged,
+            has_erased_data=status.meta.erased_index > status.purged_index,
             version=__version__,
             members=[member_message(m, self._regions.get(m.node_id, "")) for m in status.members],
             warnings=warnings,

@@ -79,6 +79,19 @@ class Registry:
             return False
         return True
 
+    async def purge(self) -> None:
+        """Lets the pauses before a purge pass at once, and waits for its end."""
+        purger = self.replica._raft_node.purger
+
+        def hurry() -> None:
+            purger._paused_until, purger._step_at = 0, purger._step_at - 60
+
+        def is_purged() -> bool:
+            self.replica._post(hurry)
+            return self.replica.status().purged_index >= self.replica.meta.erased_index
+
+        await asyncio.to_thread(eventually, is_purged, "the purge")
+
     async def archive_state(self, archiver: Archiver) -> None:
         """Waits until the archive has the present state, which is due."""
         self.later_s += INTERVAL_S

@@ -26,7 +26,9 @@ from namestore.config import BackupConfig, ClusterConfig
 from namestore.core.commands import Close, encode_command
 from namestore.errors import ConfigError, DiskDamaged
 from namestore.raft.raft import KIND_NOTHING
-from namestore.v1.registry_pb2 import RegisterManyRequest
+from namestore.raft.settings import timing
+from namestore.server.recovery.archiver import PAUSE_S
+from namestore.v1.registry_pb2 import EraseRequest, RegisterManyRequest
 from tests.support.eventually import eventually
 from tests.support.running_node import until
 from tests.support.served_node import served_node
@@ -176,6 +178,21 @@ async def test_a_state_that_was_archived_before_the_log_leaves_no_gap(registry: 
     first, _ = await archive.bases()
     log = (await archive.log_after(first.index)).files
     assert log[-1].end == Moment.of(registry.replica.meta)
+
+
+async def test_a_purge_leaves_no_gap(registry: Registry) -> None:
+    """It drops even the last archived entry. The same leader continues, and so does the next."""
+    assert timing(registry.config).before_purge > 2 * PAUSE_S
+    archiver = await registry.begun()
+    for number, continuing in enumerate((archiver, registry.archiver())):
+        await registry.node.erase(EraseRequest(owner="ann"), 30)
+        await archiver.round()
+        await registry.purge()
+        await registry.node.register_many(RegisterManyRequest(names=[f"n:{number}"]), 30)
+        await continuing.round()
+    archive = await registry.archive()
+    (base,) = await archive.bases()
+    assert (await archive.log_after(base.index)).files[-1].end == Moment.of(registry.replica.meta)
 
 
 async def test_a_gap_in_the_log_is_followed_by_a_new_state(

@@ -301,6 +301,15 @@ async def test_erasing_needs_the_right_for_its_namespaces_and_owner(
     assert (event.by, event.more[0].by) == ("", "page")
 
 
+async def test_a_purge_needs_the_right_operate() -> None:
+    node: Any = Reached()
+    request = pb.EraseRequest(owner="ann", purge=True)
+    with pytest.raises(PermissionDenied, match="operate"):
+        await guarded(node, "erase").erase(request, 5)
+    with pytest.raises(NameNotFound):
+        await guarded(node, "erase", "operate").erase(request, 5)
+
+
 async def test_an_application_without_read_sees_that_a_name_is_pending(node: Node) -> None:
     guarded = GuardedNode(node, Caller("app", Rights({"claim:eu:", "register:user:"})))
     for claim_id in "12":

@@ -594,3 +594,41 @@ def test_the_store_may_open_more_files_if_the_process_may(
     RocksState.create(tmp_path / "large")
     options = max((tmp_path / "large").rglob("OPTIONS-*")).read_text()
     assert "max_open_files=1000\n" in options
+
+
+def test_a_purge_leaves_no_old_key_or_value_once_their_readers_are_gone(home: Path) -> None:
+    """The old keys are the first and the last of a file, so the manifest has them, too."""
+    secret, directory = b"secret", home / "state" / "1"
+
+    def purge() -> bool:
+        while state.purged_index < 5 and state.purge(5):
+            pass
+        return state.purged_index == 5
+
+    def files_with_secret() -> set[str]:
+        files = {path.name: path.read_bytes() for path in directory.iterdir()}
+        forms = secret, secret.hex().upper().encode()
+        return {name[:3] for name, data in files.items() if any(each in data for each in forms)}
+
+    state = _open(home)
+    _write(state, 4, changes={b"a" + secret: b"", b"z" + secret: b"", b"n00001": secret})
+    state.flush()
+    state._compact_tombstones(b"a" + secret, b"b")
+    with state.view():
+        _write(state, 5, changes={b"a" + secret: None, b"z" + secret: None, b"n00001": b"new"})
+        state.flush()
+        assert files_with_secret() >= {"MAN", "LOG"}
+        assert not purge()
+    checkpoint = state.checkpoint()
+    with state.view():
+        assert not purge()
+    assert not purge()
+    checkpoint.release()
+    eventually(purge, "the old files are gone")
+    assert not files_with_secret()
+    # Tables are compressed, so count their entries: the names, and the metadata.
+    assert sum(each["num_entries"] for each in state._generation.database.live_files()) == 1001
+    state.close()
+    state = _open(home)
+    assert (state.purged_index, state.get_many([b"n00001"])) == (5, [b"new"])
+    state.close()
