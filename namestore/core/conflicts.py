@@ -39,6 +39,8 @@ class Wish(Struct, frozen=True):
             can know that.
         reconciling: Whether a row has the name already, so that it passes the hold-backs of names
             that reconciling has freed.
+        is_replacement: Whether the owner's row takes the place of one with this name that the owner
+            has deleted, so that it adds no name.
     """
 
     name: str
@@ -48,6 +50,13 @@ class Wish(Struct, frozen=True):
     override: bool = False
     is_vacated: Callable[[Record], bool] = lambda _: False
     reconciling: bool = False
+    is_replacement: bool = False
+
+    @property
+    def adds_name(self) -> bool:
+        """Whether its owner and its namespace have one more name if it is granted."""
+        is_rename = self.leaving and namespace_of(self.leaving) == namespace_of(self.name)
+        return not (is_rename or self.is_replacement)
 
 
 @dataclass(slots=True)
@@ -98,8 +107,8 @@ def conflict(
         or _similar(txn, wish, own_keys)
         or _similar_in_request(txn, name, own_keys, earlier)
     )
-    if found or wish.override or (leaving and namespace_of(leaving) == namespace_of(name)):
-        return found  # a rename within a namespace adds no name to it
+    if found or wish.override or not wish.adds_name:
+        return found
     return _too_many(txn, wish, there, earlier)
 
 
@@ -254,9 +263,8 @@ def _too_many(
     more, more_of_owner = earlier.counts[namespace], earlier.owner_counts[namespace, owner]
     earlier.counts[namespace] += 1
     earlier.owner_counts[namespace, owner] += 1
-    if there is None and is_full(txn, name, more):
+    if is_full(txn, name, more - (there is not None)):  # a vacated name is counted already
         return Outcome(Verdict.NAMESPACE_FULL, txn.revision)
-    is_new = there is None or there.owner != owner
-    if is_new and owner_limit_reached(txn, name, owner, more_of_owner):
+    if owner_limit_reached(txn, name, owner, more_of_owner):
         return Outcome(Verdict.OWNER_LIMIT, txn.revision)
     return None

@@ -162,6 +162,11 @@ def _derived(state: StateReader, meta: StateMeta) -> Iterator[Row]:
         claim = decode_open_claim(value)
         if claim.time_ms >= meta.oldest_claim_ms > 0:  # otherwise, lists would miss it
             yield keys.claim_time_key(claim.time_ms, claim.claim_id), value
+    for key, value in state.scan(keys.PENDING_PREFIX, keys.PENDING_PREFIX):
+        namespace = keys.namespace_of(key[1:].decode())
+        for mark in decode_pending(value).marks:
+            if mark.counts_for_owner:
+                yield keys.owner_count_key(namespace, mark.owner), keys.number(1)
     for key, value in state.scan(keys.HELD_BACK_PREFIX, keys.HELD_BACK_PREFIX):
         name, left = key[1:].decode(), decode_held_back(value)
         yield keys.held_back_end_key(left.due_ms, name), b""

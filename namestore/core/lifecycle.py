@@ -5,7 +5,7 @@ Invariants:
 - Only the owner changes a holding, and only with a name checked under the active policy.
 - A unique key leads to the names whose record or hold-back has it, newest first. Several are held
   only after an exception from the policy, or while a claim renames a name to its look-alike.
-- An owner's count is the number of the owner's records with `counts_for_owner`.
+- An owner's count is the number of the owner's records and marks with `counts_for_owner`.
 - An owner's list of held-back names contains exactly the hold-backs with `counts_for_owner`.
 - The index of owners contains exactly the records with `indexed_by_owner`.
 - The expiry index contains exactly the reservations.
@@ -531,10 +531,11 @@ def _owner_count(txn: Transaction, namespace: str, owner: str) -> int:
     return 0 if data is None else keys.read_number(data)
 
 
-def _count(txn: Transaction, record: Record, by: int) -> None:
-    namespace = namespace_of(record.name)
-    count = _owner_count(txn, namespace, record.owner) + by
-    place = keys.owner_count_key(namespace, record.owner)
+def count_for_owner(txn: Transaction, name: str, owner: str, added: int) -> None:
+    """Adds to an owner's count in the namespace of `name`; `added` may be negative."""
+    namespace = namespace_of(name)
+    count = _owner_count(txn, namespace, owner) + added
+    place = keys.owner_count_key(namespace, owner)
     txn.put(place, keys.number(count) if count else None)
 
 
@@ -544,7 +545,7 @@ def enter_indexes(txn: Transaction, records: Sequence[Record]) -> None:
         txn.put_many(places, [b""] * len(places))
     for record in records:
         if record.counts_for_owner:
-            _count(txn, record, 1)
+            count_for_owner(txn, record.name, record.owner, 1)
         if record.expire_time_ms:
             place = keys.expiry_key(record.expire_time_ms, record.name)
             txn.put(place, keys.number(record.create_revision))
@@ -552,7 +553,7 @@ def enter_indexes(txn: Transaction, records: Sequence[Record]) -> None:
 
 def _leave_indexes(txn: Transaction, record: Record) -> None:
     if record.counts_for_owner:
-        _count(txn, record, -1)
+        count_for_owner(txn, record.name, record.owner, -1)
     if record.indexed_by_owner:
         txn.put(keys.owner_key(record.owner, record.name), None)
     if record.expire_time_ms:

@@ -219,6 +219,8 @@ class Mark(Value, frozen=True):
         to_revision: The `create_revision` of that name.
         committed: Whether the claim is settled. The mark of a claim that rolled back is removed.
         from_database: For a move, the database that has the original of the row; otherwise empty.
+        counts_for_owner: Whether the mark is included in the count of its owner's names. It then
+            stands for a row that takes a name which is still counted for the row before it.
     """
 
     claim_id: str
@@ -232,6 +234,7 @@ class Mark(Value, frozen=True):
     to_revision: int = 0
     committed: bool = False
     from_database: str = ""
+    counts_for_owner: bool = False
 
 
 class Pending(Value, frozen=True):

@@ -12,7 +12,7 @@ import pytest
 from namestore import NameRecord, NameStore, Refusal, embedded
 from namestore.core.claims import MARKS_MAX
 from namestore.errors import ChangeUnderWay, InvalidRequest, NameTaken, NotOwner
-from namestore.policy import HoldBack, Policy, Profile
+from namestore.policy import HoldBack, Policy, Profile, policy_from
 from tests.support.served_node import registry
 
 USERNAMES = Policy(
@@ -129,6 +129,50 @@ def test_giving_up_a_name_twice_does_not_take_it_from_its_next_row(names: NameSt
         names.claim("4", "eu", "cem", names=["post:a"], follows=["1", "2", "3"])
     names.settle("eu", committed=["1", "2", "3"])
     assert held(names)["post:a"] == "bob"
+
+
+@pytest.mark.parametrize("limit", ("names_per_owner_max", "names_max"))
+def test_a_name_that_was_just_given_up_passes_no_limit(names: NameStore, limit: str) -> None:
+    """A renamed row keeps its place, and a deleted row passes its place on."""
+    names.put_namespace("post", policy_from({limit: 1}))
+    names.register("post:a", "ann")
+    names.claim("1", "eu", "ann", old_name="post:a")
+    names.claim("2", "eu", "ann", names=["post:a"], follows=["1"])
+    names.claim("3", "eu", "ann", names=["post:b"], old_name="post:a", follows=["1", "2"])
+    with pytest.raises(NameTaken) as refused:
+        names.claim("4", "eu", "ann", names=["post:a"], follows=["1", "2", "3"])
+    assert refused.value.result.refusal in (Refusal.OWNER_LIMIT, Refusal.NAMESPACE_FULL)
+
+
+@pytest.mark.parametrize("old_name", (None, "post:c"))
+def test_a_vacated_name_counts_for_the_owner_that_takes_it(
+    names: NameStore, old_name: str | None
+) -> None:
+    """Its record stays that of the last owner until all its claims are settled."""
+    names.put_namespace("post", Policy(names_per_owner_max=1))
+    names.register_many([("post:a", "ann"), ("post:c", "bob" if old_name else "cem")])
+    names.claim("1", "eu", "ann", old_name="post:a")
+    names.claim("2", "eu", "bob", names=["post:a"], old_name=old_name, follows=["1"])
+    for claim_id in "21":
+        assert names.check("post:b", "bob").refusal is Refusal.OWNER_LIMIT
+        names.settle("eu", committed=[claim_id])
+    names.release("post:a", "bob")
+    assert names.register("post:b", "bob")
+
+
+def test_another_owner_does_not_skip_a_hold_back_that_a_vacated_name_interrupted(
+    names: NameStore,
+) -> None:
+    names.put_namespace("post", Policy(hold_back=HoldBack.fixed(3600)))
+    names.register("post:a", "ann")
+    names.release("post:a", "ann")
+    names.put_namespace(
+        "post", Policy(), expected_version=names.get_namespace("post").policy_version
+    )
+    names.register("post:a", "ann")
+    names.claim("1", "eu", "ann", old_name="post:a")
+    with pytest.raises(NameTaken):
+        names.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
 
 
 def test_a_claim_cannot_follow_one_of_another_database(names: NameStore) -> None:

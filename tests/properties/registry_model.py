@@ -144,6 +144,7 @@ class Mark(NamedTuple):
     to_name: str = ""
     to_revision: int = 0
     committed: bool = False
+    counts: bool = False
 
 
 class Pending(NamedTuple):
@@ -571,30 +572,32 @@ class RegistryModel:
         refusals = []
         for candidate in allowed:
             refusal = self._refusal_of_claim(command, candidate.name, old)
-            if refusal is None:
-                return self._grant_claim(command, candidate, old)
+            if isinstance(refusal, bool):
+                return self._grant_claim(command, candidate, old, adds=refusal)
             refusals.append(refusal)
         if refusals:
             return refusals[0]._replace(revision=self.revision)
         return self._grant_claim(command, None, old)
 
-    def _refusal_of_claim(self, command: Claim, name: str, old: Holding | None) -> Answer | None:
+    def _refusal_of_claim(self, command: Claim, name: str, old: Holding | None) -> Answer | bool:
+        """Returns the refusal, or else whether the owner gets one more name."""
         owner = command.owner
         there = self.standing(name)
         owners = [row[0] for row in self._possible_rows(old, command)] if old else []
         is_reserved = there and there.expire_ms and owner and there.owner == owner
         if is_reserved or (old and old.name == name and {*owners} <= {owner}):
             keys = self._keys(name) if name in self.pending else self._new_keys(name)
-            return self._any_twin(command, name, keys)
+            return self._any_twin(command, name, keys) or False
         if owners.count(owner) > 1 or (old and old.name == name):
             old = None  # another row keeps it
         if there is not None and not self._is_vacated(there, command):
             return self._say("TAKEN", there)
         leaving = old.name if old else ""
         found = self._waits(name, owner) or self._any_twin(command, name, self._keys(name), leaving)
-        if found or old or (there and there.owner == owner):
-            return found
-        return (None if there else self._full(name, 0)) or self._too_many(name, owner, 0)
+        ends = takewhile(lambda mark: mark.rows < 0, self._marks(name)[::-1])
+        if found or old or {(end.claim.owner, end.to_name) for end in ends} == {(owner, "")}:
+            return found or False
+        return self._full(name, -1 if there else 0) or self._too_many(name, owner, 0) or True
 
     def _any_twin(self, command: Claim, name: str, keys: Keys, leaving: str = "") -> Answer | None:
         return self._newest_twin(name, command.owner, keys, leaving) or self._held_twin(
@@ -626,7 +629,9 @@ class RegistryModel:
         is_kept_for_another = waits and marks[-1].claim.owner != command.owner
         return not has_row and not is_kept_for_another
 
-    def _grant_claim(self, command: Claim, new: Candidate | None, old: Holding | None) -> Answer:
+    def _grant_claim(
+        self, command: Claim, new: Candidate | None, old: Holding | None, *, adds: bool = False
+    ) -> Answer:
         name, old_name = new.name if new else "", old.name if old else ""
         if name or old_name:
             self.claims[command.claim_id] = command.database, name, old_name
@@ -634,21 +639,21 @@ class RegistryModel:
         holding = None
         if new is not None:
             holding = self._take(
-                name, Mark(command, int(name != old_name), new.written or name), old
+                name, Mark(command, int(name != old_name), new.written or name), old, adds
             )
         if old_name not in ("", name):
             self._mark(old_name, Mark(command, -1, "", name, holding.revision if holding else 0))
         return self._say("CLAIMED", holding)
 
-    def _take(self, name: str, mark: Mark, old: Holding | None) -> Holding:
+    def _take(self, name: str, mark: Mark, old: Holding | None, adds: bool) -> Holding:
         claim = mark.claim
         if name in self.held:
-            self._mark(name, mark)
+            self._mark(name, mark._replace(counts=adds))
             self._give_keys(name, self._new_keys(name))
             holding = self.held[name]
             return _placed(_taken_by(holding, mark), self._possible_rows(holding, claim))
         self.pending[name] = Pending([mark], False, self.left.get(name))
-        if old is not None:
+        if not adds:
             self.uncounted.add(name)
         payload = old.payload if old and old.owner == claim.owner else b""
         start = self.revision + 1, self.revision + 1, self.time_ms
@@ -698,7 +703,9 @@ class RegistryModel:
             if not committed:
                 del marks[place]
             else:
-                marks[place] = marks[place]._replace(committed=True)
+                is_first = self.held[name].request_id == marks[place].claim.request_id
+                counts = marks[place].rows > 0 and not is_first
+                marks[place] = marks[place]._replace(committed=True, counts=counts)
                 if marks[place].rows > 0:
                     self.uncounted.discard(name)
             if all(mark.committed for mark in marks):
@@ -978,6 +985,10 @@ class RegistryModel:
         # One whose reservation is over counts until it is removed.
         counted = (each for each in self.held.values() if each.name not in self.uncounted)
         has = sum(each.name.startswith(namespace) and each.owner == owner for each in counted)
+        marks = (
+            m for each in self.pending if each.startswith(namespace) for m in self._marks(each)
+        )
+        has += sum(mark.counts and mark.claim.owner == owner for mark in marks)
         return (
             self._say("OWNER_LIMIT") if most and has + more >= most and not self.is_closed else None
         )

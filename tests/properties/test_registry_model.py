@@ -216,6 +216,12 @@ class RegistryMachine(RuleBasedStateMachine):
             for name, record in records.items()
             if record.counts_for_owner
         )
+        counts.update(
+            keys.owner_count_key(namespace_of(name), mark.claim.owner)
+            for name, pending in self.model.pending.items()
+            for mark in pending.marks
+            if mark.counts
+        )
         assert self._numbers(keys.OWNER_COUNT_PREFIX) == counts
         assert self._numbers(keys.NAME_COUNT_PREFIX) == Counter(
             keys.name_count_key(namespace_of(name)) for name in records

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from namestore.core import keys
 from namestore.core.commands import Candidate, Claim, Close, Erase, Settle
 from namestore.core.erasure import search
+from namestore.core.policy import Policy
 from namestore.core.retention import OUTCOME_RETENTION_MS
+from namestore.errors import ChangeUnderWay
+from tests.support.lives import Life
 from tests.support.registry_driver import RegistryDriver, register, release
 
 
@@ -31,6 +36,17 @@ def test_an_erased_name_is_not_left_in_the_events_of_an_earlier_owner() -> None:
     while rows := tuple(filter(None, search(registry.view(), Erase((), b"e", "ann")))):
         registry.apply(Erase(rows, b"e", "ann"))
     assert not [row for row in registry.state.content.items() if b"ann@" in b"".join(row)]
+
+
+def test_an_owner_whose_redirect_a_claim_may_restore_is_not_erased_yet() -> None:
+    """While Bob's claim is open, only its marks know that the name was Ann's."""
+    life = Life(Policy(redirect_after_rename=True))
+    life.take("user:a")
+    life.rename("user:a", "user:b")
+    candidate = Candidate("user:a", judgements=life.judged("user:a"))
+    life.decide(Claim("c", "eu", "bob", (candidate,), policy_version=1))
+    with pytest.raises(ChangeUnderWay):
+        list(search(life.registry.view(), Erase((), b"e", "ann")))
 
 
 def test_an_answer_that_is_erased_when_it_is_due_is_forgotten() -> None:
