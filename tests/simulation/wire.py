@@ -155,6 +155,8 @@ def record_message(record: NameRecord) -> pb.NameRecord:
         payload=record.payload,
         create_revision=record.create_revision,
         mod_revision=record.mod_revision,
+        database=record.database,
+        moving_from=record.moving_from,
     )
     message.create_time.FromDatetime(record.create_time)
     if record.expire_time is not None:
