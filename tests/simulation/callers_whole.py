@@ -488,7 +488,7 @@ class Wishes:
                 request = pb.RegisterManyRequest(requests=[request])
         elif kind == "release":
             request = self._release().request
-            request.skip_hold_back = True
+            request.skip_hold_back, request.reconciling = True, False
         elif kind == "rename":
             request = self._rename().request
             request.override, request.skip_hold_back = rng.random() < 0.7, rng.random() < 0.5
