@@ -17,6 +17,8 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any, NamedTuple, overload
 from uuid import uuid4
 
@@ -48,6 +50,7 @@ __all__ = [
     "check_schema",
     "check_table",
     "check_vendor",
+    "copying",
     "lock_sqlite",
 ]
 
@@ -55,6 +58,15 @@ __all__ = [
 _IDS_MAX = 500
 
 _log = logging.getLogger("namestore.claims")
+
+
+class _Copying(NamedTuple):
+    source: str
+    target: str
+    claimed: set[tuple[str, str]]
+
+
+_copying: ContextVar[_Copying | None] = ContextVar("namestore_copying", default=None)
 
 
 class Change(NamedTuple):
@@ -94,6 +106,22 @@ def check_table(connection: Connection, table: str, schema: str | None = None) -
         schema: The table's schema. None: the connection's current one.
     """
     table_of(connection).require_transactions(table, schema)
+
+
+@contextmanager
+def copying(source: str, target: str) -> Iterator[set[tuple[str, str]]]:
+    """In this block, new rows in the database `target` are copies of rows in `source`.
+
+    Their claims keep the names of their originals. `namestore.moves` takes all steps of a move.
+
+    Yields:
+        The owners and names that the block has claimed so far.
+    """
+    token = _copying.set(block := _Copying(source, target, set()))
+    try:
+        yield block.claimed
+    finally:
+        _copying.reset(token)
 
 
 class Claims:
@@ -158,9 +186,13 @@ class Claims:
         """
         table = table_of(connection)
         lock_sqlite(connection)
+        block, source = _copying.get(), ""
+        if block and block.target == self.database and new and old is None:
+            old, new, source = new[0], new[:1], block.source
+            block.claimed.add((owner, old))
 
         def claim(follows: Sequence[str]) -> Change:
-            return self._claim(table, owner, old, new, follows)
+            return self._claim(table, owner, old, new, follows, source)
 
         try:
             return self._claim_best(table, owner, new, claim)
@@ -269,14 +301,26 @@ class Claims:
             is_last = time.monotonic() > until
 
     def _claim(
-        self, table: Table, owner: str, old: str | None, new: Sequence[str], follows: Sequence[str]
+        self,
+        table: Table,
+        owner: str,
+        old: str | None,
+        new: Sequence[str],
+        follows: Sequence[str],
+        source: str,
     ) -> Change:
         claim_id = f"{table.identity()}.{uuid4().hex}"
         table.insert(claim_id)  # first, so that a sweeper finds the transaction open
         try:
             record = self._wait(
                 self._names.claim(
-                    claim_id, self.database, owner, names=new, old_name=old, follows=follows
+                    claim_id,
+                    self.database,
+                    owner,
+                    names=new,
+                    old_name=old,
+                    follows=follows,
+                    from_database=source,
                 )
             )
         except Exception:

@@ -2,32 +2,37 @@
 
 The command line and the framework integrations all use this module.
 
-Invariant: a name is taken from its owner only on request, and never if it is pending, reserved in
-an open cluster, or changed after the rows were read.
+Invariants: a name is taken from its owner only on request, and never if it is pending, reserved in
+an open cluster, or changed after the rows were read. A name that is released stays closed to other
+owners for 30 days, because the rows may have been incomplete.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from namestore.client.sync_client import NameStore
 from namestore.client.values import CheckResult, Closure, NameRecord, NewName, Refusal
-from namestore.core.limits import BATCH_REQUESTS_MAX
+from namestore.core.limits import BATCH_REQUESTS_MAX, CLAIM_LABEL
 from namestore.core.names import counted, normalized_name, shown
 from namestore.errors import InvalidName, InvalidRequest, Refused, RevisionCompacted
 
 __all__ = ["Difference", "Kind", "Report", "reconcile"]
 
 T = TypeVar("T")
-_Rows = Iterable[tuple[str, str | None]]
+_Rows = Iterable[tuple[str, str | None] | tuple[str, str | None, str | None]]
 
 # Lost machines may never answer.
 _STATUS_SECONDS = 5.0
+# After an import without a database, each name needs a call of its own.
+_UPDATES_AT_ONCE = 32
 
 
 class Kind(Enum):
@@ -37,12 +42,16 @@ class Kind(Enum):
     WITHOUT_ROW: The registry holds a name that no row has.
     WRONG_OWNER: The registry holds a row's name for another owner.
     DUPLICATE: Another row has the same name. Only a rename of one row repairs this.
+    WRONG_DATABASE: The record names no database, or one that does not have the row.
+    UNFINISHED_MOVE: Two databases may have the row. Only repeating the move repairs this.
     """
 
     MISSING = "missing"
     WITHOUT_ROW = "without a row"
     WRONG_OWNER = "wrong owner"
     DUPLICATE = "duplicate"
+    WRONG_DATABASE = "wrong database"
+    UNFINISHED_MOVE = "unfinished move"
 
 
 @dataclass(slots=True)
@@ -55,6 +64,7 @@ class Difference:
         record: The record in the registry. None: there is none.
         fixed: True if the registry was changed to match the rows.
         problem: Why the registry refuses the repair. Empty: no reason is known.
+        row_database: The database that has the row. Empty: there is no row, or that is unknown.
     """
 
     kind: Kind
@@ -63,6 +73,7 @@ class Difference:
     record: NameRecord | None
     fixed: bool = False
     problem: str = ""
+    row_database: str = ""
 
     def __str__(self) -> str:
         parts = [self.kind.value, shown(self.name)]
@@ -70,6 +81,10 @@ class Difference:
             parts.append(f"row's owner {shown(self.row_owner)}")
         if self.record is not None:
             parts.append(f"held by {shown(self.record.owner)}")
+            if self.kind in (Kind.WRONG_DATABASE, Kind.UNFINISHED_MOVE):
+                parts.append(f"recorded in {' and '.join(_places(self.record)) or 'no database'}")
+        if self.kind is Kind.WRONG_DATABASE:
+            parts.append(f"row in {self.row_database}")
         if self.fixed or self.problem:
             parts.append("fixed" if self.fixed else f"cannot be fixed: {self.problem}")
         return "  ".join(parts)
@@ -81,7 +96,8 @@ class Report:
 
     Attributes:
         rows: The number of rows.
-        matching: The number of names that the registry holds for the owner of their row.
+        matching: The number of names that the registry holds for the owner and the database of
+            their row.
         skipped: The number of names that were not compared, because they are pending, reserved, or
             changed after the rows were read.
         differences: Including those that were fixed.
@@ -120,30 +136,35 @@ def reconcile(
 ) -> Report:
     """Compares rows with a namespace of the registry. It holds both in memory.
 
-    It needs the rights `list` and `read`; with `as_of` also `watch`; with `fix`, `register`; and
-    with `release`, `change`. While the cluster is closed after a restore, fixing also needs
-    `change` and `operate`.
+    It needs the rights `list` and `read`, and with `as_of` also `watch`. Repairs need `register`,
+    `change`, and `claim` for the rows' databases. While the cluster is closed after a restore, they
+    also need `operate`.
 
     Args:
         names: The client.
         namespace: Such as "user".
         rows: The label and the owner of each row, such as ("alice", "account-17"). If the owner is
-            None, any owner matches, and `fix` registers the name for the empty owner. Without
-            `as_of`, pass a function that queries the primary database; it may be called twice.
+            None, any owner matches, and `fix` registers the name for the empty owner. A third
+            value is the row's database; it is not needed if `databases` has only one. None there
+            means that the row may be of another database, and only keeps its name from being taken
+            away. Without `as_of`, pass a function that queries the primary database; it may be
+            called twice.
         as_of: A time, with its zone, before the rows were read. Names that changed since are
             skipped.
-        fix: Register the missing names.
+        fix: Register the missing names, also those that reconciling has released, and correct
+            wrong databases. While the cluster is closed, also hand names with a wrong owner over.
         release: Release the names without a row, and hand names with a wrong owner over to the
             owner of the row. Without `databases`, use this only if `rows` has the rows of *all*
-            databases that share the namespace. Otherwise, two rows can get the same name.
+            databases that share the namespace. A released name stays closed to other owners for at
+            least 30 days, under any policy.
         databases: The databases that `rows` come from, by the names in their claims. Names that
             other databases claimed need no row, and only names that these claimed are released or
             handed over. None: the rows are those of all databases.
         shared: With `databases`: imported names, which no database claimed, need no row either.
 
     Raises:
-        InvalidRequest: `as_of` is missing, or `release` was set and no row matches the registry.
-            Nothing was changed.
+        InvalidRequest: `as_of` is missing, `databases` is not a list of names, or `release` would
+            take names away although no row matches the registry. Nothing was changed.
         NamestoreError: As for other calls. Some differences may be fixed; it is safe to repeat.
     """
     if as_of is None and not callable(rows):
@@ -152,36 +173,65 @@ def reconcile(
             "queries them",
             field="as_of",
         )
-    prefix = f"{namespace}:"
+    prefix, own = f"{namespace}:", _checked_databases(databases)
+    only = next(iter(own)) if own is not None and len(own) == 1 else ""
+
+    doubtful: set[tuple[str, str | None]] = set()
 
     def read() -> Iterator[_Row]:
-        for label, owner in rows() if callable(rows) else rows:
-            yield _Row(prefix + label, owner)
+        for label, owner, *given in rows() if callable(rows) else rows:
+            if (database := given[0] if given else only) is None:
+                doubtful.add((prefix + label, owner))
+            else:
+                yield _Row(prefix + label, owner, database)
 
     with names.export(prefix) as export:  # before the rows, so that each name is older than them
         records = {record.name: record for record in export}
-    comparison = _Comparison(names, records, as_of, _closure(names))
-    report = comparison.run(read())
-    if databases is not None:
-        _leave_to_others(report, databases, shared=shared)
+    closure = _closure(names)
+    report = _Comparison(names, records, as_of, closure, own).run(read())
+    if own is not None:
+        _leave_to_others(report, own, shared=shared, is_closed=closure is not None)
+    _protect(report, doubtful)
     _skip_changed_names(names, report)
     if callable(rows):
         _skip_changed_rows(read(), report)
-    if release and records and not report.matching:
+
+    def repairable(*kinds: Kind) -> list[Difference]:
+        return [each for each in report.differences if each.kind in kinds and not each.problem]
+
+    taken = repairable(Kind.WITHOUT_ROW, Kind.WRONG_OWNER) if release else []
+    if taken and not report.matching:
         raise InvalidRequest(
-            f"no row matches a name in {prefix} and its owner, so all names would be released or "
-            "handed over; check that these are the right rows and owners",
+            f"no row matches a name in {prefix}, its owner and its database, so all names would be "
+            "released or handed over; check that these are the right rows, and fix the other "
+            "differences first",
             field="rows",
         )
-    missing = [each for each in report.differences if each.kind is Kind.MISSING]
-    if release:  # first, because these names can prevent missing ones
-        for difference in report.differences:
-            _take_away(names, difference)
+    if fix and closure and not release:  # a lost change may have given them to their rows
+        taken = repairable(Kind.WRONG_OWNER)
+    for difference in taken:  # first, because these names can prevent missing ones
+        _correct(names, difference)
     if fix:
+        missing = [each for each in report.differences if each.kind is Kind.MISSING]
         for difference in missing:
             _confirm(names, difference)
         _register(names, [each for each in missing if each.record is None])
+        with ThreadPoolExecutor(_UPDATES_AT_ONCE) as threads:
+            for part in _parts(repairable(Kind.WRONG_DATABASE)):
+                list(threads.map(partial(_correct, names), part))
     return report
+
+
+def _checked_databases(databases: Collection[str] | None) -> frozenset[str] | None:
+    if databases is None:
+        return None
+    if isinstance(databases, str) or not all(map(CLAIM_LABEL.fullmatch, databases)):
+        raise InvalidRequest(
+            f"databases is {databases!r}; give a list of their names, such as ['eu']. A name has 1 "
+            "to 64 of A-Z, a-z, 0-9, '.', '_' and '-'",
+            field="databases",
+        )
+    return frozenset(databases)
 
 
 # -- comparing ------------------------------------------------------------------------------------
@@ -196,6 +246,15 @@ def _closure(names: NameStore) -> Closure | None:
 class _Row(NamedTuple):
     name: str
     owner: str | None
+    database: str
+
+    def differs(self, kind: Kind, record: NameRecord | None, problem: str = "") -> Difference:
+        return Difference(kind, self.name, self.owner, record, False, problem, self.database)
+
+
+def _places(record: NameRecord) -> list[str]:
+    """Returns the databases that have a name's row, according to its record."""
+    return [each for each in (record.moving_from, record.database) if each]
 
 
 class _Comparison:
@@ -207,8 +266,12 @@ class _Comparison:
         records: dict[str, NameRecord],
         as_of: datetime | None,
         closure: Closure | None,
+        databases: Collection[str] | None,
     ) -> None:
         self._is_closed = closure is not None
+        # No row changes its name while the cluster is closed, so these rows are up to date.
+        self._knows_owners = closure is not None and (not as_of or closure.missing_after < as_of)
+        self._databases = databases
         self._names = names
         self._records = records
         self._as_of = as_of
@@ -243,9 +306,9 @@ class _Comparison:
                 by_name.setdefault(name, []).append(row)
                 checks.setdefault(name, check)
         for name, its_rows in by_name.items():
-            self._compare(list(dict.fromkeys(its_rows)), self._records.get(name), checks.get(name))
+            self._compare(its_rows, self._records.get(name), checks.get(name))
         for name, record in self._records.items():
-            if name not in by_name:
+            if name not in by_name and not self._compare_databases([], record):
                 self._note(Difference(Kind.WITHOUT_ROW, name, None, record))
         return self._report
 
@@ -255,28 +318,53 @@ class _Comparison:
         """Compares the rows that have one name with its record or, if there is none, its check."""
         holders = [row for row in rows if record and row.owner in (None, record.owner)]
         row = (holders or rows)[0]
+        others = {other[:2]: other for other in rows if other[:2] != row[:2]}  # not its copies
         self._report.differences += [
-            Difference(Kind.DUPLICATE, *other, record, problem="Another row has this name.")
-            for other in rows
-            if other is not row
+            other.differs(Kind.DUPLICATE, record, "Another row has this name.")
+            for other in others.values()
         ]
         if record is not None and record.expire_time and self._is_closed:
             # Its confirmation is lost, so it would expire although a row has the name.
-            self._report.differences.append(Difference(Kind.MISSING, *row, record))
+            self._report.differences.append(row.differs(Kind.MISSING, record))
             if not holders:
-                self._report.differences.append(Difference(Kind.WRONG_OWNER, *row, record))
-        elif holders:
-            self._report.matching += 1
+                self._report.differences.append(row.differs(Kind.WRONG_OWNER, record))
+        elif record is not None and holders:
+            self._report.matching += not self._compare_databases(holders, record)
+        elif record is not None and self._knows_owners:
+            problem = "The name is pending; sweep first." if record.pending else ""
+            self._report.differences.append(row.differs(Kind.WRONG_OWNER, record, problem))
         elif record is not None:
-            self._note(Difference(Kind.WRONG_OWNER, *row, record))
+            self._note(row.differs(Kind.WRONG_OWNER, record))
         elif check is not None:
             if check.refusal is Refusal.TAKEN or self._was_freed_since(check):
                 self._report.skipped += 1
-            else:
-                problem = check.message or ""
-                self._report.differences.append(
-                    Difference(Kind.MISSING, *row, None, False, problem)
-                )
+            else:  # only a registration tells whether a hold-back applies to this row
+                problem = "" if check.refusal is Refusal.HELD_BACK else check.message or ""
+                self._report.differences.append(row.differs(Kind.MISSING, None, problem))
+
+    def _compare_databases(self, rows: list[_Row], record: NameRecord) -> bool:
+        """Compares a record with the databases of its owner's rows. Returns True if they differ.
+
+        It returns False for a name that has no row anywhere.
+        """
+        found = list(dict.fromkeys(row.database for row in rows))
+        row = rows[0] if rows else _Row(record.name, None, "")
+        if not record.moving_from:
+            if not rows or "" in found or record.database in found:  # replicas may have it, too
+                return False
+        else:
+            own = self._databases
+            unread = [each for each in _places(record) if own is not None and each not in own]
+            found = list(dict.fromkeys((*found, *unread)))
+            if not rows and len(found) != 1:
+                return False
+            if len(found) > 1 or "" in found:
+                self._note(row.differs(Kind.UNFINISHED_MOVE, record, "Repeat the move."))
+                return True
+        is_doubtful = rows and row.owner is None and record.database
+        problem = "Without an owner, the row may be another one." if is_doubtful else ""
+        self._note(row._replace(database=found[0]).differs(Kind.WRONG_DATABASE, record, problem))
+        return True
 
     def _note(self, difference: Difference) -> None:
         """Adds a difference for a name that is held, unless the rows are too old to judge it."""
@@ -308,8 +396,8 @@ class _Comparison:
 
 
 def _skip_changed_names(names: NameStore, report: Report) -> None:
-    """Drops the names that seem to lack their row, if they have changed since the export."""
-    doubted = (Kind.WITHOUT_ROW, Kind.WRONG_OWNER)
+    """Drops the names that seem to differ from their row, if they have changed since the export."""
+    doubted = (Kind.WITHOUT_ROW, Kind.WRONG_OWNER, Kind.WRONG_DATABASE, Kind.UNFINISHED_MOVE)
     exported = [each.record for each in report.differences if each.record and each.kind in doubted]
     changed = {
         before
@@ -324,7 +412,7 @@ def _skip_changed_rows(rows: Iterable[_Row], report: Report) -> None:
     """Drops the missing names whose rows were renamed or deleted during the comparison."""
     gone = {(each.name, each.row_owner) for each in report.differences if each.kind is Kind.MISSING}
     if gone:
-        gone.difference_update(rows)
+        gone.difference_update(row[:2] for row in rows)
         _skip(report, lambda each: (each.name, each.row_owner) in gone)
 
 
@@ -334,39 +422,55 @@ def _skip(report: Report, is_outdated: Callable[[Difference], bool]) -> None:
     report.differences = kept
 
 
-def _leave_to_others(report: Report, databases: Collection[str], *, shared: bool) -> None:
-    """Drops or protects the differences whose names may have a row in another database."""
+def _leave_to_others(
+    report: Report, databases: Collection[str], *, shared: bool, is_closed: bool
+) -> None:
+    """Drops or protects the names to take away that may have a row in another database."""
+    # A closed cluster may have lost the change that took a name from the other database.
+    kinds = (Kind.WITHOUT_ROW,) if is_closed else (Kind.WITHOUT_ROW, Kind.WRONG_OWNER)
     kept = []
     for difference in report.differences:
         record = difference.record
-        if record is not None and record.database not in databases:
-            if difference.kind is Kind.WITHOUT_ROW and (record.database or shared):
+        places = (_places(record) or [""]) if record and difference.kind in kinds else []
+        if others := [each for each in places if each not in databases]:
+            if difference.kind is Kind.WITHOUT_ROW and (others[0] or shared):
                 continue
-            where = f"The database {record.database}" if record.database else "Another database"
-            difference.problem = difference.problem or f"{where} may have a row with this name."
+            where = f"The database {others[0]}" if others[0] else "Another database"
+            difference.problem = f"{where} may have a row with this name."
         kept.append(difference)
     report.differences = kept
+
+
+def _protect(report: Report, doubtful: Collection[tuple[str, str | None]]) -> None:
+    """Keeps names from being taken away if a row of an unknown database has them."""
+    for each in report.differences:
+        held = each.record and (each.record.display_name, each.record.owner)
+        if each.kind in (Kind.WITHOUT_ROW, Kind.WRONG_OWNER) and held in doubtful:
+            each.problem = "A schema with its own table of claims has a row with this name."
 
 
 # -- repairing ------------------------------------------------------------------------------------
 
 
-def _take_away(names: NameStore, difference: Difference) -> None:
-    """Releases or hands over a name, unless it has changed since the export.
+def _correct(names: NameStore, difference: Difference) -> None:
+    """Releases a name, or gives it its row's owner and database, unless it has changed since.
 
     A row can give a name up and take it again without changing its `create_revision`.
     """
-    record = difference.record
-    if record is None or difference.problem or difference.kind is Kind.MISSING:
+    if (record := difference.record) is None:
         return
-    fence = record.mod_revision
+    name, owner, fence = record.name, record.owner, record.mod_revision
     try:
         if difference.kind is Kind.WITHOUT_ROW:
-            names.release(record.name, record.owner, mod_revision=fence, repair=True)
-        else:
-            owner = difference.row_owner
+            names.release(name, owner, mod_revision=fence, reconciling=True, repair=True)
+        else:  # also an unknown database: the former owner's would release the name
             names.update(
-                record.name, record.owner, new_owner=owner, mod_revision=fence, repair=True
+                name,
+                owner,
+                new_owner=difference.row_owner,
+                database=difference.row_database,
+                mod_revision=fence,
+                repair=True,
             )
         difference.fixed = True
     except Refused as error:
@@ -386,13 +490,16 @@ def _confirm(names: NameStore, difference: Difference) -> None:
 
 
 def _register(names: NameStore, missing: Sequence[Difference]) -> None:
-    # One name that no namespace allows would make the registry refuse its whole batch.
-    for part in _parts([each for each in missing if _is_name(each.name)]):
-        results = names.register_many(
-            [NewName(each.name, each.row_owner) for each in part], repair=True
-        )
-        for difference, result in zip(part, results, strict=True):
-            difference.fixed, difference.problem = bool(result), result.message or ""
+    by_database: dict[str, list[Difference]] = {}
+    for each in missing:
+        if _is_name(each.name):  # otherwise, the registry would refuse its whole batch
+            by_database.setdefault(each.row_database, []).append(each)
+    for database, differences in by_database.items():
+        for part in _parts(differences):
+            wanted = [NewName(each.name, each.row_owner) for each in part]
+            results = names.register_many(wanted, database=database, reconciling=True, repair=True)
+            for difference, result in zip(part, results, strict=True):
+                difference.fixed, difference.problem = bool(result), result.message or ""
 
 
 def _is_name(text: str) -> bool:

@@ -56,7 +56,7 @@ from namestore.client.values import (
     RegisterResult,
     value,
 )
-from namestore.core.limits import BATCH_REQUESTS_MAX, OWNER_BYTES_MAX
+from namestore.core.limits import BATCH_REQUESTS_MAX, CLAIM_LABEL, OWNER_BYTES_MAX
 from namestore.core.names import counted, normalized_name
 from namestore.errors import InvalidName, NamestoreError, Unavailable
 from namestore.terminal import Progress, emit, tell, writing_output
@@ -85,6 +85,20 @@ name_column_option = click.option(
 )
 owner_column_option = click.option(
     "--owner-column", metavar="HEADING", help="The column with the owners."
+)
+
+
+def _database(text: str) -> str:
+    if not CLAIM_LABEL.fullmatch(text):
+        raise click.BadParameter("use 1 to 64 of A-Z, a-z, 0-9, '.', '_' and '-', such as eu.")
+    return text
+
+
+database_option = click.option(
+    "--database",
+    type=_database,
+    metavar="NAME",
+    help="The database that has the rows in FILE, by its name in claims, such as eu.",
 )
 
 
@@ -352,6 +366,7 @@ _COUNTED: Final = ("granted", "already_yours", "taken", "refused", "invalid")
 )
 @click.option("--dry-run", is_flag=True, help="Show the results, and register nothing.")
 @override_option
+@database_option
 @format_option
 @name_column_option
 @owner_column_option
@@ -362,6 +377,7 @@ def import_command(
     prefix: str,
     dry_run: bool,
     override: bool,
+    database: str | None,
     file_format: str | None,
     name_column: str | None,
     owner_column: str | None,
@@ -382,7 +398,7 @@ def import_command(
         def rows() -> Iterator[Row]:
             return (_checked(row, prefix) for row in read_rows(stream, layout))
 
-        importing = _Import(session, dry_run=dry_run, override=override)
+        importing = _Import(session, dry_run=dry_run, override=override, database=database or "")
         lines = importing.check(rows())
         with session.store(timeout=_BATCH_SECONDS) as store:
             importing.send(store, (row for row in rows() if not row.problem), lines)
@@ -409,10 +425,11 @@ def _checked(row: Row, prefix: str) -> Row:
 class _Import:
     """The import of one file, and its results so far."""
 
-    def __init__(self, session: Session, *, dry_run: bool, override: bool) -> None:
+    def __init__(self, session: Session, *, dry_run: bool, override: bool, database: str) -> None:
         self._session = session
         self._dry_run = dry_run
         self._override = override
+        self._database = database
         # In a dry run: the records that earlier lines would have got, by canonical name.
         self._would_hold: dict[str, NameRecord] = {}
         self._owner = session.owner or ""
@@ -456,7 +473,11 @@ class _Import:
                     results = list(self._predict(store, batch))
                 else:
                     results = store.register_many(
-                        batch, self._owner, override=self._override, repair=True
+                        batch,
+                        self._owner,
+                        override=self._override,
+                        database=self._database,
+                        repair=True,
                     )
                 for row, result in zip(batch, results, strict=True):
                     self._decided(row, result)

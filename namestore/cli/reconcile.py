@@ -11,6 +11,7 @@ from typing import BinaryIO, Final
 import click
 
 from namestore.cli.name_files import (
+    database_option,
     file_argument,
     format_option,
     name_column_option,
@@ -41,12 +42,17 @@ def _time(text: str) -> datetime:
 @command("reconcile")
 @click.argument("namespace")
 @file_argument
-@click.option("--fix", is_flag=True, help="Register the missing names.")
+@click.option(
+    "--fix",
+    is_flag=True,
+    help="Register the missing names, and correct wrong databases. While the cluster is closed, "
+    "also hand names with a wrong owner over.",
+)
 @click.option(
     "--release",
     is_flag=True,
     help="With --fix and --as-of: also release the names without a row, and hand names with a "
-    "wrong owner over. FILE must have the rows of all databases that share the namespace.",
+    "wrong owner over. Without --database, FILE must have the rows of all databases.",
 )
 @click.option(
     "--as-of",
@@ -55,6 +61,7 @@ def _time(text: str) -> datetime:
     help="A time before the export of the table began, such as 2030-01-31T12:00:00Z. Names that "
     "changed since are skipped.  [default: when FILE was written]",
 )
+@database_option
 @format_option
 @name_column_option
 @owner_column_option
@@ -66,14 +73,16 @@ def reconcile_command(
     fix: bool,
     release: bool,
     as_of: datetime | None,
+    database: str | None,
     file_format: str | None,
     name_column: str | None,
     owner_column: str | None,
 ) -> int:
     """Compare the rows in FILE with the names in NAMESPACE.
 
-    It lists missing names, names without a row, wrong owners and duplicates. FILE has one of the
-    formats of import. The exit code is 1 if a difference remains.
+    It lists missing names, names without a row, wrong owners and databases, duplicates and
+    unfinished moves. FILE has one of the formats of import. The exit code is 1 if a difference
+    remains.
     """
     from namestore.reconcile import Kind, reconcile  # here, to keep --help fast
 
@@ -104,7 +113,13 @@ def reconcile_command(
     labels = [(row.name[skip:], row.owner or session.owner) for row in rows if row.name]
     with session.store(timeout=_CALL_SECONDS) as store:
         report = reconcile(
-            store, namespace, labels, as_of=as_of or written, fix=fix, release=release
+            store,
+            namespace,
+            labels,
+            as_of=as_of or written,
+            fix=fix,
+            release=release,
+            databases=[database] if database else None,
         )
     for difference in report.differences:
         session.result(str(difference), fields_of(difference) | {"kind": difference.kind.name})
@@ -117,10 +132,12 @@ def reconcile_command(
         "skipped": report.skipped,
     }
     session.result(str(report), {"summary": summary})
-    if found[Kind.MISSING] and not fix:
-        tell("to register the missing names, add --fix")
-    if (found[Kind.WITHOUT_ROW] or found[Kind.WRONG_OWNER]) and not release:
-        tell("if FILE has the rows of all databases, --fix --release --as-of TIME repairs the rest")
+    left = {each.kind for each in report.remaining}
+    if left & {Kind.MISSING, Kind.WRONG_DATABASE} and not fix:
+        tell("to register the missing names and correct the databases, add --fix")
+    if left & {Kind.WITHOUT_ROW, Kind.WRONG_OWNER} and not release:
+        whose = database or "all databases"
+        tell(f"if FILE has all rows of {whose}, --fix --release --as-of TIME repairs the rest")
     return REFUSED if report.remaining else DONE
 
 

@@ -15,20 +15,20 @@ import os
 import re
 import sys
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
 from sqlalchemy import event, orm
 from sqlalchemy.sql import visitors
-from sqlalchemy.util import await_only
+from sqlalchemy.util import await_only, greenlet_spawn
 
-from namestore import aio
+from namestore import aio, moves
 from namestore.claims import (
     TABLE,
     Claims,
@@ -45,11 +45,16 @@ from namestore.core.names import NAMESPACE
 from namestore.errors import ConfigError, InvalidName, NameTaken
 from namestore.reconcile import Report, reconcile
 from namestore.rpc.refusals import Refusal, sentence
+from namestore.schemas import schemas_with
 
 if TYPE_CHECKING:  # it needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine
 
 __all__ = ["AsyncDatabase", "Database", "NameRefused", "attach", "unique_name", "unique_slug"]
+
+T = TypeVar("T")
+# A label, its owner and its database, for `reconcile`.
+_Row = tuple[str, str, str | None]
 
 # The key in the `info` of columns, sessions and connections, and in execution options.
 _KEY = "namestore"
@@ -619,6 +624,115 @@ class _Connection:
         return connection.begin_nested() if connection.in_transaction() else connection.begin()
 
 
+# -- moves --------------------------------------------------------------------------------------
+
+_Copy = Callable[[T, orm.Session], object]
+
+
+def _move(
+    source: sa.Engine, target: sa.Engine, kind: type[T], owner: Any, copy: _Copy[T] | None
+) -> T:
+    mapper: Any = sa.inspect(kind)
+    own = next((each for each in _fields_of(mapper) if _is_unique(each.columns[1])), None)
+    if own is None:
+        raise ConfigError(
+            f"{kind.__name__} has no name with a unique owner; move such a row in the copy "
+            "function of the row that it belongs to"
+        )
+    here, there = _Place(source, kind, own, owner), _Place(target, kind, own, owner)
+    return moves.move(here, there, lambda row: (copy or _copy_columns)(row, there.session))
+
+
+def _fields_of(mapper: Any) -> list[_Field]:
+    """Returns the unique columns of a class, including inherited ones."""
+    named = (own for table in mapper.tables for own in _fields.get(table.name.lower(), ()))
+    return sorted({own for own in named if own.mapper is mapper}, key=lambda own: own.title)
+
+
+class _Place(Generic[T]):
+    """A `namestore.moves.Place`."""
+
+    def __init__(self, engine: sa.Engine, kind: type[T], own: _Field, owner: Any) -> None:
+        self.database: str = engine.get_execution_options()[_KEY].database
+        self.session = orm.Session(engine, expire_on_commit=False)
+        self._kind, self._own, self._owner = kind, own, owner
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        with self.session, self.session.begin():
+            yield
+
+    def lock(self, *, wait: bool) -> T | None:
+        self.session.flush()
+        connection, own = self.session.connection(), self._own
+        lock_sqlite(_Connection(connection))
+        query = own.select().with_only_columns(*own.mapper.primary_key)
+        query = query.where(own.columns[1] == self._owner).with_for_update(nowait=not wait)
+        key = connection.execute(query).first()
+        return self.session.get(self._kind, tuple(key), populate_existing=True) if key else None
+
+    def names(self, row: T) -> set[tuple[str, str]]:
+        state: Any = sa.inspect(row)
+        states = [
+            state,
+            *(each for _, _, each, _ in state.mapper.cascade_iterator("delete", state)),
+        ]
+        return {
+            (spelled(stored[1]), own.name(stored[0], stored[2:]))
+            for each in states
+            for own in _fields_of(each.mapper)
+            if (stored := own.stored(self.session.connection(), each.identity, lock=True))
+            and stored[0] is not None
+        }
+
+    def claim(self, row: T, owner: str, name: str) -> None:
+        connection = self.session.connection()
+        _begin(self._own, connection, row, None)
+        try:
+            _claim(self._own, connection, row, owner, None, [name])
+        except (NameTaken, InvalidName) as error:
+            raise NameRefused(self._own.keys[0], error) from error
+
+    def delete(self, row: T) -> None:
+        self.session.delete(row)
+
+
+def _copy_columns(row: Any, session: orm.Session) -> None:
+    """Adds a copy of a row, unless that would lose other rows, or refer to the wrong ones."""
+    state, advice = sa.inspect(row), "pass copy, a function that writes them to the other database"
+    mapper, title = state.mapper, type(row).__name__
+    for table in mapper.local_table.metadata.tables.values():
+        for key in table.foreign_key_constraints:
+            if key.referred_table in mapper.tables and not _inherits(mapper, key.columns):
+                refers = (
+                    each.parent == getattr(row, mapper.get_property_by_column(each.column).key)
+                    for each in key.elements
+                )
+                if state.session.connection().scalar(sa.select(sa.exists().where(*refers))):
+                    raise ConfigError(f"rows of {table.name} depend on this {title}; {advice}")
+    made = mapper.class_manager.new_instance()
+    claimed = {key for own in _fields_of(mapper) for key in own.keys}
+    for key, column in mapper.columns.items():
+        if not isinstance(column, sa.Column) or column.computed is not None:
+            continue
+        value = getattr(row, key)
+        if not _is_automatic(column):
+            has_default = column.default is not None or column.server_default is not None
+            is_null = value is None and has_default and key not in claimed
+            setattr(made, key, sa.null() if is_null else value)
+        elif value is not None and column.foreign_keys and not _inherits(mapper, [column]):
+            raise ConfigError(f"{title}.{key} means other rows in each database; {advice}")
+    session.add(made)
+
+
+def _inherits(mapper: Any, columns: Any) -> bool:
+    """Returns True if columns join the table of a subclass to that of its parent."""
+    return all(
+        column.primary_key and column.table in {*mapper.tables} - {mapper.base_mapper.local_table}
+        for column in columns
+    )
+
+
 # -- databases ----------------------------------------------------------------------------------
 
 
@@ -638,6 +752,34 @@ class Database:
         with self._engine.connect() as connection:
             return self._claims.sweep(_Connection(connection))
 
+    def move(self, kind: type[T], owner: Any, *, to: Database, copy: _Copy[T] | None = None) -> T:
+        """Moves a row and its names to another database, in transactions of its own.
+
+        It locks the row, commits a copy, and then deletes the original with `Session.delete`. No
+        other owner can take the names at any moment. If the target has the row already, that one
+        counts, and only the original is deleted.
+
+        Args:
+            kind: The mapped class.
+            owner: The value of the row's owner column, which must be unique.
+            to: The target database.
+            copy: Gets the locked row and a `Session` of the target, and adds copies of the row and
+                of those that belong to it. None: only the row's columns are copied, and an
+                autoincrementing key gets a new value.
+
+        Returns:
+            The row in the target database, detached.
+
+        Raises:
+            ConfigError: The owner is not unique. Or `copy` is needed, because other rows depend on
+                this one, or it refers to an autoincrementing number.
+            InvalidRequest: Both databases are the same, neither has the row, or `copy` omitted it.
+            NameRefused, NamestoreError: As for a flush.
+
+        Retry: safe, and needed after an error or a crash. Until then, both may have the row.
+        """
+        return _move(self._engine, to._engine, kind, owner, copy)
+
     def reconcile(
         self,
         metadata: sa.MetaData,
@@ -645,19 +787,21 @@ class Database:
         fix: bool = False,
         release: bool = False,
         shared: bool = False,
+        skip_schemas: Collection[str] = (),
     ) -> dict[str, Report]:
         """Compares the unique columns of all tables with the registry. Also the first import.
 
-        See `namestore.reconcile.reconcile` for the options and the errors. `release` affects only
-        names that this database claimed.
+        It reads each table in every schema that has it, except in `skip_schemas`. It raises the
+        database's error if it may not read all rows. See `namestore.reconcile.reconcile` for the
+        other options and errors. `release` affects only names that this database claimed.
 
         Returns:
             The report for each namespace.
         """
 
-        def rows(fields: Sequence[_Field]) -> Iterator[tuple[str, str]]:
+        def rows(fields: Sequence[_Field]) -> Iterator[_Row]:
             with self._engine.connect() as connection:
-                yield from _rows(connection, fields)
+                yield from _rows(connection, fields, skip_schemas)
 
         own = [self._claims.database]
         compare = partial(reconcile, fix=fix, release=release, databases=own, shared=shared)
@@ -678,6 +822,13 @@ class AsyncDatabase:
         async with self._engine.connect() as connection:
             return await connection.run_sync(lambda own: self._claims.sweep(_Connection(own)))
 
+    async def move(
+        self, kind: type[T], owner: Any, *, to: AsyncDatabase, copy: _Copy[T] | None = None
+    ) -> T:
+        """See `Database.move`. `copy` is a plain function, as for `AsyncSession.run_sync`."""
+        engines = self._engine.sync_engine, to._engine.sync_engine
+        return await greenlet_spawn(_move, *engines, kind, owner, copy)
+
     async def reconcile(
         self,
         metadata: sa.MetaData,
@@ -685,15 +836,16 @@ class AsyncDatabase:
         fix: bool = False,
         release: bool = False,
         shared: bool = False,
+        skip_schemas: Collection[str] = (),
     ) -> dict[str, Report]:
         """See `Database.reconcile`. The comparison runs in a thread."""
         loop, names = asyncio.get_running_loop(), NameStore._wrapping(self._names)
 
-        async def read(fields: Sequence[_Field]) -> list[tuple[str, str]]:
+        async def read(fields: Sequence[_Field]) -> list[_Row]:
             async with self._engine.connect() as connection:
-                return await connection.run_sync(_rows, fields)
+                return await connection.run_sync(_rows, fields, skip_schemas)
 
-        def rows(fields: Sequence[_Field]) -> Iterator[tuple[str, str]]:
+        def rows(fields: Sequence[_Field]) -> Iterator[_Row]:
             yield from asyncio.run_coroutine_threadsafe(read(fields), loop).result()
 
         own = [self._claims.database]
@@ -712,13 +864,35 @@ def _by_namespace(metadata: sa.MetaData) -> dict[str, list[_Field]]:
     return found
 
 
-def _rows(connection: sa.Connection, fields: Sequence[_Field]) -> list[tuple[str, str]]:
-    return [
-        (own.label(value, scope), spelled(owner))
-        for own in fields
-        for value, owner, *scope in connection.execute(own.select())
-        if value is not None
-    ]
+def _rows(
+    connection: sa.Connection, fields: Sequence[_Field], skipped: Collection[str]
+) -> list[_Row]:
+    """Reads the names in all schemas. No filter of the ORM applies to these queries."""
+    rows: list[_Row] = []
+    given = connection.get_execution_options()
+    for own in fields:
+        table = own.columns[0].table
+        columns = [each.name for each in own.columns if each.table is table]
+        schemas: dict[Any, bool] = schemas_with(_Connection(connection), table.name, columns)
+        if not any(schemas.values()):  # the query then reports the missing table
+            schemas[connection.schema_for_object(table)] = True
+        others = {  # other tables of the application with this name
+            each.schema or connection.dialect.default_schema_name
+            for each in table.metadata.tables.values()
+            if each.name == table.name and each is not table
+        }
+        for schema in (each for each in schemas if each not in {*others, *skipped}):
+            translated = {**(given.get("schema_translate_map") or {}), table.schema: schema}
+            found = connection.execute(
+                own.select(), execution_options={"schema_translate_map": translated}
+            )
+            database = given[_KEY].database if schemas[schema] else None
+            rows += [
+                (own.label(value, scope), spelled(owner), database)
+                for value, owner, *scope in found
+                if value is not None
+            ]
+    return rows
 
 
 @overload

@@ -8,8 +8,10 @@ from uuid import UUID
 
 from django.core.management import call_command
 from django.db import transaction
+from django.db.models.signals import post_delete, post_save
 from django.test import override_settings
 
+from namestore.contrib.django import move
 from namestore.contrib.django.errors import RegistryUnavailable
 from tests.applications import django_site
 from tests.applications.django_site.models import User
@@ -20,7 +22,8 @@ class Users:
     def __init__(self, settings: Settings) -> None:
         django_site.connect("default", settings.url, timeout=BUSY_SECONDS)
         given = {"ENDPOINTS": settings.endpoints, "DATABASE": settings.database}
-        override_settings(NAMESTORE=given | {"TIMEOUT": TIMEOUT_SECONDS}).enable()
+        self._given = given | {"TIMEOUT": TIMEOUT_SECONDS}
+        override_settings(NAMESTORE=self._given).enable()
 
     def create_tables(self) -> None:
         django_site.create_tables("default")
@@ -35,6 +38,17 @@ class Users:
                     row.username = name
                     row.save()
                 before_commit()
+        except RegistryUnavailable as error:
+            raise error.__cause__ or error from None
+
+    def move(self, user: UUID, target: Settings, before_commit: Callable[[], None]) -> None:
+        django_site.connect("other", target.url, timeout=TIMEOUT_SECONDS)
+        names = {"default": self._given["DATABASE"], "other": target.database}
+        override_settings(NAMESTORE=self._given | {"DATABASE": names}).enable()
+        for signal in (post_save, post_delete):
+            signal.connect(lambda **_: before_commit(), User, weak=False)
+        try:
+            move(User.objects.get(uid=user), to="other")
         except RegistryUnavailable as error:
             raise error.__cause__ or error from None
 

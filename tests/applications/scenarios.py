@@ -1,4 +1,4 @@
-"""Faults at every step of a sign-up, a rename and a deletion, for any layer over claims.
+"""Faults at every step of a sign-up, a rename, a deletion and a move, for any layer over claims.
 
 Two instances of an application have separate databases of different kinds. A worker of the
 instance "home" makes a change, and is killed or paused at a step, loses an answer, or rolls back.
@@ -20,6 +20,8 @@ from itertools import product
 from multiprocessing.connection import Connection, wait
 from typing import Any, NamedTuple, Protocol
 from uuid import UUID, uuid4
+
+import pytest
 
 from namestore import NameStore, aio, claims
 from namestore.errors import OutcomeUnknown
@@ -48,6 +50,9 @@ class Application(Protocol):
 
     def save(self, user: UUID, name: str | None, before_commit: Callable[[], None]) -> None:
         """Creates or renames a user in one transaction. None deletes the user."""
+
+    def move(self, user: UUID, target: Settings, before_commit: Callable[[], None]) -> None:
+        """Moves a user to another database. Calls `before_commit` after each of the two writes."""
 
     def sweep(self) -> None: ...
 
@@ -88,12 +93,22 @@ _FAULTS = (
     ("lose the answer to settle", ""),
     ("lose settle", ""),
 )
-SCENARIOS = [
+SCENARIOS: list[Any] = [
     Scenario(change, *fault) for change in ("sign-up", "rename", "delete") for fault in _FAULTS
+]
+# A move has two transactions. The fault strikes in that of the copy or in that of the deletion.
+_MOVES = ("move's copy", "move's deletion")
+_TELLING = (("kill", "after claim"), ("kill", "after commit"))
+SCENARIOS += [
+    pytest.param(Scenario(change, *fault), marks=() if fault in _TELLING else pytest.mark.full)
+    for change in _MOVES
+    for fault in _FAULTS
 ]
 
 # Changes `namestore.claims` in every process, to drop a rule of the protocol.
 Patch = Callable[[Settings], None]
+# The user's new name, None for a deletion, or the target of a move.
+_Goal = str | Settings | None
 
 
 class World:
@@ -125,23 +140,51 @@ class World:
     def run(self, scenario: Scenario) -> None:
         """Runs a scenario. Raises `AssertionError` if a promise is broken."""
         prefix, user = uuid4().hex[:12], uuid4()
+        if scenario.change in _MOVES:
+            self._run_move(scenario, prefix, user)
+            return
         old = None if scenario.change == "sign-up" else f"{prefix}-old"
         new = None if scenario.change == "delete" else f"{prefix}-new"
         contested = [name for name in (old, new) if name]
         if old:
             assert self._sign_up("home", user, old)
+        if scenario.fault == "pause" and scenario.step in STEPS[:2]:
+            contested = contested[:-1] if new else contested  # it has not claimed it yet
+        if scenario.fault == "delay claim":
+            contested = []  # so that the late claim finds the name free
+        self._disturb(scenario, user, new, prefix, contested)
+        assert self._rows(prefix).get(user) == (new if scenario.commits else old)
+        for name in filter(None, (old, new)):
+            is_free = name not in self._rows(prefix).values()
+            assert self._sign_up("home", uuid4(), name) == is_free
+
+    def _run_move(self, scenario: Scenario, prefix: str, user: UUID) -> None:
+        """Moves a row from "home" to "other". Then deletes one of its rows after the other."""
+        name, target = f"{prefix}-old", self._starts["other"][1]
+        assert self._sign_up("home", user, name)
+        self._disturb(scenario, user, target, prefix, [name])
+        is_copied = scenario.commits or scenario.change == _MOVES[1]
+        goes_on = scenario.change == _MOVES[1] or "kill" not in scenario.fault
+        expected = ["home"] * (not (scenario.commits and goes_on)) + ["other"] * is_copied
+        assert [where for where, rows in self._tables().items() if user in rows] == expected
+        for where in reversed(expected):
+            assert not any(self._sign_up(each, uuid4(), name) for each in self._instances)
+            assert self._sign_up(where, user, None)
+            self._sweep_once(prefix)
+        assert self._sign_up("home", uuid4(), name)
+
+    def _disturb(
+        self, scenario: Scenario, user: UUID, goal: _Goal, prefix: str, contested: list[str]
+    ) -> None:
+        """Lets a worker meet the fault while others compete for names. Then sweeps."""
         ours, theirs = self._context.Pipe()
-        arguments = (self._starts["home"], scenario, user, new, theirs)
+        arguments = (self._starts["home"], scenario, user, goal, theirs)
         worker = self._context.Process(target=_work, args=arguments)
         worker.start()
         try:
             wait([ours, worker.sentinel], TIMEOUT_SECONDS)
             is_paused = ours.poll()
             assert is_paused == (scenario.fault in ("pause", "pause and kill", "delay claim"))
-            if scenario.fault == "pause" and scenario.step in STEPS[:2]:
-                contested = contested[:-1] if new else contested  # it has not claimed it yet
-            if scenario.fault == "delay claim":
-                contested = []  # so that the late claim finds the name free
             self._compete(prefix, contested)
             if scenario.fault == "pause and kill":
                 worker.kill()
@@ -155,10 +198,6 @@ class World:
             ours.close()
             theirs.close()
         self._sweep_once(prefix)
-        assert self._rows(prefix).get(user) == (new if scenario.commits else old)
-        for name in filter(None, (old, new)):
-            is_free = name not in self._rows(prefix).values()
-            assert self._sign_up("home", uuid4(), name) == is_free
 
     def _compete(self, prefix: str, names: list[str]) -> None:
         """Both instances try to take the names, before and after they sweep."""
@@ -178,8 +217,18 @@ class World:
             time.sleep(0.01)
         self._everywhere("sweep")
         records = self._names.list(f"user:{prefix}")
-        held = {(each.owner, each.name, each.pending) for each in records}
-        rows = {(str(user), f"user:{name}", False) for user, name in self._rows(prefix).items()}
+        held = {
+            (each.owner, each.name, each.pending, database)
+            for each in records
+            for database in (each.database, each.moving_from or each.database)
+        }
+        self._rows(prefix)
+        rows = {
+            (str(user), f"user:{name}", False, self._starts[where][1].database)
+            for where, table in self._tables().items()
+            for user, name in table.items()
+            if name.startswith(prefix)
+        }
         assert held == rows, "after a sweep, the registry differs from the rows"
 
     def _rows(self, prefix: str) -> dict[UUID, str]:
@@ -193,7 +242,10 @@ class World:
         assert len(set(rows.values())) == len(rows), "two rows have one name"
         return rows
 
-    def _sign_up(self, where: str, user: UUID, name: str) -> bool:
+    def _tables(self) -> dict[str, dict[UUID, str]]:
+        return dict(zip(self._instances, self._everywhere("rows"), strict=True))
+
+    def _sign_up(self, where: str, user: UUID, name: str | None) -> bool:
         return self._instances[where].submit(_sign_up, user, name).result(TIMEOUT_SECONDS)
 
     def _everywhere(self, method: str) -> list[Any]:
@@ -242,7 +294,7 @@ def _call(method: str) -> Any:
             raise
 
 
-def _sign_up(user: UUID, name: str) -> bool:
+def _sign_up(user: UUID, name: str | None) -> bool:
     try:
         _application.save(user, name, lambda: None)
     except Exception as error:
@@ -257,22 +309,29 @@ class _RollBack(Exception):
     pass
 
 
-def _work(start: Any, scenario: Scenario, user: UUID, name: str | None, pipe: Connection) -> None:
+def _work(start: Any, scenario: Scenario, user: UUID, goal: _Goal, pipe: Connection) -> None:
     """Makes one change, with the scenario's fault."""
     _start(*start)
-    fault, late = scenario.fault, []
+    late: list[Any] = []
+    # One for each transaction.
+    faults = [None, scenario.fault] if scenario.change == _MOVES[1] else [scenario.fault]
+
+    def fault() -> str | None:
+        return faults[0] if faults else None
 
     def pause() -> None:
         pipe.send("paused")
         pipe.recv()
 
     def reach(step: str) -> None:
-        if step == scenario.step and fault == "kill":
+        if step == scenario.step and fault() == "kill":
             os.kill(os.getpid(), signal.SIGKILL)
-        if step == scenario.step:
+        if step == scenario.step and fault():
             pause()
-        if step == "after write" and fault == "roll back":
+        if step == "after write" and fault() == "roll back":
             raise _RollBack
+        if step == STEPS[-1] and isinstance(goal, Settings):
+            del faults[:1]
 
     def watch(owner: Any, attribute: str, before: str, after: str) -> None:
         original = getattr(owner, attribute)
@@ -288,12 +347,12 @@ def _work(start: Any, scenario: Scenario, user: UUID, name: str | None, pipe: Co
         original = getattr(aio.NameStore, call)
 
         async def disturbed(self: Any, *args: Any, **options: Any) -> Any:
-            if fault in (f"delay {call}", f"lose {call}"):
+            if fault() in (f"delay {call}", f"lose {call}"):
                 late.append((args, options))
                 setattr(aio.NameStore, call, original)
                 raise OutcomeUnknown("no answer")
             result = await original(self, *args, **options)
-            if fault == f"lose the answer to {call}":
+            if fault() == f"lose the answer to {call}":
                 raise OutcomeUnknown("no answer")
             reach(f"after {call}")
             return result
@@ -305,8 +364,9 @@ def _work(start: Any, scenario: Scenario, user: UUID, name: str | None, pipe: Co
     disturb("claim")
     disturb("settle")
     with suppress(_RollBack, OutcomeUnknown):
-        _application.save(user, name, lambda: reach("after write"))
-    if fault == "delay claim":
+        change: Any = _application.move if isinstance(goal, Settings) else _application.save
+        change(user, goal, lambda: reach("after write"))
+    if scenario.fault == "delay claim":
         pause()
         ((args, options),) = late
         NameStore(start[1].endpoints, timeout=TIMEOUT_SECONDS).claim(*args, **options)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import NullPool, String, create_engine, select, text
+from sqlalchemy import NullPool, String, create_engine, event, select, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from namestore import NameStore, claims, claims_table
@@ -45,6 +45,10 @@ class Users:
             session.flush()
             before_commit()
 
+    def move(self, user: UUID, target: Settings, before_commit: Callable[[], None]) -> None:
+        event.listen(Session, "after_flush", lambda *_: before_commit())
+        self._database.move(User, user, to=Users(target)._database)
+
     def sweep(self) -> None:
         self._database.sweep()
 
@@ -57,7 +61,7 @@ class Users:
 
 
 def insert_the_id_after_claiming(_: Settings) -> None:
-    def claim(self: Any, table: Any, owner: str, old: Any, new: Any, _follows: Any) -> Any:
+    def claim(self: Any, table: Any, owner: str, old: Any, new: Any, *_: Any) -> Any:
         claim_id = UUID(owner).hex + (new[0][-3:] if new else "")
         self._names.claim(claim_id, self.database, owner, names=new, old_name=old)
         table.insert(claim_id)

@@ -530,6 +530,35 @@ def test_reconciling_releases_only_names_of_this_project(names: MemoryStore) -> 
     assert "exit" not in command("namestore_reconcile", "--shared")
 
 
+def test_reconciling_sees_rows_that_managers_hide(
+    names: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sign_up("alice")
+    sign_up("hidden")
+    visible = models.QuerySet(User).exclude(username="hidden")
+    monkeypatch.setattr(models.Manager, "get_queryset", lambda _: visible)
+    assert "matching 2" in command("namestore_reconcile", "--fix", "--release")
+
+
+def test_reconciling_finds_a_row_that_was_moved_by_hand(names: MemoryStore) -> None:
+    sign_up("alice")
+    user = sign_up("bobby")
+    with bypass():
+        User.objects.using("other").create(uid=user.uid, username="bobby")
+        user.delete()
+    assert "recorded in eu  row in us" in command("namestore_reconcile")
+    assert "exit" not in command("namestore_reconcile", "--fix", "--release")
+    assert [each.database for each in names.list()] == ["eu", "us"]
+
+
+def test_a_form_accepts_the_reservation_of_its_owner(names: MemoryStore) -> None:
+    user = User()
+    names.register("user:alice", str(user.uid), ttl=600)
+    assert not UserForm({"username": "alice"}).is_valid()
+    UserForm({"username": "alice"}, instance=user).save()
+    assert [(each.name, each.expire_time) for each in names.list()] == [("user:alice", None)]
+
+
 def test_reconciling_refuses_one_owner_for_all_rows(
     names: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,6 +12,7 @@ from uuid import UUID, uuid4
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy import orm
 from sqlalchemy.exc import IntegrityError, InvalidRequestError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
@@ -636,6 +637,20 @@ def test_mistakes_in_attaching_are_refused(names: MemoryStore) -> None:
         attach(engine, names, database="e u")
     with pytest.raises(ConfigError, match="not tested on oracle"):
         attach(sa.create_mock_engine("oracle://", print), names, database="eu")
+
+
+def test_reconciling_sees_rows_that_filters_hide(session: Session, database: Database) -> None:
+    def hide(state: Any) -> None:
+        state.statement = state.statement.options(orm.with_loader_criteria(User, sa.false()))
+
+    session.add(User(username="hidden"))
+    session.commit()
+    sa.event.listen(Session, "do_orm_execute", hide)
+    try:
+        assert session.scalars(sa.select(User)).all() == []
+        assert database.reconcile(Base.metadata, release=True)["user"].matching == 1
+    finally:
+        sa.event.remove(Session, "do_orm_execute", hide)
 
 
 async def test_an_async_session_behaves_the_same(database_url: str) -> None:

@@ -70,6 +70,48 @@ def test_tenants_share_one_table_of_claims(
     assert site.held() == ["page:home"]
 
 
+@pytest.mark.parametrize("vendor", SERVERS)
+@pytest.mark.parametrize("has_claims", (False, True))
+def test_reconciling_reads_all_tenants(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack, vendor: str, has_claims: bool
+) -> None:
+    site = Site(databases.new(vendor), namestore, stack, poolclass=sa.NullPool)
+    site.begin(Page(name="public")).commit()
+    session, tenant = site.begin(), new_tenant(site.engine)
+    enter(session, tenant, "map")
+    session.add(Page(name="home"))
+    session.commit()
+    if not has_claims:
+        with site.engine.begin() as connection:
+            connection.exec_driver_sql(f"DROP TABLE {tenant}.{TABLE}")
+    report = site.database.reconcile(Base.metadata, release=True)["page"]
+    assert site.held() == ["page:home", "page:public"]
+    # On MySQL, such a schema may be a database of its own.
+    assert report.matching == (1 if has_claims and vendor != "postgresql" else 2)
+    site.database.reconcile(Base.metadata, release=True, skip_schemas=[tenant])
+    assert site.held() == ["page:public"]
+    with site.engine.begin() as connection:  # other tests share the server
+        connection.exec_driver_sql(f"DROP TABLE {tenant}.{Page.__tablename__}")
+
+
+def test_reconciling_fails_if_row_level_security_hides_rows(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack
+) -> None:
+    site, role = Site(databases.new("postgresql"), namestore, stack), f"role_{uuid4().hex}"
+    site.begin(Page(name="seen"), Page(name="hidden")).commit()
+    with site.engine.begin() as connection:
+        connection.exec_driver_sql(
+            f"CREATE ROLE {role}; GRANT SELECT ON pages TO {role}; "
+            "ALTER TABLE pages ENABLE ROW LEVEL SECURITY; "
+            "CREATE POLICY few ON pages USING (name = 'seen')"
+        )
+    narrow = Site(
+        str(site.engine.url), namestore, stack, connect_args={"options": f"-c role={role}"}
+    )
+    with pytest.raises(sa.exc.DBAPIError, match="row-level security"):
+        narrow.database.reconcile(Base.metadata, release=True)
+
+
 def test_an_application_in_another_schema_must_name_it(
     databases: Databases, namestore: MemoryStore, stack: ExitStack
 ) -> None:

@@ -15,6 +15,7 @@ from click.testing import CliRunner, Result
 from namestore import NameStore, errors
 from namestore.cli.main import cli
 from namestore.config import CallersConfig, TokenConfig
+from namestore.policy import Policy
 from namestore.reconcile import reconcile
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually
@@ -148,3 +149,28 @@ def test_a_feed_does_not_continue_across_a_restore(names: NameStore) -> None:
     with names.export() as export, names.watch(from_revision=export.revision + 1) as feed:
         names.register_many(["user:lost"], "d", repair=True)
         assert next(feed).revision == export.revision + 1
+
+
+@pytest.mark.parametrize("database", ("", "us"))
+def test_fixing_gives_names_to_their_rows_only_while_it_is_closed(
+    tmp_path: Path, database: str
+) -> None:
+    """Lost: ann left "star", and bob, who may have one name, renamed himself to it."""
+    with restored_into(tmp_path / "lost") as old:
+        old.put_namespace("user", Policy(names_per_owner_max=1))
+        old.register_many([("user:star", "ann"), ("user:bob", "bob")], database="eu")
+        old.claim("c", "eu", "eve", names=["user:moon"])
+    options = ("--database", database) if database else ()
+    with served_node(tmp_path / "lost") as node, NameStore(node.endpoint, timeout=60) as names:
+
+        def fix(rows: str) -> str:
+            return run(node, "reconcile", "user:", "-", "--fix", *options, stdin=rows).stdout
+
+        assert names.lookup("user:star")
+        assert "pending; sweep first" in fix("name,owner\nstar,bob\nmoon,joe\n")
+        names.open_cluster()
+        fix("name,owner\nstar,thief\n")
+        names.erase("ann")
+        record = names.lookup("user:star")
+        assert record is not None
+        assert (record.owner, record.database) == ("bob", database)

@@ -1,4 +1,4 @@
-"""The code in docs/guides/sqlalchemy.md runs, and prints what its comments say."""
+"""The code for SQLAlchemy in the guides runs, and prints what its comments say."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ GUIDE = Path(__file__).parents[2] / "docs/guides/sqlalchemy.md"
 
 
 def test_the_guide_prints_what_its_comments_say(tmp_path: Path) -> None:
-    code = "\n".join(re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL))
+    moving = GUIDE.with_name("moving-a-row.md").read_text().partition("## With SQLAlchemy")[2]
+    code = "\n".join(re.findall(r"```python\n(.*?)```", GUIDE.read_text() + moving, re.DOTALL))
     code = re.sub(r'NameStore\(".*"\)', 'embedded.open("names", timeout=60)', code)
     ran = run_python(f"from namestore import embedded\n{code}\nnames.close()", cwd=tmp_path)
     assert ran.stdout.splitlines() == re.findall(r"print\(.*\)  # (.*)", code), ran.stderr

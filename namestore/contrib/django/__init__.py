@@ -6,6 +6,7 @@ The fields are in `fields`, and their exceptions in `errors`.
 from __future__ import annotations
 
 from namestore.contrib.django.connections import client
+from namestore.contrib.django.moves import move
 from namestore.contrib.django.writes import bypass
 
-__all__ = ["bypass", "client"]
+__all__ = ["bypass", "client", "move"]

@@ -10,7 +10,8 @@ import re
 import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from dataclasses import replace
 from functools import cache
 from typing import Any, cast
 from weakref import WeakKeyDictionary
@@ -26,7 +27,7 @@ from django.dispatch import receiver
 from namestore.claims import Claims, Swept, check_database, check_schema, check_table, check_vendor
 from namestore.client.sync_client import NameStore
 from namestore.client.values import CheckResult, Refusal
-from namestore.errors import NamestoreError
+from namestore.errors import NamestoreError, PermissionDenied
 
 _CLIENT_KEYS = ("ENDPOINTS", "TIMEOUT", "TLS", "CERTIFICATE", "TOKEN")
 
@@ -253,12 +254,20 @@ class Database:
             self.finish()
 
     def check(self, names: Sequence[str], owner: str) -> list[CheckResult]:
-        """Checks names. A rolled-back claim of this database does not prevent the first one."""
+        """Checks names. A rolled-back claim of this database does not prevent the first one.
+
+        Neither does the owner's own reservation, which a claim can take.
+        """
         results = self._names.check_many(names, owner)
         answer = results[0]
         is_held = answer.refusal in (Refusal.TAKEN, Refusal.CONFUSABLE, Refusal.EXCLUDED)
         if is_held and answer.in_way and self._claims.unblock(self, answer.in_way):
             results = self._names.check_many(names, owner)
+        if results[0].refusal is Refusal.TAKEN and owner:
+            with suppress(PermissionDenied):  # without `read`, only the claim can tell
+                record = self._names.lookup(names[0])
+                if record and record.expire_time and record.owner == owner:
+                    results[0] = replace(results[0], refusal=None, in_way=None, message=None)
         return results
 
     def sweep(self) -> Swept:

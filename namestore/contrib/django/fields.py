@@ -30,7 +30,6 @@ from namestore.rpc.refusals import Refusal, sentence
 __all__ = ["UniqueNameField", "UniqueSlugField"]
 
 _SLUG_CHARS_MIN = 16
-_ROWS_AT_ONCE = 5000
 
 _prepared: WeakSet[type[models.Model]] = WeakSet()
 
@@ -130,7 +129,7 @@ class UniqueNameField(models.CharField):
         key = getattr(instance, self.model._meta.pk.attname)
         if key is None or hasattr(key, "resolve_expression"):  # the database will choose it
             return None
-        rows = _all_rows(self.model, using).filter(pk=key)
+        rows = all_rows(self.model, using).filter(pk=key)
         if lock:  # the lock of an UPDATE, which does not block rows that refer to this one
             rows = rows.select_for_update(no_key=connections[using].vendor == "postgresql")
         found = list(rows.values_list(*(column.attname for column in self.columns)))
@@ -138,9 +137,9 @@ class UniqueNameField(models.CharField):
 
     def stored_names(self, using: str) -> Iterator[tuple[str, str]]:
         """Yields the label in the registry and the owner of each row that has a name."""
-        paths = [self.attname, *map(_identity_path, self.columns[1:])]
-        rows = _all_rows(self.model, using).order_by("pk").values_list(*paths)
-        for label, owner, *scope in rows.iterator(_ROWS_AT_ONCE):
+        paths = [self.attname, *map(identity_path, self.columns[1:])]
+        rows = all_rows(self.model, using).order_by("pk").values_list(*paths)
+        for label, owner, *scope in rows:
             if label:
                 yield "".join(map(scope_prefix, scope)) + label, spelled(owner)
 
@@ -209,7 +208,7 @@ class UniqueNameField(models.CharField):
         if not labels and old_name is None:
             return new
         prefix = self._prefix(new, using)
-        with self._translated_errors(prefix):
+        with self.translated_errors(prefix):
             names = [prefix + label for label in labels]
             granted = database.change(
                 self.model._meta.db_table, self._owner(new, using), old_name, names
@@ -232,7 +231,7 @@ class UniqueNameField(models.CharField):
 
     def release(self, database: Database, owner: str, name: str) -> None:
         """Gives up the name of a row that the transaction has deleted."""
-        with self._translated_errors(""):
+        with self.translated_errors(""):
             database.change(self.model._meta.db_table, owner, name, ())
 
     def pre_save(self, model_instance: models.Model, add: bool) -> Any:
@@ -241,7 +240,8 @@ class UniqueNameField(models.CharField):
         return super().pre_save(model_instance, add)
 
     @contextmanager
-    def _translated_errors(self, prefix: str) -> Iterator[None]:
+    def translated_errors(self, prefix: str) -> Iterator[None]:
+        """Turns the registry's errors into Django's. Messages omit the `prefix` of the name."""
         try:
             yield
         except NameTaken as error:
@@ -301,7 +301,7 @@ class UniqueNameField(models.CharField):
         libraries check the column's uniqueness themselves.
         """
         using = router.db_for_write(self.model)
-        rows = _all_rows(self.model, using).filter(**{self.attname: value})
+        rows = all_rows(self.model, using).filter(**{self.attname: value})
         # PostgreSQL cannot compare a text with NUL.
         if value and self.scope is None and ("\0" in value or not rows.exists()):
             self._validate(None, Row(value, None), None, using)
@@ -341,7 +341,7 @@ class UniqueNameField(models.CharField):
                 text = f"DB_CASCADE of {other} would not release names. Use CASCADE."
                 found.append(self._error(7, text))
         owner = self._own_fields.get(self.owner_field)
-        if owner is not None and not (owner.is_relation or _is_unique(owner)):
+        if owner is not None and not (owner.is_relation or is_unique(owner)):
             text = sentence(shared_owner_warning(self.owner_field))
             found.append(checks.Warning(text, obj=self, id="namestore.W001"))
         return found
@@ -357,7 +357,7 @@ class UniqueNameField(models.CharField):
                 found.append(self._error(4, text))
             elif not writes.is_guarded(column):
                 found.append(self._error(4, f"Add {name!r} to the model before this field."))
-            elif not _identity_path(column):
+            elif not identity_path(column):
                 text = (
                     f"{argument} {name!r} gets its value only when the row is written, so it does "
                     "not mean the same in all databases. Use a field with a value from Python, "
@@ -463,12 +463,13 @@ def _is_prepared(model: type[models.Model]) -> bool:
     return model in _prepared or model in meta.apps.all_models[meta.app_label].values()
 
 
-def _all_rows(model: type[models.Model], using: str) -> models.QuerySet[Any]:
+def all_rows(model: type[models.Model], using: str) -> models.QuerySet[Any]:
     """Returns the rows of a table. Even a base manager can hide rows, or read other columns."""
     return models.QuerySet(model, using=using).order_by()
 
 
-def _is_unique(column: Any) -> bool:
+def is_unique(column: Any) -> bool:
+    """Returns True if a constraint makes the column unique by itself."""
     meta = column.model._meta
     groups = [*meta.unique_together, *(each.fields for each in meta.total_unique_constraints)]
     return bool(column.unique) or (column.name,) in map(tuple, groups)
@@ -478,7 +479,7 @@ def _is_among(column: Any, update_fields: Collection[str] | None) -> bool:
     return update_fields is None or column.name in update_fields or column.attname in update_fields
 
 
-def _identity_path(column: Any) -> str:
+def identity_path(column: Any) -> str:
     """Returns the lookup of a value that means the same in all databases; "" if there is none.
 
     For a foreign key to an automatic number, it is the owner of the other row's own unique name.
@@ -496,20 +497,20 @@ def _identity_path(column: Any) -> str:
     if column.is_relation:
         for field in column.related_model._meta.fields:
             if isinstance(field, UniqueNameField) and not field.columns[1].is_relation:
-                return (path := _identity_path(field.columns[1])) and f"{column.name}__{path}"
+                return (path := identity_path(field.columns[1])) and f"{column.name}__{path}"
     return ""
 
 
 def _identity(column: Any, value: Any, using: str) -> Any:
-    """Returns the value of `_identity_path` for a row that has `value` in the column.
+    """Returns the value of `identity_path` for a row that has `value` in the column.
 
     Raises:
         ObjectDoesNotExist: The row that it refers to is missing, as in an unsorted fixture.
     """
-    _, is_related, path = _identity_path(column).partition("__")
+    _, is_related, path = identity_path(column).partition("__")
     if not is_related or value is None:
         return value
-    rows = _all_rows(column.related_model, using)
+    rows = all_rows(column.related_model, using)
     for identity in rows.filter(**{column.target_field.attname: value}).values_list(
         path, flat=True
     ):

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
+from namestore import NameStore, Refusal, testing
 from namestore import reconcile as reconciling
-from namestore import testing
-from namestore.errors import InvalidRequest
+from namestore.errors import InvalidRequest, NameTaken
 from namestore.policy import policy_from
 from namestore.reconcile import reconcile
 from tests.support.observed_store import ObservedStore
@@ -115,15 +115,15 @@ def test_a_name_that_a_row_takes_after_the_comparison_stays(
     store: ObservedStore, monkeypatch: pytest.MonkeyPatch, rows: list[tuple[str, str]]
 ) -> None:
     """A rename and its reversal do not change the `create_revision`."""
-    names, take_away = store.names, reconciling._take_away
+    names, correct = store.names, reconciling._correct
 
     def late(*arguments: Any) -> None:
         names.claim("1", "eu", "2", names=["user:bobby"], old_name="user:bob")
         names.claim("2", "eu", "2", names=["user:bob"], old_name="user:bobby", follows=["1"])
         names.settle("eu", committed=["1", "2"])
-        take_away(*arguments)
+        correct(*arguments)
 
-    monkeypatch.setattr(reconciling, "_take_away", late)
+    monkeypatch.setattr(reconciling, "_correct", late)
     reconcile(names, "user", lambda: [("ann", "1"), *rows], fix=True, release=True)
     assert store.owners["user:bob"] == "2"
 
@@ -154,3 +154,106 @@ def test_doubtful_input_changes_nothing(
     result = run("reconcile", "user:", str(file), *options)
     assert (result.exit_code, store.records) == (2, before)
     assert advice in " ".join(result.stderr.split())
+
+
+# -- databases ----------------------------------------------------------------------------------
+
+
+def claimed(names: NameStore, name: str, owner: str, database: str, source: str = "") -> None:
+    claim_id = f"{database}-{owner}"
+    names.claim(claim_id, database, owner, names=[name], old_name=name, from_database=source)
+    names.settle(database, committed=[claim_id])
+
+
+def places(store: ObservedStore) -> dict[str, str]:
+    return {each.name[5:]: each.moving_from + each.database for each in store.names.list("user:")}
+
+
+def test_the_option_database_is_recorded_and_protects_the_names_of_the_others(
+    run: Run, store: ObservedStore
+) -> None:
+    claimed(store.names, "user:bob", "2", "eu")  # and then moved by hand
+    claimed(store.names, "user:cy", "other", "eu")
+    run("import", "-", "--database", "eu-west", stdin="name,owner\nuser:dan,5\nuser:gone,6\n")
+    command = "--json", "reconcile", "user:", "-", "--database", "eu-west"
+    rows = "name,owner\nann,1\nbob,2\nnew,3\ndan,5\n"
+    kinds = {"ann": "WRONG_DATABASE", "bob": "WRONG_DATABASE", "new": "MISSING"}
+    kinds |= {"gone": "WITHOUT_ROW", "orphan": "WITHOUT_ROW"}
+    for options in ((), RELEASE):
+        assert differences(run(*command, *options, stdin=rows).stdout) == {
+            f"user:{label}": (kind, bool(options) and label != "orphan")
+            for label, kind in kinds.items()
+        }
+    own = dict.fromkeys(("ann", "bob", "dan", "new"), "eu-west")
+    assert places(store) == own | {"cy": "eu", "orphan": ""}
+
+
+def test_the_rows_of_one_database_do_not_release_the_names_of_another(store: ObservedStore) -> None:
+    claimed(store.names, "user:ann", "1", "eu")
+    claimed(store.names, "user:bob", "2", "us")
+    for databases in ("eu", ["us"]):  # a text, and the wrong database
+        with pytest.raises(InvalidRequest, match="database"):
+            reconcile(
+                store.names, "user", lambda: [("ann", "1")], release=True, databases=databases
+            )
+    assert "user:bob" in store.owners
+
+
+@pytest.mark.parametrize(
+    ("read", "with_row", "kind", "after"),
+    (
+        (["eu", "us"], ["eu", "us"], "UNFINISHED_MOVE", "euus"),
+        (["us"], ["us"], "UNFINISHED_MOVE", "euus"),
+        (["us"], [], "WRONG_DATABASE", "eu"),
+        (["eu"], [], "WRONG_DATABASE", "us"),
+        (["eu", "us"], ["eu"], "WRONG_DATABASE", "eu"),
+        (["eu", "us"], [], "WITHOUT_ROW", None),
+        (["jp"], [], None, "euus"),
+    ),
+)
+def test_a_moving_name_loses_only_the_databases_that_lack_its_row(
+    store: ObservedStore, read: list[str], with_row: list[str], kind: str | None, after: str | None
+) -> None:
+    claimed(store.names, "user:ann", "1", read[0])
+    claimed(store.names, "user:bob", "2", "us", "eu")
+    rows = [("ann", "1", read[0]), *(("bob", "2", database) for database in with_row)]
+    options: Any = {"fix": True, "release": True, "shared": True}
+    report = reconcile(store.names, "user", lambda: rows, databases=read, **options)
+    assert [each.kind.name for each in report.differences] == [kind] * bool(kind)
+    assert places(store).get("bob") == after
+
+
+# -- mistakes can be undone -----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("policy", "twin"),
+    (
+        (None, "o1"),
+        ({"look_alikes": True}, "ol"),
+        ({"look_alikes": True, "hold_back": 3600, "held_back_per_owner_max": 1}, "ol"),
+    ),
+)
+@pytest.mark.parametrize("then", ("nothing", "erase", "roll back"))
+def test_a_released_name_stays_closed_for_30_days_unless_a_row_has_it(
+    monkeypatch: pytest.MonkeyPatch, policy: dict[str, Any] | None, twin: str, then: str
+) -> None:
+    with testing.registry() as names:
+        if policy:
+            names.put_namespace("user", policy_from(policy))
+        names.register_many([("user:kept", "1"), ("user:o1", "9"), ("user:gone", "9")])
+        reconcile(names, "user", lambda: [("kept", "1")], release=True)
+        if then == "erase":
+            names.erase("9")
+        elif then == "roll back":
+            names.claim("c", "eu", "9", names=["user:o1"])
+            names.settle("eu", rolled_back=["c"])
+        set_clock(monkeypatch, BEFORE + timedelta(days=30, seconds=-1))
+        refused = names.register_many([f"user:{twin}", "user:gone"], "5")
+        assert [each.refusal for each in refused] == [Refusal.HELD_BACK] * 2
+        with pytest.raises(NameTaken):
+            names.claim("d", "eu", "5", names=["user:o1"])
+        report = reconcile(names, "user", lambda: [(twin, "7")], fix=True, databases=["us"])
+        assert [each.name for each in report.differences if each.fixed] == [f"user:{twin}"]
+        set_clock(monkeypatch, BEFORE + timedelta(days=30))
+        assert names.register("user:gone", "5")

@@ -2,31 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, TypeVar
 
 from django.apps import apps
 from django.core.management import BaseCommand, CommandError, CommandParser
-from django.db import router
+from django.db import DatabaseError, connections, router, transaction
 from django.db.models import Count
 
-from namestore.contrib.django.connections import client, database_names
-from namestore.contrib.django.fields import UniqueNameField, name_fields
+from namestore.contrib.django.connections import Database, client, database_names
+from namestore.contrib.django.fields import UniqueNameField, all_rows, name_fields
 from namestore.errors import NamestoreError
 from namestore.reconcile import Kind, reconcile
+from namestore.schemas import schemas_with
+
+T = TypeVar("T")
 
 
 class Command(BaseCommand):
     """`manage.py namestore_reconcile`."""
 
     help = (
-        "Compares the names in all tables with the registry: missing names, names without a row, "
-        "wrong owners and duplicates. Exits with 1 if a difference remains."
+        "Compares the names in all tables and schemas with the registry: missing names, names "
+        "without a row, wrong owners and databases, duplicates and unfinished moves. Exits with 1 "
+        "if a difference remains."
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Adds the options."""
-        parser.add_argument("--fix", action="store_true", help="Register the missing names.")
+        parser.add_argument(
+            "--fix",
+            action="store_true",
+            help="Register the missing names, and correct wrong databases.",
+        )
         parser.add_argument(
             "--release",
             action="store_true",
@@ -38,6 +48,13 @@ class Command(BaseCommand):
             action="store_true",
             help="Skip imported names without a row, because another project may have the row.",
         )
+        parser.add_argument(
+            "--skip-schema",
+            action="append",
+            default=[],
+            metavar="NAME",
+            help="Do not read this schema, whose tables only look like the project's.",
+        )
 
     def handle(self, *_: str, **options: Any) -> None:
         """Reconciles each namespace. Exits with 3 if the registry does not answer."""
@@ -47,20 +64,23 @@ class Command(BaseCommand):
         for model in apps.get_models():
             for field in () if model._meta.proxy else name_fields(model):
                 for alias in database_names():
-                    if router.allow_migrate_model(alias, model):
-                        _check_owners(field, alias)
-                        tables.setdefault(field.namespace, []).append((field, alias))
+                    _check_owners(field, alias, options["skip_schema"])
+                    tables.setdefault(field.namespace, []).append((field, alias))
         remaining = sum(self._reconcile(*each, options) for each in sorted(tables.items()))
         if remaining:
-            advice = "" if options["fix"] else "; --fix registers missing names"
+            advice = (
+                "" if options["fix"] else "; --fix registers missing names and corrects databases"
+            )
             raise CommandError(f"differences that remain: {remaining:,}{advice}")
 
     def _reconcile(
         self, namespace: str, tables: Sequence[tuple[UniqueNameField, str]], options: Any
     ) -> int:
-        def rows() -> Iterator[tuple[str, str]]:
+        def rows() -> Iterator[tuple[str, str, str | None]]:
             for field, alias in tables:
-                yield from field.stored_names(alias)
+                read = partial(field.stored_names, alias)
+                for row, is_own in _in_all_schemas(field, alias, options["skip_schema"], read):
+                    yield *row, database_names()[alias] if is_own else None
 
         try:
             report = reconcile(
@@ -75,7 +95,7 @@ class Command(BaseCommand):
         except NamestoreError as error:
             raise CommandError(f"{namespace}: {error}", returncode=3) from error
         for difference in report.differences:
-            is_import = difference.fixed and difference.kind is Kind.MISSING
+            is_import = difference.fixed and difference.kind in (Kind.MISSING, Kind.WRONG_DATABASE)
             if options["verbosity"] > (1 if is_import else 0):
                 self.stdout.write(str(difference))
         if options["verbosity"]:
@@ -83,14 +103,74 @@ class Command(BaseCommand):
         return len(report.remaining)
 
 
-def _check_owners(field: UniqueNameField, alias: str) -> None:
+def _check_owners(field: UniqueNameField, alias: str, skipped: Collection[str]) -> None:
     """Refuses owners that a migration filled with one value for all existing rows."""
     owner = field.columns[1]
     if callable(owner.default) and owner.has_default() and not (owner.unique or owner.is_relation):
-        rows = field.model._base_manager.using(alias).order_by()
-        if rows.values(owner.name).annotate(rows=Count("*")).filter(rows__gt=1).exists():
+        counts = all_rows(field.model, alias).values(owner.name).annotate(rows=Count("*"))
+        shared = _in_all_schemas(field, alias, skipped, lambda: counts.filter(rows__gt=1)[:1])
+        if any(is_own for _, is_own in shared):
             raise CommandError(
                 f"several rows have the same {owner}, as after a migration that added it; give "
                 "each row its own value inside namestore.contrib.django.bypass()",
                 returncode=2,
             )
+
+
+def _in_all_schemas(
+    field: UniqueNameField, alias: str, skipped: Collection[str], read: Callable[[], Iterable[T]]
+) -> list[tuple[T, bool]]:
+    """Collects what `read` returns in each schema that has the field's table.
+
+    Each value comes with whether its schema is part of this database. A router cannot tell where
+    the table is: that of django-tenants knows only the current tenant.
+    """
+    found: list[tuple[T, bool]] = []
+    meta, database = field.model._meta, Database(alias)
+    try:
+        with transaction.atomic(alias):
+            schemas = schemas_with(database, meta.db_table, [each.column for each in field.columns])
+            if not any(schemas.values()) and router.allow_migrate_model(alias, field.model):
+                # `db_table` names its schema, or the table is missing.
+                found += [(each, True) for each in read()]
+            for schema in (each for each in schemas if each not in skipped):
+                with _in_schema(alias, schema):
+                    found += [(each, schemas[schema]) for each in read()]
+            transaction.set_rollback(True, alias)  # undoes SET LOCAL in an outer transaction
+    except DatabaseError as error:
+        raise CommandError(
+            f"cannot read all rows of {meta.db_table} in {alias!r}: {error}. Use a role that sees "
+            "all of them, or leave a schema out with --skip-schema",
+            returncode=2,
+        ) from error
+    return found
+
+
+@contextmanager
+def _in_schema(alias: str, schema: str) -> Iterator[None]:
+    """Makes the queries in a transaction use a schema."""
+    connection, database = connections[alias], Database(alias)
+    quoted = connection.ops.quote_name(schema)
+    if connection.vendor == "postgresql":
+
+        def first_in_path(execute: Any, *arguments: Any) -> Any:
+            # Before each query, because django-tenants sets the path for each cursor.
+            with connection.connection.cursor() as cursor:
+                cursor.execute("SELECT set_config('search_path', %s, true)", [path])
+            return execute(*arguments)
+
+        path = f"{quoted}, {database.execute('SHOW search_path', {})[0]}"
+        with transaction.atomic(alias), connection.execute_wrapper(first_in_path):
+            yield
+            transaction.set_rollback(True, alias)
+    elif connection.vendor == "mysql":
+        (before,) = database.execute("SELECT DATABASE()", {})
+        database.execute(f"USE {quoted}", {})
+        try:
+            yield
+        finally:
+            database.execute(f"USE {connection.ops.quote_name(before)}", {})
+    elif schema == "main":
+        yield
+    else:
+        raise DatabaseError(f"Django cannot query the attached database {schema}")

@@ -1,0 +1,170 @@
+"""Moves a row to another database; `namestore.moves` takes the steps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Generic, TypeVar
+
+from django.db import NotSupportedError, connections, router, transaction
+from django.db.models import Model
+from django.db.models.deletion import Collector
+
+from namestore import moves
+from namestore.claims import lock_sqlite
+from namestore.contrib.django.connections import Database, database_names
+from namestore.contrib.django.fields import (
+    UniqueNameField,
+    all_rows,
+    identity_path,
+    is_unique,
+    name_fields,
+)
+
+__all__ = ["move"]
+
+M = TypeVar("M", bound=Model)
+
+
+def move(instance: M, *, to: str, copy: Callable[[M], object] | None = None) -> M:
+    """Moves a row and its names to another database. Call it outside transactions.
+
+    It locks the row, commits a copy, and then deletes the original with its cascades and signals.
+    No other owner can take the names at any moment. If the target has the row already, that one
+    counts, and only the original is deleted.
+
+    Args:
+        instance: The row, read from the database that it leaves. Unsaved changes are ignored.
+        to: The alias of the target database.
+        copy: Gets the locked row, and saves it and the rows that belong to it with `using=to`.
+            None: only the row's columns are copied, and an automatic primary key gets a new value.
+
+    Returns:
+        The row in the target database.
+
+    Raises:
+        NotSupportedError: Nothing identifies the row in both databases. Or `copy` is needed,
+            because other rows depend on this one, or it refers to an automatic number.
+        InvalidRequest: Both databases are the same, neither has the row, or `copy` did not save it.
+        NameRefused, RegistryUnavailable: As for `save()`.
+
+    Retry: safe, and needed after an error or a crash. Until then, both databases may have the row.
+    """
+    model, key = type(instance), _key(instance)
+    source = _Place(model, key, instance._state.db or router.db_for_write(model))
+
+    def copy_columns(row: M) -> None:
+        _refuse_relations(row, source.collect(row))
+        _copy_columns(row, to)
+
+    return moves.move(source, _Place(model, key, to), copy or copy_columns)
+
+
+def _key(instance: Model) -> dict[str, Any]:
+    """Returns the filter that finds a row in any database."""
+    meta: Any = instance._meta
+    owners = [each.columns[1] for each in meta.fields if isinstance(each, UniqueNameField)]
+    portable = [each for each in (*owners, meta.pk) if identity_path(each) == each.attname]
+    if not any(map(is_unique, portable)):
+        raise NotSupportedError(
+            f"No unique field identifies a {meta.label} in both databases. Make its owner_field "
+            "unique, or move it in the copy function of the row that it belongs to."
+        )
+    return {each.attname: getattr(instance, each.attname) for each in portable}
+
+
+class _Place(Generic[M]):
+    """A `namestore.moves.Place`."""
+
+    def __init__(self, model: type[M], key: dict[str, Any], alias: str) -> None:
+        self._claims = Database(alias)
+        self._model, self._key, self._alias = model, key, alias
+        self._pk: Any = None
+        self.database = database_names()[alias]
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        if self._claims.in_transaction and not connections[self._alias].in_atomic_block:
+            raise NotSupportedError("move() commits its own transactions; turn autocommit on.")
+        try:
+            with transaction.atomic(self._alias, durable=True):
+                yield
+        finally:
+            self._claims.finish_if_ended()
+
+    def lock(self, *, wait: bool) -> M | None:
+        lock_sqlite(self._claims)
+        rows = all_rows(self._model, self._alias).filter(**self._key)
+        row: M | None = next(iter(rows.select_for_update(nowait=not wait)), None)
+        self._pk = row and row.pk
+        return row
+
+    def collect(self, row: M) -> Collector:
+        """Returns what deleting the row would delete or change. Raises if it is protected."""
+        collector = Collector(self._alias, origin=row)
+        collector.collect([row])
+        return collector
+
+    def names(self, row: M) -> set[tuple[str, str]]:
+        held = (
+            field.holding(field.stored(each, self._alias, lock=True), self._alias)
+            for model, each in self.collect(row).instances_with_model()
+            for field in name_fields(model)
+        )
+        return set(filter(None, held))
+
+    def claim(self, row: M, owner: str, name: str) -> None:
+        field = next(each for each in row._meta.fields if isinstance(each, UniqueNameField))
+        with field.translated_errors(""):
+            self._claims.change(field.model._meta.db_table, owner, None, [name])
+
+    def delete(self, row: M) -> None:
+        del row  # `copy` may have saved this instance elsewhere; a model's `delete` may be soft
+        all_rows(self._model, self._alias).filter(pk=self._pk).delete()
+
+
+def _tables(row: Model) -> list[Any]:
+    """Returns the models whose tables have parts of a row, parents first."""
+    model = row._meta.concrete_model or type(row)
+    return [*reversed(model._meta.get_parent_list()), model]
+
+
+def _refuse_relations(row: Model, deleted: Any) -> None:
+    """Refuses a row whose columns alone would lose other rows, or refer to the wrong ones."""
+    own = _tables(row)
+    lost = [
+        model
+        for model, each in deleted.instances_with_model()
+        if model._meta.concrete_model not in own or each.pk != getattr(row, model._meta.pk.attname)
+    ]
+    updated = [rows for each in deleted.field_updates.values() for rows in each]
+    lost += [type(each) for rows in (*deleted.fast_deletes, *updated) for each in rows[:1]]
+    if lost:
+        raise NotSupportedError(
+            f"Rows of {lost[0]._meta.label} depend on this {row._meta.label}. Pass copy, a "
+            "function that saves them in the other database, too."
+        )
+    fields: Any = row._meta.concrete_fields
+    for field in fields:
+        is_local = field.remote_field and identity_path(field) != field.attname
+        if is_local and not field.remote_field.parent_link and field.value_from_object(row):
+            raise NotSupportedError(
+                f"{field} is a number that means another row in the other database. Pass copy, a "
+                "function that sets it."
+            )
+
+
+def _copy_columns(row: Model, alias: str) -> None:
+    """Saves a row as `loaddata` would, so that fields such as `auto_now_add` keep their values."""
+    fields: Any = row._meta.concrete_fields
+    values = {each.attname: getattr(row, each.attname) for each in fields if not each.generated}
+    for model in _tables(row):
+        meta = model._meta
+        if meta.auto_field is not None:
+            values[meta.auto_field.attname] = None
+        for parent, link in meta.parents.items():
+            values[link.attname] = values[parent._meta.pk.attname]
+        own = values.keys() & {field.attname for field in meta.concrete_fields}
+        part = model(**{name: values[name] for name in own})
+        Model.save_base(part, raw=True, force_insert=True, using=alias)
+        values[meta.pk.attname] = part.pk

@@ -1,0 +1,57 @@
+"""Finds every schema that has a table with names, so that reconciling reads all tenants.
+
+Invariant: a table that exists is either read completely, or reading it fails.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from namestore.claims_table import TABLE, Connection
+
+__all__ = ["schemas_with"]
+
+# Each query returns the schemas whose table :table has the column :column.
+_POSTGRESQL = """
+    SELECT nspname FROM pg_class
+    JOIN pg_namespace ON pg_namespace.oid = relnamespace
+    JOIN pg_attribute ON attrelid = pg_class.oid
+    WHERE relname = :table AND attname = :column
+        AND relkind IN ('r', 'p', 'v', 'f') AND relpersistence <> 't'
+"""  # information_schema would omit the tables that this role may not read
+_SQLITE = """
+    SELECT db.name FROM pragma_database_list AS db, pragma_table_info(:table, db.name) AS own
+    WHERE own.name = :column
+"""
+_MYSQL = """
+    SELECT table_schema FROM information_schema.columns
+    WHERE table_name = :table AND column_name = :column
+"""
+_QUERIES = {"postgresql": _POSTGRESQL, "sqlite": _SQLITE, "mysql": _MYSQL, "mariadb": _MYSQL}
+
+
+def schemas_with(connection: Connection, table: str, columns: Iterable[str]) -> dict[str, bool]:
+    """Finds the schemas that have a table with this name and these columns.
+
+    Call it inside the transaction that reads the rows. On PostgreSQL, the queries of that
+    transaction then fail if row-level security would hide rows from them.
+
+    Args:
+        connection: The connection to the database.
+        table: The table's name, without quotes and schema.
+        columns: One or more columns, which tell the table from others with its name.
+
+    Returns:
+        For each schema, whether it counts as part of this database. On MySQL and MariaDB, where
+        every database of the server is a schema, one with another table of claims does not.
+    """
+    sql = _QUERIES[connection.vendor]
+
+    def having(table: str, column: str) -> set[str]:
+        return set(connection.execute(sql, {"table": table, "column": column}))
+
+    if connection.vendor == "postgresql":
+        connection.execute("SET LOCAL row_security = off", {})
+    found = set.intersection(*(having(table, column) for column in columns))
+    others = having(TABLE, "id") - {connection.schema} if sql is _MYSQL else set()
+    return {schema: schema not in others for schema in sorted(found)}

@@ -1,0 +1,129 @@
+"""Moving rows between Django's databases. `test_django_faults.py` interrupts moves."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+from django.db import NotSupportedError, OperationalError, connections
+from django.db.transaction import atomic
+
+from namestore.contrib.django import bypass, move
+from namestore.contrib.django.errors import NameRefused
+from namestore.errors import InvalidRequest
+from namestore.policy import policy_from
+from namestore.testing import MemoryStore
+from tests.applications import django_site
+from tests.applications.databases import Databases
+from tests.applications.django_site.models import Member, Note, Post, User
+
+
+@pytest.fixture(autouse=True)
+def names(namestore: MemoryStore, database_url: str, databases: Databases) -> Iterator[MemoryStore]:
+    namestore.put_namespace("user", policy_from({"preset": "username", "names_per_owner_max": 1}))
+    for alias, url in (("default", databases.new("sqlite")), ("other", database_url)):
+        django_site.connect(alias, url, timeout=0.05, init_command="PRAGMA synchronous = OFF")
+        django_site.create_tables(alias)
+    User.objects.using("other").create(username="local")  # it has the number 1, too
+    yield namestore
+    connections.close_all()
+
+
+def places(names: MemoryStore) -> dict[str, str]:
+    """Returns the databases of each name but `local`, without its scope."""
+    return {
+        each.name.rpartition("/")[2]: each.moving_from + each.database + "?" * each.pending
+        for each in names.list()
+        if each.name != "user:local"
+    }
+
+
+def copy_with_notes(user: User) -> None:
+    notes = list(user.note_set.all())
+    user.pk = None
+    user.save(using="other")
+    with bypass():  # `move` claims these names itself
+        Note.objects.using("other").bulk_create(
+            Note(id=note.id, author=user, slug=note.slug) for note in notes
+        )
+
+
+def test_the_code_of_the_guide_moves_users_and_posts(names: MemoryStore) -> None:
+    guide = (Path(__file__).parents[2] / "docs/guides/moving-a-row.md").read_text()
+    blocks = re.findall(r"```python\n(.*?)```", guide.partition("## With SQLAlchemy")[0], re.DOTALL)
+    User.objects.create(username="alice")
+    User.objects.create(username="bob").post_set.create(title="Hello")
+    exec("".join(blocks).replace('"us"', '"other"'), {"User": User})  # noqa: S102
+    assert places(names) == dict.fromkeys(("user:alice", "user:bob", "post:hello"), "us")
+    assert Post.objects.using("other").get().author.username == "bob"
+
+
+def test_a_row_moves_with_all_its_tables_and_names(names: MemoryStore) -> None:
+    owner = uuid4()
+    names.register("user:admin", str(owner), b"data", override=True)
+    with bypass():  # its handle was never imported
+        member = Member.objects.create(uid=owner, username="admin", handle="boss", bio="Hello")
+    for _ in range(2):
+        moved = move(member, to="other")
+        assert (moved._state.db, moved.pk, moved.handle, moved.bio) == ("other", 2, "boss", "Hello")
+        assert places(names) == {"user:admin": "us", "handle:boss": "us"}
+    assert (User.objects.count(), names.lookup("user:admin").payload) == (0, b"data")
+    move(moved, to="default").delete()
+    assert places(names) == {}
+
+
+def test_rows_that_belong_to_it_need_a_function_that_copies_them(names: MemoryStore) -> None:
+    user = User.objects.create(username="alice")
+    Note.objects.create(author=user, title="Kept")
+    post = Post.objects.create(author=user, title="Dropped")
+    before = places(names)
+    with pytest.raises(NotSupportedError, match="depend on this"):
+        move(user, to="other")
+    with pytest.raises(NotSupportedError, match="means another row"):
+        move(post, to="other")
+    with pytest.raises(InvalidRequest, match="did not write"):
+        move(user, to="other", copy=lambda _: User.objects.using("other").create(username="bob"))
+    with pytest.raises(InvalidRequest, match="in eu already"):
+        move(user, to="default")
+    with atomic(), pytest.raises(RuntimeError, match="durable"):
+        move(user, to="other")
+    assert places(names) == before
+    assert move(user, to="other", copy=copy_with_notes).note_set.get().slug == "kept"
+    assert places(names) == {"user:alice": "us", "kept": "us"}
+
+
+@pytest.mark.parametrize("is_renamed", (False, True))
+def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
+    names: MemoryStore, is_renamed: bool
+) -> None:
+    user = User.objects.create(username="alice")
+    with bypass():
+        User.objects.using("other").create(uid=user.uid, username="bob" if is_renamed else "alice")
+    assert move(user, to="other").username == ("bob" if is_renamed else "alice")
+    assert (User.objects.count(), places(names)) == (0, {} if is_renamed else {"user:alice": "us"})
+
+
+def test_a_name_of_another_owner_does_not_move(names: MemoryStore) -> None:
+    names.register("user:alice", "another")
+    with bypass():
+        user = User.objects.create(username="alice")
+    with pytest.raises(NameRefused):
+        move(user, to="other")
+    assert (User.objects.count(), User.objects.using("other").count()) == (1, 1)
+
+
+def test_the_original_stays_while_its_copy_is_being_deleted() -> None:
+    """That is what a move in the other direction does."""
+    user = User.objects.create(username="alice")
+    with bypass():
+        User.objects.using("other").create(uid=user.uid, username="alice")
+    rival = connections["other"].copy()
+    rival.set_autocommit(False)
+    rival.cursor().execute("DELETE FROM django_site_user")
+    with pytest.raises(OperationalError):
+        move(user, to="other")
+    rival.close()
+    assert User.objects.count() == 1

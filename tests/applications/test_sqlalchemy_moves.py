@@ -1,0 +1,146 @@
+"""Moving rows between SQLAlchemy's engines. `test_sqlalchemy_faults.py` interrupts moves."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from typing import Any, NamedTuple
+from uuid import UUID, uuid4
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
+
+from namestore import testing
+from namestore.contrib.sqlalchemy import Database, attach, unique_name
+from namestore.errors import ConfigError, InvalidRequest
+from namestore.testing import MemoryStore
+from tests.applications.databases import Databases
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Person(Base):
+    __tablename__ = "people"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    uid: Mapped[UUID] = mapped_column(default=uuid4, unique=True)
+    name: Mapped[str] = unique_name("user", sa.String(30), owner="uid")
+    motto: Mapped[str | None] = mapped_column(sa.String(30), default="none yet")
+    songs: Mapped[list[Song]] = relationship(cascade="all, delete-orphan")
+
+
+class Singer(Person):
+    __tablename__ = "singers"
+    id: Mapped[int] = mapped_column(sa.ForeignKey(Person.id), primary_key=True)
+    voice: Mapped[str] = mapped_column(sa.String(30))
+
+
+class Song(Base):
+    __tablename__ = "songs"
+    id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
+    person_id: Mapped[int] = mapped_column(sa.ForeignKey(Person.id))
+    slug: Mapped[str] = unique_name("song", sa.String(30))
+
+
+class Region(NamedTuple):
+    engine: sa.Engine
+    database: Database
+
+    def add(self, row: Any, *, bypass: bool = False) -> Any:
+        engine = sa.create_engine(self.engine.url, poolclass=sa.NullPool)
+        with Session(engine if bypass else self.engine, expire_on_commit=False) as session:
+            if bypass:
+                session.execute(sa.insert(Person).values(uid=row.uid, name=row.name))
+            else:
+                session.add(row)
+            session.commit()
+        return row
+
+    def names(self) -> list[str]:
+        with Session(self.engine) as session:
+            return sorted(session.scalars(sa.select(Person.name)))
+
+
+@pytest.fixture
+def regions(
+    namestore: MemoryStore, database_url: str, databases: Databases, stack: ExitStack
+) -> list[Region]:
+    made = []
+    for name, url in (("eu", databases.new("sqlite")), ("us", database_url)):
+        engine = sa.create_engine(url, connect_args={"timeout": 0.05} if "sqlite" in url else {})
+        stack.callback(engine.dispose)
+        Base.metadata.create_all(engine)
+        made.append(Region(engine, attach(engine, namestore, database=name)))
+    made[1].add(Person(name="local"))  # it has the number 1, too
+    return made
+
+
+def places(names: MemoryStore) -> dict[str, str]:
+    """Returns the databases of each name but `local`."""
+    records = (each for each in names.list() if each.name != "user:local")
+    return {each.name: each.moving_from + each.database + "?" * each.pending for each in records}
+
+
+def copy_with_songs(person: Person, session: Session) -> None:
+    songs = [Song(id=song.id, slug=song.slug) for song in person.songs]
+    session.add(Person(uid=person.uid, name=person.name, songs=songs))
+
+
+def test_a_row_moves_with_all_its_tables(regions: list[Region], namestore: MemoryStore) -> None:
+    eu, us = regions
+    uid = eu.add(Singer(name="alice", voice="alto", motto=sa.null())).uid
+    for _ in range(2):
+        moved = eu.database.move(Singer, uid, to=us.database)
+        assert (moved.id, moved.name, moved.voice, moved.motto) == (2, "alice", "alto", None)
+        assert (eu.names(), places(namestore)) == ([], {"user:alice": "us"})
+    us.database.move(Singer, uid, to=eu.database)
+    assert (us.names(), places(namestore)) == (["local"], {"user:alice": "eu"})
+    with pytest.raises(InvalidRequest, match="neither eu nor us"):
+        eu.database.move(Singer, uuid4(), to=us.database)
+
+
+def test_rows_that_belong_to_it_need_a_function_that_copies_them(
+    regions: list[Region], namestore: MemoryStore
+) -> None:
+    eu, us = regions
+    song = Song(slug="hit")
+    uid = eu.add(Person(name="alice", songs=[song])).uid
+    with pytest.raises(ConfigError, match="rows of songs depend"):
+        eu.database.move(Person, uid, to=us.database)
+    with pytest.raises(ConfigError, match="person_id means other rows"):
+        eu.database.move(Song, song.id, to=us.database)
+    eu.database.move(Person, uid, to=us.database, copy=copy_with_songs)
+    assert places(namestore) == {"song:hit": "us", "user:alice": "us"}
+
+
+def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
+    regions: list[Region], namestore: MemoryStore
+) -> None:
+    eu, us = regions
+    uid = eu.add(Person(name="alice", songs=[Song(slug="not-copied")])).uid
+    us.add(Person(uid=uid, name="alice"), bypass=True)
+    with us.engine.connect() as rival:  # like a move in the other direction
+        rival.exec_driver_sql("DELETE FROM people")
+        with pytest.raises(sa.exc.OperationalError):
+            eu.database.move(Person, uid, to=us.database)
+    eu.database.move(Person, uid, to=us.database)
+    assert (eu.names(), places(namestore)) == ([], {"user:alice": "us"})
+
+
+async def test_asyncio_engines_move_rows(databases: Databases) -> None:
+    urls = [databases.new("sqlite").replace("sqlite:", "sqlite+aiosqlite:") for _ in range(2)]
+    engines = [create_async_engine(url, poolclass=sa.NullPool) for url in urls]
+    with testing.registry() as registry:
+        names = registry.aio
+        eu, us = (attach(e, names, database=n) for e, n in zip(engines, ("eu", "us"), strict=True))
+        for engine in engines:
+            async with engine.begin() as connection:
+                await connection.run_sync(Base.metadata.create_all)
+        uid = uuid4()
+        async with AsyncSession(engines[0]) as session, session.begin():
+            session.add(Person(uid=uid, name="alice", songs=[Song(slug="hit")]))
+        assert (await eu.move(Person, uid, to=us, copy=copy_with_songs)).name == "alice"
+        record = await names.lookup("song:hit")
+        assert (record.database, record.moving_from, record.pending) == ("us", "", False)
