@@ -100,3 +100,31 @@ groups:
         annotations:
           summary: The backup has not succeeded for an hour, or not since the nodes started
           description: The log of the leader says why.
+
+      # The jobs of monitors are named "monitor-namestore" or "monitor-namestore-…".
+      - alert: NamestoreMonitorBlind
+        expr: |
+          (max by (job) (up{job=~"monitor-namestore.*"}) == 0)
+          or (time() - max by (job) (namestore_monitor_last_look_timestamp_seconds) > 60)
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: No monitor sees the cluster
+          description: Dead voters are not replaced. The monitor does not run, or its log says what it waits for.
+
+      - alert: NamestoreVoterNotReplaced
+        expr: max by (job) (namestore_monitor_missing_voters) > 0
+        for: 30m
+        labels: {severity: page}
+        annotations:
+          summary: The monitor has not replaced a dead voter for 30 minutes
+          description: With three voters, the next failure stops the registry. The monitor keeps trying, and its log says what fails.
+
+      - alert: NamestoreHostsFail
+        expr: |
+          increase(namestore_monitor_failed_creations_total[1h]) >= 3
+          or increase(namestore_monitor_failed_commands_total[1h]) >= 3
+        labels: {severity: ticket}
+        annotations:
+          summary: The monitor's command for hosts fails, or its hosts do not join
+          description: For example, no spare machine is left. See the monitor's log.

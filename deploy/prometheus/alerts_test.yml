@@ -72,3 +72,23 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="NamestoreUnavailable", alertstate="firing", job="namestore", severity="page"}'
             value: 1
+
+  - name: a monitor that is blind, or cannot replace a voter, raises its alerts
+    interval: 1m
+    input_series:
+      - {series: 'up{job="monitor-namestore-down"}', values: 0x60}
+      - {series: 'namestore_monitor_last_look_timestamp_seconds{job="monitor-namestore-blind"}', values: 0x60}
+      - {series: 'namestore_monitor_missing_voters{job="monitor-namestore-stuck"}', values: 1x60}
+      - {series: 'namestore_monitor_failed_creations_total{job="monitor-namestore-stuck"}', values: 0+1x60}
+      - {series: 'up{job="monitor-namestore"}', values: 1x60}
+      - {series: 'namestore_monitor_last_look_timestamp_seconds{job="monitor-namestore"}', values: 0+60x60}
+      - {series: 'namestore_monitor_missing_voters{job="monitor-namestore"}', values: 0x40 1x20}
+      - {series: 'namestore_monitor_failed_commands_total{job="monitor-namestore"}', values: 0x40 1x20}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 1h
+        exp_samples:
+          - {labels: '{alertname="NamestoreMonitorBlind", job="monitor-namestore-down"}', value: 1}
+          - {labels: '{alertname="NamestoreMonitorBlind", job="monitor-namestore-blind"}', value: 1}
+          - {labels: '{alertname="NamestoreVoterNotReplaced", job="monitor-namestore-stuck"}', value: 1}
+          - {labels: '{alertname="NamestoreHostsFail", job="monitor-namestore-stuck"}', value: 1}

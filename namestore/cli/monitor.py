@@ -35,7 +35,7 @@ def monitor_command(session: Session, dry_run: bool) -> int:
     session.select_registry()
     endpoints, access = connection(session)
     stop = threading.Event()
-    # It finishes the present action first. In a thread, because this one may hold the event's lock.
+    # In a thread, because this one may hold the event's lock.
     signal.signal(signal.SIGTERM, lambda *_: threading.Thread(target=stop.set).start())
     Monitor(settings, endpoints, access, partial(_print, session), dry_run=dry_run).run(stop)
     return DONE

@@ -11,6 +11,7 @@ import shlex
 import signal
 import subprocess
 import tempfile
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +23,7 @@ from namestore.monitor.plan import Host
 
 _CHANGE_S_MAX = 600.0
 _LIST_S_MAX = 30.0
+_CHECK_EVERY_S = 0.1
 _OUTPUT_BYTES_MAX = 1024 * 1024
 _FORM = '{"id": "n4", "region": "eu", "raft": "10.0.0.4:7201", "grpc": "10.0.0.4:7101"}'
 
@@ -31,11 +33,16 @@ class HostsFailed(NamestoreError):
 
 
 class Hosts:
-    """The command, which runs in `directory`."""
+    """The command, which runs in `directory`. Several threads can call it at the same time."""
 
     def __init__(self, command: Sequence[str], directory: Path) -> None:
         self._command = command
         self._directory = directory
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """Makes the present and all later calls kill the command, and fail."""
+        self._is_stopped = True
 
     def list(self) -> dict[str, Host]:
         """Returns the hosts that the monitor may destroy, by id."""
@@ -77,8 +84,8 @@ class Hosts:
                 ) as process,
             ):
                 try:
-                    code = process.wait(timeout)
-                except BaseException:  # a timeout or an interrupt
+                    code = self._wait(process, timeout)
+                except BaseException:  # a timeout, `stop`, or an interrupt
                     with suppress(ProcessLookupError):
                         os.killpg(process.pid, signal.SIGKILL)
                     raise
@@ -91,6 +98,13 @@ class Hosts:
         if code:
             raise HostsFailed(f"{shlex.join(command)} exited with code {code}")
         return printed
+
+    def _wait(self, process: subprocess.Popen[bytes], timeout: float) -> int:
+        deadline = time.monotonic() + timeout
+        while not self._is_stopped and time.monotonic() < deadline:
+            with suppress(subprocess.TimeoutExpired):
+                return process.wait(_CHECK_EVERY_S)
+        raise subprocess.TimeoutExpired(process.args, timeout)
 
 
 def _parsed(printed: bytes) -> object:

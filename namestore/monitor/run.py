@@ -1,5 +1,7 @@
 """The monitor's loop: read all statuses, let `plan` decide, carry out at most one action.
 
+The command for hosts runs in threads, so the monitor keeps looking and acting while it hangs.
+
 It stores nothing, so it can be stopped at any moment. Invariant: only the given endpoints determine
 the cluster. A node at any other address counts only if it belongs to the same one.
 """
@@ -10,13 +12,17 @@ import math
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
 from typing import Any, NamedTuple
 
 from namestore import NameStore
 from namestore.client.endpoints import parse_endpoints
-from namestore.client.values import EndpointStatus, NodeStatus
+from namestore.client.values import EndpointStatus, MemberState, NodeStatus
 from namestore.errors import InvalidRequest, NamestoreError
 from namestore.monitor.hosts import Hosts, HostsFailed
+from namestore.monitor.metrics import Figures, serving
 from namestore.monitor.plan import Action, Host, Planner, Verb, View, leader_in
 from namestore.monitor.settings import Settings
 
@@ -24,6 +30,8 @@ LOOK_EVERY_S = 2.0
 _STATUS_S = 2.0
 # Short, so that the monitor keeps looking. A new member continues to catch up meanwhile.
 _CHANGE_S = 8.0
+# Each node has at most one command at a time, and a cluster has fewer nodes.
+_COMMANDS_MAX = 64
 
 
 class Event(NamedTuple):
@@ -59,6 +67,14 @@ class Event(NamedTuple):
         }[self.state]
 
 
+class _Command(NamedTuple):
+    """A `create` or `destroy` that runs in a thread, and its start in monotonic seconds."""
+
+    action: Action
+    result: Future[Host | None]
+    began: float
+
+
 class Monitor:
     """Watches one cluster. Not thread-safe.
 
@@ -87,8 +103,16 @@ class Monitor:
         self._endpoints = parse_endpoints(endpoints)
         self._planner = Planner(settings)
         self._hosts = Hosts(settings.hosts, settings.directory)
-        self._listed: Mapping[str, Host] = {}
+        # None until the first `list` has ended. It may be the only source of a region.
+        self._listed: Mapping[str, Host] | None = None if settings.hosts else {}
         self._list_at = -math.inf
+        self._threads = ThreadPoolExecutor(_COMMANDS_MAX)
+        self._listing: Future[dict[str, Host]] | None = None
+        self._commands: tuple[_Command, ...] = ()
+        self._failed_commands = 0
+        # Of the last look that found a leader. The time is in seconds since the epoch.
+        self._looked_at = 0.0
+        self._members: tuple[MemberState, ...] = ()
         self._cluster_id = ""
         # The given endpoints and the members' addresses, and a client for them.
         self._addresses = self._endpoints
@@ -98,25 +122,48 @@ class Monitor:
     def run(self, stop: threading.Event, every: float = LOOK_EVERY_S) -> None:
         """Looks at the cluster every so many seconds until `stop` is set. Call it only once.
 
+        At the end, it kills the commands that still run. The next monitor repeats them.
+
         Raises:
+            ConfigError: The address for the metrics cannot be used.
             InvalidRequest: The nodes run on a database.
         """
-        try:
+        with ExitStack() as stack:
+            stack.callback(lambda: self._store.close())
+            stack.enter_context(self._threads)
+            stack.callback(self._hosts.stop)
+            if self._settings.http:
+                stack.enter_context(serving(self._settings.http, self._figures))
             while not stop.is_set():
                 if not self._look():
                     stop.wait(every)
-        finally:
-            self._store.close()
+
+    def _figures(self) -> Figures:
+        """Any thread can call it."""
+        now = time.monotonic()
+        values = {
+            "last_look_timestamp_seconds": self._looked_at,
+            "missing_voters": self._planner.missing_voters,
+            "failed_creations_total": self._planner.failed_creations,
+            "failed_commands_total": self._failed_commands,
+            "command_age_seconds": max((now - each.began for each in self._commands), default=0),
+        }
+        return Figures({f"namestore_monitor_{k}": v for k, v in values.items()}, self._members)
 
     def _look(self) -> bool:
-        """Returns whether an action succeeded, so that the next one may be due."""
-        self._list_hosts()  # first, because it can be slow, and the statuses must be fresh
+        """Returns whether an action succeeded or began, so that the next one may be due."""
+        self._end_commands()
+        self._list_hosts()
         addresses, answers = self._addresses, self._statuses()
         if self._addresses != addresses:  # ask the new members too
             answers = self._statuses()
         statuses = {status.node_id: status for status in answers.values()}
         if not statuses:
             self._planner.decide(View(time.monotonic(), {}, {}))
+            return False
+        if leader := leader_in(statuses):
+            self._looked_at, self._members = time.time(), leader.members
+        if self._listed is None:
             return False
         step = self._planner.decide(View(time.monotonic(), statuses, self._listed))
         if isinstance(step, str):
@@ -125,57 +172,77 @@ class Monitor:
         if self._dry_run:
             self._say_once(Event("would", step, step.reason))
             return False
-        leader = leader_in(statuses)
         self._said = ""
         self._report(Event("begins", step, step.reason))
-        result: Host | NamestoreError | None
         try:
             address = next(address for address, status in answers.items() if status is leader)
             with NameStore(address, timeout=_CHANGE_S, **self._access) as store:
-                result = self._carry_out(step, store)
+                command = self._carry_out(step, store)
         except NamestoreError as error:
-            result = error
-        self._planner.record(step, result, time.monotonic())
-        if isinstance(result, NamestoreError):
-            self._report(Event("failed", step, result.message))
+            self._end(step, error)
             return False
-        self._report(Event("done", step, ""))
+        if command is None:
+            self._end(step, None)
+        else:
+            self._planner.begin(step)
+            self._commands += (_Command(step, self._threads.submit(command), time.monotonic()),)
         return True
 
-    def _carry_out(self, action: Action, store: NameStore) -> Host | None:
+    def _carry_out(self, action: Action, store: NameStore) -> Callable[[], Host | None] | None:
+        """Calls the cluster. Returns the command for hosts that completes the action, if any."""
         node_id, host, members = action.node_id, action.host, action.members
+        remove = partial(
+            store.remove_member, node_id, if_members=members, keep_seat=True, timeout=_CHANGE_S
+        )
         match action.verb:
             case Verb.TRANSFER:
                 store.transfer_leadership(node_id, timeout=_CHANGE_S)
             case Verb.CREATE:
-                self._list_at = -math.inf
-                return self._hosts.create(node_id, host.region, members)
+                return partial(self._hosts.create, node_id, host.region, members)
             case Verb.ADD:
                 store.add_member(node_id, host.raft, host.grpc, replica=True, timeout=_CHANGE_S)
             case Verb.PROMOTE:
                 store.promote_member(node_id, if_members=members, timeout=_CHANGE_S)
             case Verb.REMOVE:
-                silence = action.if_silent_for
-                store.remove_member(
-                    node_id, if_silent_for=silence, if_members=members, timeout=_CHANGE_S
-                )
+                remove(if_silent_for=action.if_silent_for)
             case Verb.DESTROY:
                 # This removes nothing. It succeeds only if a majority confirms that the node is no
                 # member: the status may have come from a deposed leader.
-                store.remove_member(node_id, if_members=members, timeout=_CHANGE_S)
-                self._list_at = -math.inf
-                self._hosts.destroy(node_id, keep_disk=action.keeps_disk)
+                remove()
+                return partial(self._hosts.destroy, node_id, keep_disk=action.keeps_disk)
         return None
 
+    def _end(self, action: Action, result: Host | NamestoreError | None) -> None:
+        self._planner.record(action, result, time.monotonic())
+        self._failed_commands += isinstance(result, HostsFailed)
+        self._said = ""
+        if isinstance(result, NamestoreError):
+            self._report(Event("failed", action, result.message))
+        else:
+            self._report(Event("done", action, ""))
+
+    def _end_commands(self) -> None:
+        for command in [each for each in self._commands if each.result.done()]:
+            self._commands = tuple(each for each in self._commands if each is not command)
+            # A list that began before may be out of date.
+            self._listing, self._list_at = None, -math.inf
+            try:
+                self._end(command.action, command.result.result())
+            except HostsFailed as error:
+                self._end(command.action, error)
+
     def _list_hosts(self) -> None:
-        if not self._settings.hosts or time.monotonic() < self._list_at:
-            return
-        try:
-            self._listed = self._hosts.list()
-        except HostsFailed as error:
-            self._listed = {}
-            self._report(Event("failed", None, error.message))
-        self._list_at = time.monotonic() + 2 * self._settings.stable_for
+        if self._listing is None:
+            if self._settings.hosts and time.monotonic() >= self._list_at:
+                self._listing = self._threads.submit(self._hosts.list)
+        elif self._listing.done():
+            try:
+                self._listed = self._listing.result()
+            except HostsFailed as error:
+                self._listed = {}
+                self._failed_commands += 1
+                self._report(Event("failed", None, error.message))
+            self._listing, self._list_at = None, time.monotonic() + 2 * self._settings.stable_for
 
     def _statuses(self) -> dict[str, NodeStatus]:
         """Returns the statuses of the cluster's nodes by address. If there are none, says why."""

@@ -30,6 +30,7 @@ class Settings:
         dead_after: The silence after which a member is dead. None: no member ever is.
         stable_for: How long a node must be ready before it leads or replaces a voter.
         hosts: The command that creates, lists and destroys hosts. Empty: there is none.
+        http: host:port for the metrics. Empty: none.
         replicas: The limits by region. Other regions are not scaled.
         busy_above: A region gets a replica if its nodes use this share of a core for `busy_for`.
         idle_below: It loses one if they use less than this share for `idle_for`.
@@ -41,6 +42,7 @@ class Settings:
     dead_after: float | None = None
     stable_for: float = 30.0
     hosts: tuple[str, ...] = ()
+    http: str = ""
     replicas: Mapping[str, Replicas] = field(default_factory=dict)
     busy_above: float = 0.7
     busy_for: float = 120.0
@@ -69,6 +71,9 @@ def load(path: Path) -> Settings:
         else None,
         stable_for=top.duration("stable_for", "30s", "1s", "1h"),
         hosts=top.texts("hosts", command) if top.has("hosts") else (),
+        http=top.address("http", 'write host:port, such as "127.0.0.1:7300"')
+        if top.has("http")
+        else "",
         replicas=_replicas(top),
         directory=directory,
     )

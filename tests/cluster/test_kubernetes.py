@@ -5,7 +5,9 @@ from __future__ import annotations
 import shutil
 import ssl
 import subprocess
+import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,9 +18,12 @@ import pytest
 import yaml
 
 from namestore.certificates import issue_certificate, make_authority
+from namestore.localcluster import LocalCluster
 from namestore.localcluster.process import HOST, free_ports
 from tests.support.chart import CHART, CUSTOM, guide_values, helm, objects_of
+from tests.support.cluster import SERVE_SECONDS
 from tests.support.eventually import eventually
+from tests.support.programs import run_program
 
 pytestmark = pytest.mark.cluster
 
@@ -137,7 +142,8 @@ def test_objects_are_valid_and_pods_are_restricted(kubernetes: Kubernetes, case:
             pod = {"apiVersion": "v1", "kind": "Pod", **each["spec"]["template"]}
             # The controller would add these.
             pod["metadata"]["name"] = pod["spec"]["hostname"] = f"{name}-11"
-            pod["metadata"]["labels"]["controller-revision-hash"] = f"{name}-0123456789"
+            if kind != "Job":
+                pod["metadata"]["labels"]["controller-revision-hash"] = f"{name}-0123456789"
             for claim in each["spec"].get("volumeClaimTemplates", ()):
                 volume = {"name": claim["metadata"]["name"]}
                 pod["spec"]["volumes"] += [volume | {"persistentVolumeClaim": {"claimName": "a"}}]
@@ -163,3 +169,52 @@ def test_a_recovery_waits_until_the_other_voters_have_no_volumes(kubernetes: Kub
     path = "/apis/apps/v1/namespaces/shop/statefulsets/namestore"
     voters = kubernetes.api.get(path).json()["spec"]
     assert (voters["replicas"], voters.get("ordinals", {}).get("start", 0)) == (5, 0)
+
+
+def _run_check(kubernetes: Kubernetes, path: str, addresses: dict[str, str]) -> str:
+    """Runs the command of a job here, and reports its end as Kubernetes would. Returns its log."""
+    eventually(lambda: kubernetes.api.get(path).is_success, "the job exists", SERVE_SECONDS)
+    job = kubernetes.api.get(path).json()
+    (container,) = job["spec"]["template"]["spec"]["containers"]
+    arguments = [addresses[each.partition(".")[0]] for each in container["args"]]
+    result = run_program(sys.executable, *container["command"][1:], *arguments)
+    now = job["metadata"]["creationTimestamp"]
+    kinds = ("FailureTarget", "Failed") if result.returncode else ("SuccessCriteriaMet", "Complete")
+    status = {"startTime": now, "conditions": [{"type": each, "status": "True"} for each in kinds]}
+    status |= {"failed": 1} if result.returncode else {"succeeded": 1, "completionTime": now}
+    kubernetes.api.patch(
+        f"{path}/status",
+        json={"status": status},
+        headers={"Content-Type": "application/merge-patch+json"},
+    ).raise_for_status()
+    return result.stderr
+
+
+@pytest.mark.full
+def test_an_upgrade_is_refused_while_a_voter_is_down(
+    kubernetes: Kubernetes, tmp_path: Path
+) -> None:
+    """Three local nodes stand in for the pods. The two voters that it adds are not checked."""
+    kubernetes.add_namespace("checked")
+    assert kubernetes.helm("checked", "install", "namestore").returncode == 0
+    job = "/apis/batch/v1/namespaces/checked/jobs/namestore-voters-ready"
+    voters = "/apis/apps/v1/namespaces/checked/statefulsets/namestore"
+    with (
+        LocalCluster.create(tmp_path, base_port=0, tls=True) as cluster,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        addresses = {f"namestore-{n}": node.http for n, node in enumerate(cluster.config.nodes)}
+
+        def upgrade() -> tuple[str, int, int]:
+            helm = thread.submit(kubernetes.helm, "checked", "upgrade", "namestore", nodes=5)
+            log, code = _run_check(kubernetes, job, addresses), helm.result().returncode
+            kubernetes.api.delete(job, params={"propagationPolicy": "Background"})
+            return log, code, kubernetes.api.get(voters).json()["spec"]["replicas"]
+
+        cluster.bring_up(SERVE_SECONDS)
+        cluster.stop("n2")
+        log, code, replicas = upgrade()
+        assert f"{addresses['namestore-1']}: it does not answer" in log
+        assert (code, replicas) == (1, 3)
+        cluster.bring_up(SERVE_SECONDS)
+        assert upgrade() == ("", 0, 5)

@@ -2,24 +2,34 @@
 
 from __future__ import annotations
 
+import json
+import re
 import shutil
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
+import httpx
 import pytest
+from prometheus_client.parser import text_string_to_metric_families
 
 from namestore.localcluster import LocalCluster
+from namestore.localcluster.process import HOST, free_ports
 from namestore.localcluster.regions import Regions
+from namestore.monitor.metrics import METRICS
 from tests.support.callers import Load, in_thread
 from tests.support.cluster import SERVE_SECONDS, judge, logs_of_failures
 from tests.support.eventually import eventually
 from tests.support.history import History
 from tests.support.monitor import MonitorProcess
+from tests.support.programs import run_program
 
 pytestmark = pytest.mark.cluster
 
 _ROUND_TRIPS = {("us", "eu"): 0.01, ("eu", "ap"): 0.02, ("us", "ap"): 0.03}
+_GUIDE = Path(__file__).parents[2] / "docs/guides/monitor.md"
 _STEPS = ("create", "add", "remove", "promote", "destroy")
 
 
@@ -108,6 +118,55 @@ def test_a_new_monitor_finishes_a_replacement_after_each_step(cluster: LocalClus
         begun |= new_steps()
     assert begun >= set(_STEPS)
     assert "n2-gen2" in cluster.node_ids
+
+
+@pytest.mark.full
+def test_a_host_that_died_during_its_repair_is_replaced_after_the_command_failed_and_hung(
+    cluster: LocalCluster, tmp_path: Path
+) -> None:
+    """The first four creations fail, and the fifth hangs until the test lets it go on."""
+    if shutil.which("promtool") is None:
+        pytest.skip("promtool is not installed")
+    node_id = next(node.id for node in cluster.config.nodes if node.region == "eu")
+    _lose(cluster, node_id)
+    with cluster.connect(timeout=SERVE_SECONDS) as store:
+        store.remove_member(node_id, keep_seat=True)
+    script = f"""cd {tmp_path}; if [ $1 = create ]; then
+        echo >> tries; [ $(wc -l < tries) -gt 4 ] || exit 1
+        until [ -e go ]; do sleep 0.1; done
+    fi; exec {sys.executable} -m namestore local-cluster hosts --dir {cluster.path} "$@" """
+    http = f"{HOST}:{free_ports(1)[0]}"
+
+    def metrics() -> dict[str, float]:
+        text = httpx.get(f"http://{http}/metrics", trust_env=False).text
+        samples = [s for family in text_string_to_metric_families(text) for s in family.samples]
+        assert {sample.name for sample in samples} == METRICS.keys()
+        return {each.name.removeprefix("namestore_monitor_"): each.value for each in samples}
+
+    hosts = ["sh", "-c", script, "hosts"]
+    with MonitorProcess(cluster, hosts=hosts, http=http, dead_after=1, stable_for=0.05) as monitor:
+        try:
+            eventually(lambda: len(monitor.actions("begins")) >= 5, "five creations", 120)
+            looked = metrics()["last_look_timestamp_seconds"]
+            eventually(lambda: metrics()["last_look_timestamp_seconds"] > looked, "a look", 60)
+            found = metrics()
+        finally:
+            (tmp_path / "go").touch()
+        assert (found["missing_voters"], found["failed_creations_total"]) == (1, 4)
+        assert found["command_age_seconds"] > 0
+        monitor.wait_for(f"destroy {node_id}")
+        (config,) = re.findall(r"(?s)```yaml\n(.*?)```", _GUIDE.read_text())
+        (file := tmp_path / "prometheus.yml").write_text(
+            config.replace("monitor.example.org:7300", http)
+        )
+        found = run_program(
+            "promtool", "check", "service-discovery", "--timeout=10s", file, "namestore"
+        )
+    cluster.reload()
+    targets = {
+        each["labels"]["node"]: each["labels"]["instance"] for each in json.loads(found.stdout)
+    }
+    assert targets == dict.fromkeys(cluster.node_ids, f"{HOST}:7301")
 
 
 @contextmanager

@@ -1,8 +1,9 @@
 """Monitors with their real decisions (`namestore.monitor.plan`), and the hosts that they manage.
 
-Hosts are lost for good, the load changes, and monitors restart, miss statuses and act late. Their
-command for hosts fails and lies. Checked: every voter is replaced by exactly one, a majority of the
-voters always has its hosts, and the cluster is whole and without unused hosts at the end.
+Hosts are lost for good, some in the middle of a repair. The load changes, and monitors restart,
+miss statuses and act late. Their command for hosts fails, hangs and lies. Checked: every voter is
+replaced by exactly one, a majority of the voters always has its hosts, and the cluster is whole and
+without unused hosts at the end.
 """
 
 from __future__ import annotations
@@ -75,9 +76,8 @@ class Monitors:
             self._trouble()
 
     def calm(self) -> None:
-        """Repairs the command for hosts and restarts the monitors, as an operator would."""
+        """Repairs the command for hosts. The monitors must recover without a restart."""
         self._is_calm, self._busy = True, 0.0
-        self._planners = [Planner(_SETTINGS) for _ in self._planners]
 
     # -- faults -----------------------------------------------------------------------------
 
@@ -94,6 +94,8 @@ class Monitors:
             self.world.say(f"-- {host.node_id} is lost for good")
             self._lost.add(host.node_id)
             host.switch_off()
+            if self.world.chance(0.5):
+                self._leave_for_repair(host.node_id)
         elif kind == "freeze" and host.running:  # it returns during its replacement
             host.switch_off()
             self.world.after(rng.uniform(1.5, 4.0), lambda: self._start(host))
@@ -102,6 +104,15 @@ class Monitors:
         elif kind == "load":
             self._busy = 1.0 - self._busy
         self.world.after(rng.expovariate(1 / _TROUBLE_EVERY_S), self._trouble)
+
+    def _leave_for_repair(self, node_id: str) -> None:
+        """Sends the last request of a node that has begun to repair itself."""
+        for leader in (host for host in self.hosts if host.running and host.engine.is_leader):
+            if node_id in leader.engine.membership.voters:
+                self.operators.counts["lost during a repair"] += 1
+                leader.server.replica.remove_member(
+                    node_id, _TIMEOUT_S, lambda _: None, keep_seat=True
+                )
 
     def _may_lose(self, node_id: str) -> bool:
         """Whether the host has no vote, or is the first voter that a whole cluster loses."""
@@ -152,8 +163,16 @@ class Monitors:
             if not isinstance(result, NamestoreError):
                 self.operators.counts[f"monitor: {step.verb.value}"] += 1
             planner.record(step, result, world.now)
+            if not is_command:
+                look_soon()
+
+        def look_soon() -> None:
             world.after(_LOOK_EVERY_S * world.rng.random(), lambda: self._look(number))
 
+        # The monitor keeps looking while its command for hosts runs.
+        if is_command := step.verb in (Verb.CREATE, Verb.DESTROY):
+            planner.begin(step)
+            look_soon()
         late = _LATE_S_MAX * world.rng.random() if self._chance(0.2) else 0.0
         world.after(late, lambda: self._carry_out(step, leader, done))
         # The monitor may give up before its request arrives.
@@ -197,7 +216,7 @@ class Monitors:
             engine.promote_member(node_id, _TIMEOUT_S, answered, members)
         else:
             silent_ms = int(action.if_silent_for * 1000)
-            engine.remove_member(node_id, _TIMEOUT_S, answered, members, silent_ms)
+            engine.remove_member(node_id, _TIMEOUT_S, answered, members, silent_ms, keep_seat=True)
 
     # -- the command for hosts --------------------------------------------------------------
 
@@ -264,7 +283,7 @@ class Monitors:
         founding = {seat_of(node_id)[0] for node_id in self.book.committed[0].voters}
         for config in self.book.committed[self._checked :]:
             voters = Counter(seat_of(node_id)[0] for node_id in config.voters)
-            kept = founding <= {seat_of(node_id)[0] for node_id in config.members}
+            kept = founding <= {seat_of(node_id)[0] for node_id in (*config.voters, *config.vacant)}
             if not kept or len(voters) < len(config.voters) or len(founding - voters.keys()) > 1:
                 raise Violation("each voter is replaced by one", f"the members are {config}")
         self._checked = len(self.book.committed)

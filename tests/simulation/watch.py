@@ -407,12 +407,14 @@ class Config(NamedTuple):
     Attributes:
         voters: Incarnations by node id.
         members: The voters, and the nodes that will become voters.
+        vacant: The former voters whose seats are vacant.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is never called
     term: int
     voters: dict[str, str]
     members: frozenset[str]
+    vacant: tuple[str, ...] = ()
 
     def majority(self, disks: Iterable[Disk]) -> bool:
         """Whether these disks contain a majority of the voters."""
@@ -458,7 +460,7 @@ class Book:
         membership = decode_membership(entry.command[1:])
         voters = {m.node_id: m.incarnation for m in membership.members if m.voter}
         members = frozenset(m.node_id for m in membership.members)
-        config = Config(entry.index, entry.term, voters, members)
+        config = Config(entry.index, entry.term, voters, members, membership.vacant)
         return self._configs.setdefault((entry.index, entry.term), config)
 
     def commits(self, entry: LogEntry, hosts: list[Any]) -> None:

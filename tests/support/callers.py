@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import count
 from random import Random
-from typing import Self
+from typing import Any, Self
 
 from namestore import NameStore
 from namestore.client.values import NameRecord, RegisterResult
@@ -100,6 +100,7 @@ class Load:
 
     Attributes:
         endpoints: Endpoints for `NameStore`.
+        access: Credentials, as arguments for `NameStore`.
         names: Number of names.
         timeout: Timeout of each call in seconds.
         pause: Pause of each caller between two calls in seconds.
@@ -114,6 +115,7 @@ class Load:
     timeout: float = 4.0
     pause: float = 0.0
     client_prefix: str = "caller"
+    access: dict[str, Any] = field(default_factory=dict)
     _stop: threading.Event = field(default_factory=threading.Event)
     _threads: list[threading.Thread] = field(default_factory=list)
     _failures: list[BaseException] = field(default_factory=list)
@@ -150,7 +152,7 @@ class Load:
 
     def _guarded(self, number: int) -> None:
         try:
-            with NameStore(self.endpoints, timeout=self.timeout) as store:
+            with NameStore(self.endpoints, timeout=self.timeout, **self.access) as store:
                 self._ask_on(Caller(store, self.history, f"{self.client_prefix}-{number}"), number)
         except BaseException as error:  # noqa: BLE001  # raised again in the test
             self._failures.append(error)

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import base64
+import runpy
 import shutil
+import socket
+import sys
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import yaml
@@ -223,3 +228,26 @@ def test_objects_have_unique_names_in_a_parent_chart(tmp_path: Path, release: st
 def test_values_that_cannot_work_are_refused(values: dict[str, Any], words: str) -> None:
     result = helm("template", "namestore", CHART, values=guide_values() | values)
     assert (result.returncode, words in result.stderr) == (1, True), result.stderr
+
+
+def test_only_an_upgrade_of_several_running_voters_is_checked() -> None:
+    """The services must not select the pod of the check."""
+    check, objects = ("Job", "namestore-voters-ready"), rendered()
+    assert objects[check]["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade"
+    labels = objects[check]["spec"]["template"]["metadata"]["labels"]
+    assert not objects["Service", "namestore"]["spec"]["selector"].items() <= labels.items()
+    recoveries = {"recovery": {"survivor": 1}}, {"closed": True}
+    for values in (*recoveries, {"nodes": 1}, {"database": {"secret": "db"}}):
+        assert check not in rendered(settings="", **values)
+
+
+@pytest.mark.parametrize(
+    ("error", "passes"), ((socket.EAI_NONAME, True), (socket.EAI_AGAIN, False))
+)
+def test_the_check_passes_without_any_pod_but_not_without_a_name_server(
+    monkeypatch: pytest.MonkeyPatch, error: int, passes: bool
+) -> None:
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=socket.gaierror(error, "")))
+    monkeypatch.setattr(sys, "argv", ["", "a:1", "b:1"])
+    with nullcontext() if passes else pytest.raises(SystemExit, match="refused"):
+        runpy.run_path(str(CHART / "files/check_voters.py"), run_name="__main__")

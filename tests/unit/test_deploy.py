@@ -13,6 +13,7 @@ import pytest
 import yaml
 
 from namestore.config import DATABASE_URL_VARIABLE, ClusterConfig, DatabaseConfig, load
+from namestore.monitor.metrics import METRICS as MONITOR_METRICS
 from namestore.server import EXIT_REMOVED, EXIT_STORAGE, EXIT_USAGE
 from namestore.server.http.monitoring import METRICS
 from tests.support.programs import run_program
@@ -126,7 +127,7 @@ def test_prometheus_understands_the_dashboard(tmp_path: Path) -> None:
 
 
 def test_metrics_in_alerts_and_dashboard_exist() -> None:
-    exposed = {shown.partition("{")[0] for shown in METRICS}
+    exposed = {shown.partition("{")[0] for shown in METRICS | MONITOR_METRICS}
     for path in (ALERTS, ALERTS.with_name("alerts_test.yml"), DASHBOARD):
         used = set(re.findall(r"\bnamestore_\w+", path.read_text("utf-8")))
         assert len(used) > 5

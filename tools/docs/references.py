@@ -21,6 +21,7 @@ from google.protobuf import descriptor_pb2 as pb
 import namestore
 from namestore.cli.main import cli
 from namestore.localcluster.cli import cli as local_cluster
+from namestore.monitor.metrics import METRICS as MONITOR_METRICS
 from namestore.server.http.monitoring import METRICS
 from namestore.server.main import main as server
 
@@ -133,8 +134,8 @@ def settings(file: str) -> Lines:
 
 
 def metrics() -> Lines:
-    """The metrics of a node."""
-    for name, meaning in METRICS.items():
+    """The metrics of a node, and those of the monitor."""
+    for name, meaning in (METRICS | MONITOR_METRICS).items():
         yield from _definition([f"`{name}`"], meaning)
 
 

@@ -6,6 +6,7 @@ import json
 import signal
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
@@ -87,6 +88,13 @@ def test_a_command_that_fails_or_prints_nonsense_is_an_error(
         shell(script, tmp_path).create("n4", "eu", [])
     with pytest.raises(HostsFailed):
         shell(script, tmp_path).list()
+
+
+def test_a_monitor_that_stops_kills_its_command(tmp_path: Path) -> None:
+    command = shell("sleep 600", tmp_path)
+    threading.Timer(0.1, command.stop).start()
+    with pytest.raises(HostsFailed):
+        command.create("n4", "eu", [])
 
 
 @pytest.mark.cluster

@@ -36,7 +36,8 @@ class Model:
         self.down: set[str] = set()
         self.cuts: list[set[str]] = []
         self.reports: dict[str, dict[str, Any]] = {}
-        self.creation_fails = False
+        self.vacant: set[str] = set()
+        self.creation_fails = self.creation_hangs = False
         self._heard: dict[str, int] = {}
 
     def run(self, seconds: int, until: str = "") -> list[str]:
@@ -52,7 +53,9 @@ class Model:
                 self.said = step
             else:
                 actions.append(f"{step.verb.value} {step.node_id}")
-                self.planner.record(step, self._carry_out(step), self.now)
+                self.planner.begin(step)
+                if not (self.creation_hangs and step.verb is Verb.CREATE):
+                    self.planner.record(step, self._carry_out(step), self.now)
         return actions
 
     def _reach(self, one: str, other: str) -> bool:
@@ -68,6 +71,7 @@ class Model:
             "has_quorum": 2 * sum(self._reach(node, n) for n in voters) > len(voters),
             "region": self.hosts[node].region,
             "peers": peers,
+            "vacant_seats": tuple(self.vacant),
             "members": tuple(self.members.values()),
         }
         role = NodeRole.LEADER if node == self.leader else NodeRole.FOLLOWER
@@ -87,8 +91,9 @@ class Model:
                 self._heard[node] = self.now
             case Verb.PROMOTE:
                 self.members[node] = MemberState(node, "", "", voter=True)
+                self.vacant = {each for each in self.vacant if not node.startswith(each[:2])}
             case Verb.REMOVE:
-                del self.members[node]
+                self.vacant |= {node} if self.members.pop(node).voter else set()
             case Verb.DESTROY:
                 del self.hosts[node]
             case Verb.TRANSFER:
@@ -182,15 +187,51 @@ def test_at_most_one_voter_is_replaced_in_an_hour(restarts: bool) -> None:
 
 
 @pytest.mark.parametrize("fault", ("command fails", "host is dead", "certificate is wrong"))
-def test_creations_stop_after_three_failures_and_the_voter_stays(fault: str) -> None:
+def test_failed_creations_are_repeated_ever_more_slowly_and_the_voter_stays(fault: str) -> None:
     model = without_n3()
     model.creation_fails = fault == "command fails"
     model.cuts = [{"n3-gen2", "n1"}, {"n3-gen2", "n2"}]
     if fault == "host is dead":
         model.down.add("n3-gen2")
-    assert model.run(3 * HOUR).count("create n3-gen2") == 3
-    assert "3 new hosts have failed" in model.said
-    assert list(model.members) == list(model.hosts) == ["n1", "n2", "n3"]
+    model.run(24 * HOUR)
+    assert 2 <= model.run(HOUR).count("create n3-gen2") <= 6
+    assert "n3" in model.members
+    assert model.planner.missing_voters == 1
+    assert model.planner.failed_creations > 48
+    model.creation_fails, model.cuts, model.down = False, [], {"n3"}
+    assert model.run(15 * MINUTE)[-3:] == REPLACEMENT[-3:]
+    assert model.planner.missing_voters == 0
+
+
+def test_other_actions_go_on_while_a_command_hangs() -> None:
+    model = without_n3(replace(REPLACES, leader_regions=("us",)))
+    model.creation_hangs = True
+    assert model.run(HOUR) == ["create n3-gen2"]
+    model.leader = "n2"
+    assert model.run(HOUR) == ["transfer n1"]
+    assert model.said == "the command to create n3-gen2 is still running"
+
+
+@pytest.mark.parametrize("has_joined", (False, True))
+def test_a_host_that_dies_during_its_repair_is_replaced(has_joined: bool) -> None:
+    model = Model(REPLACES)
+    model.vacant.add("n3")
+    model.members["n3"] = MemberState("n3", "", "", voter=False)
+    assert model.run(HOUR) == []
+    model.down.add("n3")
+    if not has_joined:
+        del model.members["n3"]
+    assert model.run(10 * MINUTE) == []
+    assert set(model.run(2 * MINUTE)) | {"remove n3"} == set(REPLACEMENT)
+    assert model.hosts["n3-gen2"].region == "ap"
+    assert model.said == ""
+
+
+def test_a_leader_of_an_older_term_is_not_believed() -> None:
+    """It may not know yet that it was deposed, and that the members have changed."""
+    model = without_n3()
+    model.reports["n2"] = {"term": 99}
+    assert model.run(HOUR) == []
 
 
 def test_only_hosts_that_a_monitor_has_created_or_replaced_are_destroyed() -> None:
