@@ -1,0 +1,92 @@
+"""Random histories keep every promise, and get the same answers from Raft and from PostgreSQL."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from pprint import pformat
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+
+from namestore import NameStore
+from namestore.core.values import Outcome, Verdict
+from namestore.errors import NamestoreError
+from namestore.server.service import background, policy_rollout
+from tests.properties.mixed_calls import Driver
+from tests.support.postgres import Postgres
+from tests.support.served_node import registry
+
+pytestmark = pytest.mark.slow
+
+_STEPS = 70
+# Times and request ids are all that may differ between two registries.
+_INCIDENTAL = re.compile(
+    r"datetime\.datetime\(.*?\)|\d{4}-\d\d-\d\d[ T:.\dZ]*|request_id=b(['\"]).*?\1[,)]"
+)
+
+
+class Both:
+    """A client that makes each call at two registries, and compares their answers.
+
+    Attributes:
+        steps_allowed: How many steps of a rollout each registry may take in a call.
+        steps_left: How many of them are left in the present call.
+    """
+
+    def __init__(self, *clients: NameStore) -> None:
+        self._clients = clients
+        self.steps_allowed = self.steps_left = 0
+
+    def allow_steps(self, count: int) -> None:
+        self.steps_allowed = count
+
+    def __getattr__(self, method: str) -> Any:
+        def ask(client: NameStore, *arguments: Any, **options: Any) -> Any:
+            self.steps_left = self.steps_allowed
+            try:
+                answer = getattr(client, method)(*arguments, **options)
+            except NamestoreError as error:
+                return error
+            return list(answer) if method == "list" else answer
+
+        def call(*arguments: Any, **options: Any) -> Any:
+            first, second = (ask(client, *arguments, **options) for client in self._clients)
+            assert _INCIDENTAL.sub("", repr(first)) == _INCIDENTAL.sub("", repr(second))
+            if isinstance(first, NamestoreError):
+                raise first
+            return first
+
+        return call
+
+
+@pytest.fixture
+def both(tmp_path: Path, postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    """Rollouts pass one name with each step, and stand still until a call continues them."""
+    take = policy_rollout.take
+
+    async def take_if_allowed(*arguments: Any) -> Outcome:
+        made.steps_left -= 1
+        return await take(*arguments) if made.steps_left >= 0 else Outcome(Verdict.STALE_FENCE, 0)
+
+    monkeypatch.setattr(policy_rollout, "take", take_if_allowed)
+    monkeypatch.setattr(policy_rollout, "STEP_NAMES_MAX", 1)
+    monkeypatch.setattr(background.Housekeeping, "_continue_rollouts", AsyncMock(return_value=1))
+    with registry(tmp_path, "") as raft, registry(tmp_path, postgres.new_database()) as database:
+        made = Both(raft, database)
+        yield made
+
+
+@pytest.mark.parametrize(
+    "seeds", (range(3), pytest.param(range(3, 100), marks=pytest.mark.full)), ids=str
+)
+def test_both_engines_keep_the_promises_and_answer_alike(both: Any, seeds: range) -> None:
+    for seed in seeds:
+        driver = Driver(both, seed, both.allow_steps)
+        try:
+            driver.run(_STEPS)
+        except Exception as error:
+            error.add_note(f"seed {seed}, after:\n{pformat(driver.steps, width=200)}")
+            raise
