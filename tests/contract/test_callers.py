@@ -50,6 +50,7 @@ TOKENS = (
     TokenConfig("admin", sha256(b"admin-token").digest(), ("*",)),
     TokenConfig("page", sha256(b"page-token").digest(), ("register:user:", "check:user:")),
     TokenConfig("import", sha256(b"import-token").digest(), ("register", "change"), 2),
+    TokenConfig("blog", sha256(b"blog-token").digest(), ("*:blog:", "claim:eu:")),
 )
 
 
@@ -94,6 +95,24 @@ def test_the_status_warns_of_a_certificate_that_expires_soon(
         (status,) = names.status()
     assert status.node is not None
     assert any("shown to callers, expires on" in warning for warning in status.node.warnings)
+
+
+def test_a_session_settles_only_the_claims_of_its_callers_names(
+    node: ServedNode, authority: Authority
+) -> None:
+    """The client sends Settle as an item of its session."""
+    with (
+        opened(node, authority, token="admin-token") as admin,
+        opened(node, authority, token="blog-token") as blog,
+    ):
+        admin.claim("other", "eu", names=["mail:ann"])
+        blog.claim("own", "eu", names=["blog:a"])
+        assert [each.claim_id for each in blog.list_claims("eu")] == ["own"]
+        assert blog.list_claims("eu", names=["mail:ann"]) == []
+        with pytest.raises(errors.PermissionDenied):
+            blog.settle("eu", rolled_back=["own", "other"])
+        assert blog.settle("eu", rolled_back=["own"]) == ["own"]
+        assert admin.settle("eu", rolled_back=["other"]) == ["other"]
 
 
 def test_a_token_gives_its_rights(node: ServedNode, authority: Authority) -> None:

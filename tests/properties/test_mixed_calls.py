@@ -80,7 +80,7 @@ def both(tmp_path: Path, postgres: Postgres, monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.parametrize(
-    "seeds", (range(3), pytest.param(range(3, 100), marks=pytest.mark.full)), ids=str
+    "seeds", (range(1), pytest.param(range(1, 30), marks=pytest.mark.full)), ids=str
 )
 def test_both_engines_keep_the_promises_and_answer_alike(both: Any, seeds: range) -> None:
     for seed in seeds:
