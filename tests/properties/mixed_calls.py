@@ -23,7 +23,7 @@ LABELS = (
     ("mia", "rnia", "Mia", "admin"),
 )
 OWNERS = ("ann", "bob", "cem")
-_STRICTEST = Policy(look_alikes=True, squeeze=True)
+_SHAPES = str.maketrans("I10", "llO")
 
 
 class Row(NamedTuple):
@@ -38,21 +38,23 @@ def namespace_of(name: str) -> str:
     return name.partition(":")[0]
 
 
+def split(name: str) -> tuple[str, str]:
+    """Returns the namespace with the scope, and the label."""
+    start = max(name.find(":"), name.find("/")) + 1
+    return name[:start], name[start:]
+
+
 def alike(policy: Policy, one: str, other: str) -> bool:
     """Whether two names exclude each other under the policy of their namespace."""
-    scopes, labels = zip(
-        *(each.replace(":", "/").rsplit("/", 1) for each in (one, other)), strict=True
-    )
+    (scope, label), (other_scope, other_label) = split(one), split(other)
+    return scope == other_scope and bool(_forms(policy, label) & _forms(policy, other_label))
 
-    def forms(label: str) -> set[str]:
-        label = label.replace("-", "") if policy.squeeze else label
-        shapes = (each.translate(str.maketrans("I10", "llO")) for each in (label, label.lower()))
-        return {
-            label.lower(),
-            *(f"~{each.replace('rn', 'm')}" for each in shapes if policy.look_alikes),
-        }
 
-    return scopes[0] == scopes[1] and not forms(labels[0]).isdisjoint(forms(labels[1]))
+def _forms(policy: Policy, label: str) -> set[str]:
+    label = label.replace("-", "") if policy.squeeze else label
+    spellings = (label, label.lower()) if policy.look_alikes else ()
+    shapes = {each.translate(_SHAPES).replace("rn", "m") for each in spellings}
+    return {label.lower(), *(f"looks like {shape}" for shape in shapes)}
 
 
 class Driver:
@@ -81,7 +83,8 @@ class Driver:
         # By the id of its claim: each open transaction, and each ended one that is not settled.
         self._open: dict[str, tuple[int, Row]] = {}
         self._ended: dict[str, tuple[str, bool]] = {}
-        # The last record of each name that is certain to be held back.
+        # The last settled record of each name that is held, and of each that is held back.
+        self._settled: dict[str, NameRecord] = {}
         self._held_back: dict[str, NameRecord] = {}
         # Pairs of names that may look alike, and claims that may pass a limit when they commit.
         self._excepted: set[frozenset[str]] = set()
@@ -151,14 +154,8 @@ class Driver:
         space = namespace_of(row.name) or self._space()
         new = [self._name(space) for _ in range(choice((0, 1, 1, 1, 2)) or not row.name)]
         if row.name and self._chance(0.25):  # another spelling
-            label = choice(
-                [
-                    each
-                    for each in self._labels
-                    if row.name.lower().endswith((f":{each.lower()}", f"/{each.lower()}"))
-                ]
-            )
-            new = [row.name[: -len(label)] + label]
+            scope, label = split(row.name)
+            new = [scope + choice([each for each in self._labels if each.lower() == label.lower()])]
         if any(key == other for other, _ in self._open.values()):
             return  # the row is locked
         claim_id = f"{self._prefix}{len(self.steps)}"
@@ -167,7 +164,7 @@ class Driver:
         record = self._call("claim", claim_id, *row[:2], names=new, old_name=old, follows=follows)
         if record is not None:
             assert (record.display_name in new, record.owner) == (True, row.owner)
-            self._granted(record, row.name)
+            self._granted(record)
         self._open[claim_id] = key, row._replace(name=record.display_name if record else "")
         if self._chance(0.7):
             self._end(claim_id)
@@ -208,12 +205,10 @@ class Driver:
 
     def _rename(self) -> None:
         if old := self._without_row():
-            new, override = (
-                self._name(self._random.choice((namespace_of(old.name),) * 4 + ("",))),
-                self._chance(0.15),
-            )
+            new = self._name(namespace_of(old.name) if self._chance(0.8) else "")
+            override = self._chance(0.15)
             if result := self._call("rename", old.name, new, old.owner, override=override):
-                self._granted(result.record, old.name, override=override)
+                self._granted(result.record, override=override)
 
     def _release(self) -> None:
         if old := self._without_row():
@@ -236,33 +231,21 @@ class Driver:
 
     # -- promises ---------------------------------------------------------------------------------
 
-    def _granted(self, record: NameRecord, old: str = "", *, override: bool = False) -> None:
-        """Checks a name that was granted against the hold-backs."""
-        name, policy = record.display_name, self._policies[namespace_of(record.name)]
+    def _granted(self, record: NameRecord, *, override: bool = False) -> None:
+        last = self._held_back.pop(record.name, record)
+        assert override or last.owner == record.owner, f"{record.name} is held back"
         if override:
             self._may_pass_limits = True
             self._older_claims |= self._open.keys()
             self._excepted |= {frozenset((record.name, other)) for other in self._records}
-        near = [
-            each
-            for each in (self._held_back | self._records).values()
-            if alike(_STRICTEST, name, each.display_name)
-        ]
-        for last in near:
-            if last.name not in self._held_back:
-                continue
-            # An owner's own name or hold-back can overrule an older hold-back of a look-alike.
-            if override or any(each.owner == record.owner for each in near):
-                del self._held_back[last.name]
-            elif old.lower() != record.name:
-                assert not alike(policy, name, last.display_name), f"{last.name} is held back"
 
     def _check(self) -> None:
-        before = self._records
         self._records = {each.name: each for each in self._names.list(self._prefix)}
-        for name in sorted(before.keys() - self._records.keys()):
-            if not before[name].pending and self._policies[namespace_of(name)].hold_back.minimum_s:
-                self._held_back[name] = before[name]
+        for name in sorted(self._settled.keys() - self._records.keys()):
+            last = self._settled.pop(name)
+            if self._policies[namespace_of(name)].hold_back.minimum_s:
+                self._held_back[name] = last
+        self._settled |= {name: each for name, each in self._records.items() if not each.pending}
         self._excepted = {pair for pair in self._excepted if pair <= self._records.keys()}
         for row in self._rows.values():
             record = self._records[row.name.lower()]
@@ -275,6 +258,7 @@ class Driver:
                 live.append((record.display_name, record.owner))
         self._check_pairs([name for name, _ in live])
         self._check_limits(live)
+        self._check_closed([name for name, _ in live])
 
     def _check_pairs(self, live: list[str]) -> None:
         for one, other in combinations(live, 2):
@@ -294,6 +278,26 @@ class Driver:
             if most and not self._may_pass_limits:
                 assert count <= max(most, self._counts[space, owner]), f"{space} {owner}: {count}"
         self._counts = counts
+
+    def _check_closed(self, live: list[str]) -> None:
+        """A stranger gets nothing like a name, and an owner at its limit gets nothing at all."""
+        closed = [*live, *(each.display_name for each in self._held_back.values())]
+        scopes = sorted({split(name)[0] for name in closed})
+        asked = [scope + label for scope in scopes for label in self._labels]
+        for name, result in zip(asked, asked and self._names.check_many(asked), strict=True):
+            policy = self._policies[namespace_of(name)]
+            assert not (result and any(alike(policy, name, each) for each in closed)), name
+        for (space, owner), count in self._counts.items():
+            if (
+                owner
+                and 0 < self._policies[space].names_per_owner_max <= count
+                and self._is_exact()
+            ):
+                assert not self._names.check(split(self._name(space))[0] + "new", owner), owner
+
+    def _is_exact(self) -> bool:
+        """Whether the limits of the present policies know of all claims."""
+        return self._older_claims.isdisjoint(self._ended)
 
     # -- choices ----------------------------------------------------------------------------------
 
