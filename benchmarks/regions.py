@@ -198,7 +198,7 @@ async def only_a_follower(cluster: LocalCluster, regions: Regions) -> str:
         node.grpc: Link(regions.link(FAR, node.region).round_trip) for node in cluster.config.nodes
     }
     async with NameStore([regions.proxy(*each) for each in links.items()]) as names:
-        await names.scores()
+        await names.cluster.scores()
         for link in links.values():
             link.is_cut = link.round_trip > 0
         began = time.monotonic()
@@ -234,7 +234,7 @@ async def spread(cluster: LocalCluster) -> str:
     """Returns each node's share of the clients, by the calls that the nodes have counted."""
     for _ in range(_CLIENTS):
         async with NameStore(cluster.endpoints) as names:
-            await names.scores()
+            await names.cluster.scores()
             await names.history(seen_name(0), stale=True)
     counts = Counter[str]()
     for node_id in cluster.node_ids:
@@ -293,7 +293,7 @@ def _cluster(
     with Regions(cluster, round_trips) as regions, cluster:
         cluster.bring_up()
         with cluster.connect() as names:
-            names.transfer_leadership(cluster.node_ids[0])
+            names.cluster.transfer_leadership(cluster.node_ids[0])
             names.put_namespace(NAMESPACE, POLICY)
         cluster.wait_until_serving()
         yield cluster, regions

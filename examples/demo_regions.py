@@ -72,7 +72,7 @@ def three_regions() -> Iterator[tuple[LocalCluster, Regions]]:
         with Regions(cluster) as regions, cluster:
             cluster.bring_up()
             with cluster.connect(timeout=CALL_SECONDS) as names:
-                names.transfer_leadership("n3")
+                names.cluster.transfer_leadership("n3")
             show_nodes(cluster)
             say(f"  Console: {cluster.http_url('n1')}")
             yield cluster, regions
@@ -140,7 +140,7 @@ def latencies(cluster: LocalCluster, regions: Regions) -> None:
     for region in regions.regions:
         with NameStore(regions.endpoints(region), timeout=CALL_SECONDS) as names:
             for _ in range(3):  # the client connects, and measures the distance to each node
-                names.status()
+                names.cluster.status()
             wanted = [f"user:{region}{number}" for number in range(CALLS)]
             calls: list[Callable[[str], object]] = [
                 lambda name: names.register(name, owner="demo"),
@@ -180,7 +180,7 @@ def lose_a_host(cluster: LocalCluster, regions: Regions, done: list[str]) -> Non
     cluster.wait_until_equal(timeout=STEP_SECONDS)
     show_nodes(cluster)
     with cluster.connect(timeout=CALL_SECONDS) as names:
-        voters = [member.node_id for member in names.members() if member.voter]
+        voters = [member.node_id for member in names.cluster.members() if member.voter]
         records = names.lookup_many(list(stream.granted))
     promise(voters == ["n1", "n2-gen2", "n3"], "there are three voters again, with identical data")
     promise(not stream.repeated, f"no call failed, while {len(stream.granted)} names were granted")

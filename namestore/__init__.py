@@ -16,7 +16,14 @@ from namestore import errors
 
 if TYPE_CHECKING:
     from namestore.client.score import Score, Weights
-    from namestore.client.sync_client import Backup, Export, Feed, NameStore
+    from namestore.client.sync_client import (
+        Backup,
+        ClaimCalls,
+        ClusterCalls,
+        Export,
+        Feed,
+        NameStore,
+    )
     from namestore.client.values import (
         CheckResult,
         Closure,
@@ -49,6 +56,8 @@ __version__ = "0.1.0"
 
 __all__ = [
     "NameStore",
+    "ClusterCalls",
+    "ClaimCalls",
     # Names
     "NewName",
     "NameRecord",
@@ -89,7 +98,9 @@ __all__ = [
 ]
 
 _MODULES = {
-    **dict.fromkeys(("NameStore", "Backup", "Export", "Feed"), "sync_client"),
+    **dict.fromkeys(
+        ("NameStore", "ClusterCalls", "ClaimCalls", "Backup", "Export", "Feed"), "sync_client"
+    ),
     **dict.fromkeys(("Score", "Weights"), "score"),
 }
 

@@ -297,7 +297,7 @@ class Claims:
             if is_last or not better or not self._frees_any(table, change, better):
                 return change
             table.delete_one(change.claim_id)
-            self._wait(self._names.settle(self.database, rolled_back=[change.claim_id]))
+            self._wait(self._names.claims.settle(self.database, rolled_back=[change.claim_id]))
             is_last = time.monotonic() > until
 
     def _claim(
@@ -313,7 +313,7 @@ class Claims:
         table.insert(claim_id)  # first, so that a sweeper finds the transaction open
         try:
             record = self._wait(
-                self._names.claim(
+                self._names.claims.claim(
                     claim_id,
                     self.database,
                     owner,
@@ -354,7 +354,7 @@ class Claims:
         """Settles only the claims that rolled back: the others may be the caller's own."""
         ids = table.probe(claim_ids, until)
         for part in _parts(ids[Transaction.ROLLED_BACK]):
-            self._wait(self._names.settle(self.database, rolled_back=part))
+            self._wait(self._names.claims.settle(self.database, rolled_back=part))
         return ids
 
     def _resolve(
@@ -369,7 +369,9 @@ class Claims:
         rolled_back = ids[Transaction.ROLLED_BACK]
         settled: set[str] = set()
         if committed or rolled_back:
-            call = self._names.settle(self.database, committed=committed, rolled_back=rolled_back)
+            call = self._names.claims.settle(
+                self.database, committed=committed, rolled_back=rolled_back
+            )
             settled.update(self._wait(call))
         if committed:
             table.delete(committed)
@@ -379,7 +381,7 @@ class Claims:
         }
 
     def _list(self, names: Sequence[str] = ()) -> list[OpenClaim]:
-        claims: list[OpenClaim] = self._wait(self._names.list_claims(self.database, names=names))
+        claims: list[OpenClaim] = self._wait(self._names.claims.list(self.database, names=names))
         return claims
 
     def _wait_seconds(self) -> float:

@@ -102,7 +102,7 @@ def restore(
 ) -> None:
     """Creates a registry in a directory from a backup of any registry. Blocks.
 
-    The registry is closed until you call `NameStore.open_cluster`.
+    The registry is closed until you call `names.cluster.open()`.
 
     Call it outside an event loop. After an interruption or an error, it is safe to call it again.
 

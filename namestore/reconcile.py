@@ -239,7 +239,7 @@ def _checked_databases(databases: Collection[str] | None) -> frozenset[str] | No
 
 def _closure(names: NameStore) -> Closure | None:
     """Returns what the cluster may lack after a restore, or None if it is open."""
-    nodes = (answer.node for answer in names.status(timeout=_STATUS_SECONDS))
+    nodes = (answer.node for answer in names.cluster.status(timeout=_STATUS_SECONDS))
     return next((node.closure for node in nodes if node and node.closure), None)
 
 

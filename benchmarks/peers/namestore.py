@@ -83,10 +83,10 @@ class NamestoreWorker:
     def sign_up(self, name: str) -> bool:
         account = token_hex(16)  # also the id of its claim
         try:
-            self._store.claim(account, _DATABASE, account, names=[name])
+            self._store.claims.claim(account, _DATABASE, account, names=[name])
         except NameTaken:
             return False
-        self._store.settle(_DATABASE, committed=[account])
+        self._store.claims.settle(_DATABASE, committed=[account])
         return True
 
     def is_taken(self, name: str) -> bool:
@@ -114,10 +114,10 @@ class NamestoreClient:
     async def sign_up(self, name: str) -> bool:
         account = token_hex(16)
         try:
-            await self._store.claim(account, _DATABASE, account, names=[name])
+            await self._store.claims.claim(account, _DATABASE, account, names=[name])
         except NameTaken:
             return False
-        await self._store.settle(_DATABASE, committed=[account])
+        await self._store.claims.settle(_DATABASE, committed=[account])
         return True
 
     async def reserve(self, name: str) -> bool:

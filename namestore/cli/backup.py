@@ -69,7 +69,7 @@ def create_backup(session: Session, url: str | None, key_file: Path | None) -> i
             raise ConfigError(f"{place}: this backup is signed; give its key with --key-file")
         return (await archive.write_base(each(chunks), {})).meta
 
-    with session.store() as store, store.backup() as chunks:
+    with session.store() as store, store.cluster.backup() as chunks:
         archive = Archive(ObjectStore.open(place, create=True), chunks.cluster_id, key)
         meta = _run(write(archive, chunks))
     session.result(
@@ -185,7 +185,7 @@ def restore_backup(session: Session, url: str, until: str | None, key_file: Path
     _log_warnings_and_progress()
     embedded.restore(session.data_dir, url, until=until, key_file=key_file)
     with session.store() as store:
-        (answer,) = store.status()
+        (answer,) = store.cluster.status()
     if answer.node is None:
         raise answer.error or Unavailable("the restored registry does not answer")
     names, revision = answer.node.name_count, answer.node.revision

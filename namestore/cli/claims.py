@@ -22,7 +22,7 @@ def claims_command() -> None:
 def list_claims(session: Session, database: str, limit: int | None) -> int:
     """List the claims that are not settled, oldest first; with DATABASE, only its own."""
     with session.store() as store:
-        claims = store.list_claims(database)
+        claims = store.claims.list(database)
     for claim in limited(claims, limit):
         session.result(_line(claim), claim)
     if not claims:
@@ -57,7 +57,7 @@ def settle_claims(
         raise click.UsageError("DATABASE is empty.")
     result = "committed" if committed else "rolled back"
     with session.store() as store:
-        claims = {claim.claim_id: claim for claim in store.list_claims(database)}
+        claims = {claim.claim_id: claim for claim in store.claims.list(database)}
         if unknown := [each for each in claim_ids if each not in claims]:
             tell(
                 f"not a claim of {shown(database)}, or already settled: {shown(', '.join(unknown))}"
@@ -68,7 +68,7 @@ def settle_claims(
         for start in range(0, len(wanted), BATCH_REQUESTS_MAX):
             part = wanted[start : start + BATCH_REQUESTS_MAX]
             lists = (part, ()) if committed else ((), part)
-            for claim_id in store.settle(database, committed=lists[0], rolled_back=lists[1]):
+            for claim_id in store.claims.settle(database, committed=lists[0], rolled_back=lists[1]):
                 claim, count = claims[claim_id], count + 1
                 value = {**fields_of(claim), "committed": committed}
                 session.result(f"{result}  {_line(claim)}", value)

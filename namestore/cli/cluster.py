@@ -83,8 +83,8 @@ def status_command(session: Session, scores: bool) -> int:
     refuse your credentials, and otherwise 3.
     """
     with session.store(timeout=STATUS_SECONDS) as store:
-        answers = store.status()
-        rated = store.scores() if scores else []
+        answers = store.cluster.status()
+        rated = store.cluster.scores() if scores else []
     values = [_as_json(answer, answers) for answer in answers]
     if scores:
         _print_scores(session, answers, rated)
@@ -319,7 +319,7 @@ def members_command() -> None:
 def list_members(session: Session) -> int:
     """List the members, with their addresses and how far behind they are."""
     with session.store(timeout=STATUS_SECONDS) as store:
-        answers = store.status()
+        answers = store.cluster.status()
     require_answer(answers)
     require_raft(answers)
     node = leader_view(answers) or max(_nodes(answers), key=_how_far)
@@ -342,7 +342,9 @@ def add_member(session: Session, node_id: str, raft: str, grpc: str, replica: bo
     name = shown(node_id)
     tell(f"waiting for {name}; to see its progress: namestore-cli members list")
     with session.store() as store:
-        members = store.add_member(node_id, raft, grpc, replica=replica, timeout=session.timeout)
+        members = store.cluster.add_member(
+            node_id, raft, grpc, replica=replica, timeout=session.timeout
+        )
     _print_members(session, members)
     is_replica = any(member.replica for member in members if member.node_id == node_id)
     tell(
@@ -357,7 +359,7 @@ def add_member(session: Session, node_id: str, raft: str, grpc: str, replica: bo
 def promote_member(session: Session, node_id: str) -> int:
     """Make the read replica ID a voter. It is safe to run it again."""
     with session.store() as store:
-        members = store.promote_member(node_id, timeout=session.timeout)
+        members = store.cluster.promote_member(node_id, timeout=session.timeout)
     _print_members(session, members)
     tell(f"{shown(node_id)} is now a voter.")
     return DONE
@@ -371,8 +373,8 @@ def remove_member(session: Session, node_id: str) -> int:
     The exit code is 1 if it was not a member.
     """
     with session.store() as store:
-        leader = leader_view(store.status(timeout=STATUS_SECONDS))
-        members = store.remove_member(node_id, timeout=session.timeout)
+        leader = leader_view(store.cluster.status(timeout=STATUS_SECONDS))
+        members = store.cluster.remove_member(node_id, timeout=session.timeout)
     _print_members(session, members)
     if leader and node_id not in {*leader.vacant_seats, *(m.node_id for m in leader.members)}:
         tell(f"{shown(node_id)} was not a member; nothing was changed.")
@@ -390,7 +392,7 @@ def remove_member(session: Session, node_id: str) -> int:
 def transfer_leadership(session: Session, node_id: str) -> int:
     """Make node ID the leader; without ID, the most up-to-date one."""
     with session.store() as store:
-        leader_id = store.transfer_leadership(node_id, timeout=session.timeout)
+        leader_id = store.cluster.transfer_leadership(node_id, timeout=session.timeout)
     session.result(f"{shown(leader_id)} leads", {"leader_id": leader_id})
     return DONE
 
@@ -453,7 +455,7 @@ def open_cluster(session: Session, yes: bool) -> int:
     import. Otherwise it grants them a second time.
     """
     with session.store() as store:
-        answers = store.status()
+        answers = store.cluster.status()
         require_answer(answers)
         nodes = [node for node in _nodes(answers) if node.serving]
         if not nodes:
@@ -474,7 +476,7 @@ def open_cluster(session: Session, yes: bool) -> int:
         if not yes and not click.confirm("Have you registered the missing names?", err=True):
             tell("the cluster stays closed; register the names with: namestore-cli reconcile --fix")
             return REFUSED
-        store.open_cluster(revision=newest.revision)
+        store.cluster.open(revision=newest.revision)
     session.result("the cluster is open", {"opened": True})
     return DONE
 
@@ -512,7 +514,7 @@ def rolling_restart(session: Session, restart: str | None, wait_seconds: float) 
                 break
             node_id = next((each for each in left if each != leader.node_id), leader.node_id)
             if node_id == leader.node_id and _voters(leader) > 1:
-                successor = store.transfer_leadership()
+                successor = store.cluster.transfer_leadership()
                 tell(f"{shown(successor)} is now the leader")
             restarted[node_id] = monotonic()
             _restart(node_id, restart)
@@ -530,7 +532,7 @@ def _ready(
     """
     deadline, progress = monotonic() + wait_seconds, Progress()
     while True:
-        answers = store.status()
+        answers = store.cluster.status()
         if not restarted:
             require_answer(answers)
         require_raft(answers)

@@ -43,7 +43,7 @@ def verify_command(session: Session, directory: Path | None) -> int:
     node that has stopped. The exit code is 1 if a name differs, and 3 if a node is not compared.
     """
     with session.store(timeout=STATUS_SECONDS) as store:
-        answers = store.status()
+        answers = store.cluster.status()
     require_answer(answers)
     require_raft(answers)
     status = leader_view(answers)

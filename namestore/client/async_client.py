@@ -616,66 +616,6 @@ class NameStore:
         response = await self._call(request, self._seconds(timeout, ERASE_SECONDS))
         return int(response.released)
 
-    # -- claims -------------------------------------------------------------------------------
-
-    async def claim(
-        self,
-        claim_id: str,
-        database: str,
-        owner: str = "",
-        *,
-        names: Iterable[str] = (),
-        old_name: str | None = None,
-        follows: Iterable[str] = (),
-        from_database: str = "",
-        timeout: float | None = None,
-    ) -> NameRecord | None:
-        """Claims the names of a row; see `namestore.NameStore.claim`."""
-        request = registry.ClaimRequest(
-            claim_id=_checked_text(claim_id, "claim_id"),
-            database=_checked_text(database, "database"),
-            owner=_checked_text(owner),
-            names=[_checked_name(name) for name in several(names)],
-            old_name=_checked_text(old_name or "", "old_name", InvalidName),
-            follows=[_checked_text(each, "follows") for each in several(follows)],
-            from_database=_checked_text(from_database, "from_database"),
-        )
-        response = await self._call(request, self._seconds(timeout))
-        if not response.claimed:
-            raise refused(not_granted_from(request.names[0], response, b""))
-        return record_from(response.record) if request.names else None
-
-    async def settle(
-        self,
-        database: str,
-        *,
-        committed: Iterable[str] = (),
-        rolled_back: Iterable[str] = (),
-        timeout: float | None = None,
-    ) -> builtins.list[str]:
-        """Ends claims; see `namestore.NameStore.settle`."""
-        request = registry.SettleRequest(
-            database=_checked_text(database, "database"),
-            committed=[_checked_text(each, "committed") for each in several(committed)],
-            rolled_back=[_checked_text(each, "rolled_back") for each in several(rolled_back)],
-        )
-        return list((await self._call(request, self._seconds(timeout))).settled)
-
-    async def list_claims(
-        self, database: str = "", *, names: Iterable[str] = (), timeout: float | None = None
-    ) -> builtins.list[OpenClaim]:
-        """Returns the claims that are not settled; see `namestore.NameStore.list_claims`."""
-        found: list[OpenClaim] = []
-        database, token, seconds = _checked_text(database, "database"), "", self._seconds(timeout)
-        only = [_checked_name(name) for name in several(names)]
-        while True:
-            request = registry.ListClaimsRequest(database=database, names=only, page_token=token)
-            response = await self._call(request, seconds)
-            found += map(claim_from, response.claims)
-            token = response.next_page_token
-            if not token:
-                return found
-
     # -- many names, and their changes --------------------------------------------------------
 
     def list(
@@ -780,117 +720,17 @@ class NameStore:
             if not token:
                 return found
 
-    # -- the cluster --------------------------------------------------------------------------
-
-    async def status(
-        self, endpoint: str | None = None, *, timeout: float | None = None
-    ) -> builtins.list[EndpointStatus]:
-        """Returns the status of each node; see `namestore.NameStore.status`."""
-        if endpoint is not None and endpoint not in self._addresses:
-            raise InvalidRequest(
-                f"{endpoint!a} is not one of this client's endpoints: {', '.join(self._addresses)}",
-                field="endpoint",
-            )
-        channel, seconds = self._channel(), self._seconds(timeout)
-
-        async def ask(address: str) -> EndpointStatus:
-            try:
-                status = await channel.status(address, seconds)
-            except NamestoreError as stated:
-                return EndpointStatus(address, None, stated)
-            except NoAnswer as failure:
-                error = Unreachable(str(failure))
-                error.__cause__ = failure
-                return EndpointStatus(address, None, error)
-            return EndpointStatus(address, status_from(status), None)
-
-        wanted = self._addresses if endpoint is None else (endpoint,)
-        return list(await asyncio.gather(*map(ask, wanted)))
-
-    async def scores(self, *, timeout: float | None = None) -> builtins.list[Score]:
-        """Returns how this client rates each node; see `namestore.NameStore.scores`."""
-        return await self._channel().scores(self._seconds(timeout))
-
-    async def members(self, *, timeout: float | None = None) -> tuple[MemberState, ...]:
-        """Returns the members of the cluster; see `namestore.NameStore.members`."""
-        request = cluster.StatusRequest()
-        response = await self._call(request, self._seconds(timeout))
-        return members_from(response.members)
-
-    async def add_member(
-        self,
-        node_id: str,
-        raft_address: str,
-        grpc_address: str,
-        *,
-        replica: bool = False,
-        timeout: float | None = None,
-    ) -> tuple[MemberState, ...]:
-        """Adds a node to the cluster; see `namestore.NameStore.add_member`."""
-        member = cluster.Member(
-            node_id=_checked_text(node_id, "node_id"),
-            raft_address=_checked_text(raft_address, "raft_address"),
-            grpc_address=_checked_text(grpc_address, "grpc_address"),
-        )
-        request = cluster.AddMemberRequest(member=member, replica=bool(replica))
-        seconds = self._seconds(timeout, ADD_MEMBER_SECONDS)
-        response = await self._call(request, seconds)
-        return members_from(response.members)
-
-    async def promote_member(
-        self, node_id: str, *, if_members: Iterable[MemberState] = (), timeout: float | None = None
-    ) -> tuple[MemberState, ...]:
-        """Makes a replica a voter; see `namestore.NameStore.promote_member`."""
-        request = cluster.AddMemberRequest(
-            member=cluster.Member(node_id=_checked_text(node_id, "node_id")),
-            promote=True,
-            if_members=_roles(if_members),
-        )
-        response = await self._call(request, self._seconds(timeout, ADD_MEMBER_SECONDS))
-        return members_from(response.members)
-
-    async def remove_member(
-        self,
-        node_id: str,
-        *,
-        if_silent_for: float = 0.0,
-        if_members: Iterable[MemberState] = (),
-        keep_seat: bool = False,
-        timeout: float | None = None,
-    ) -> tuple[MemberState, ...]:
-        """Removes a node from the cluster; see `namestore.NameStore.remove_member`."""
-        request = cluster.RemoveMemberRequest(
-            node_id=_checked_text(node_id, "node_id"),
-            if_members=_roles(if_members),
-            keep_seat=bool(keep_seat),
-        )
-        if type(if_silent_for) not in (int, float) or not 0 <= if_silent_for < 1e9:
-            raise InvalidRequest("if_silent_for must be a number of seconds", field="if_silent_for")
-        request.if_silent_for.FromMilliseconds(math.ceil(if_silent_for * 1000))
-        seconds = self._seconds(timeout, REMOVE_MEMBER_SECONDS)
-        response = await self._call(request, seconds)
-        return members_from(response.members)
-
-    async def transfer_leadership(self, node_id: str = "", *, timeout: float | None = None) -> str:
-        """Makes another node the leader; see `namestore.NameStore.transfer_leadership`."""
-        request = cluster.TransferLeadershipRequest(node_id=_checked_text(node_id, "node_id"))
-        seconds = self._seconds(timeout, TRANSFER_LEADERSHIP_SECONDS)
-        response = await self._call(request, seconds)
-        return str(response.leader_id)
-
-    async def open_cluster(self, *, revision: int = 0, timeout: float | None = None) -> None:
-        """Opens a restored cluster; see `namestore.NameStore.open_cluster`."""
-        await self._call(
-            cluster.OpenClusterRequest(revision=_checked_revision(revision, "revision")),
-            self._seconds(timeout),
-        )
-
-    async def backup(self, *, timeout: float | None = None) -> AsyncBackup:
-        """Iterates the chunks of a backup; see `namestore.NameStore.backup`."""
-        source = await BackupStream.begin(self._channel(), self._seconds(timeout))
-        return AsyncBackup(source, self)
-
     # -- the client ---------------------------------------------------------------------------
+
+    @property
+    def cluster(self) -> ClusterCalls:
+        """The calls for operators, such as `names.cluster.status()`."""
+        return ClusterCalls(self)
+
+    @property
+    def claims(self) -> ClaimCalls:
+        """The steps of the protocol of claims, such as `names.claims.settle(…)`."""
+        return ClaimCalls(self)
 
     async def close(self) -> None:
         """Closes the connections. Calls in progress fail."""
@@ -933,6 +773,193 @@ class NameStore:
         if timeout is None:
             return self._timeout if usual is None else usual
         return checked_timeout(timeout)
+
+
+class ClusterCalls:
+    """`namestore.ClusterCalls` for asyncio."""
+
+    def __init__(self, names: NameStore) -> None:
+        self._names = names
+
+    async def status(
+        self, endpoint: str | None = None, *, timeout: float | None = None
+    ) -> builtins.list[EndpointStatus]:
+        """Returns the status of each node; see `namestore.ClusterCalls.status`."""
+        addresses = self._names._addresses
+        if endpoint is not None and endpoint not in addresses:
+            raise InvalidRequest(
+                f"{endpoint!a} is not one of this client's endpoints: {', '.join(addresses)}",
+                field="endpoint",
+            )
+        channel, seconds = self._names._channel(), self._names._seconds(timeout)
+
+        async def ask(address: str) -> EndpointStatus:
+            try:
+                status = await channel.status(address, seconds)
+            except NamestoreError as stated:
+                return EndpointStatus(address, None, stated)
+            except NoAnswer as failure:
+                error = Unreachable(str(failure))
+                error.__cause__ = failure
+                return EndpointStatus(address, None, error)
+            return EndpointStatus(address, status_from(status), None)
+
+        wanted = addresses if endpoint is None else (endpoint,)
+        return list(await asyncio.gather(*map(ask, wanted)))
+
+    async def scores(self, *, timeout: float | None = None) -> builtins.list[Score]:
+        """Returns how this client rates each node; see `namestore.ClusterCalls.scores`."""
+        return await self._names._channel().scores(self._names._seconds(timeout))
+
+    async def members(self, *, timeout: float | None = None) -> tuple[MemberState, ...]:
+        """Returns the members of the cluster; see `namestore.ClusterCalls.members`."""
+        request = cluster.StatusRequest()
+        response = await self._names._call(request, self._names._seconds(timeout))
+        return members_from(response.members)
+
+    async def add_member(
+        self,
+        node_id: str,
+        raft_address: str,
+        grpc_address: str,
+        *,
+        replica: bool = False,
+        timeout: float | None = None,
+    ) -> tuple[MemberState, ...]:
+        """Adds a node to the cluster; see `namestore.ClusterCalls.add_member`."""
+        member = cluster.Member(
+            node_id=_checked_text(node_id, "node_id"),
+            raft_address=_checked_text(raft_address, "raft_address"),
+            grpc_address=_checked_text(grpc_address, "grpc_address"),
+        )
+        request = cluster.AddMemberRequest(member=member, replica=bool(replica))
+        seconds = self._names._seconds(timeout, ADD_MEMBER_SECONDS)
+        response = await self._names._call(request, seconds)
+        return members_from(response.members)
+
+    async def promote_member(
+        self, node_id: str, *, if_members: Iterable[MemberState] = (), timeout: float | None = None
+    ) -> tuple[MemberState, ...]:
+        """Makes a replica a voter; see `namestore.ClusterCalls.promote_member`."""
+        request = cluster.AddMemberRequest(
+            member=cluster.Member(node_id=_checked_text(node_id, "node_id")),
+            promote=True,
+            if_members=_roles(if_members),
+        )
+        response = await self._names._call(
+            request, self._names._seconds(timeout, ADD_MEMBER_SECONDS)
+        )
+        return members_from(response.members)
+
+    async def remove_member(
+        self,
+        node_id: str,
+        *,
+        if_silent_for: float = 0.0,
+        if_members: Iterable[MemberState] = (),
+        keep_seat: bool = False,
+        timeout: float | None = None,
+    ) -> tuple[MemberState, ...]:
+        """Removes a node from the cluster; see `namestore.ClusterCalls.remove_member`."""
+        request = cluster.RemoveMemberRequest(
+            node_id=_checked_text(node_id, "node_id"),
+            if_members=_roles(if_members),
+            keep_seat=bool(keep_seat),
+        )
+        if type(if_silent_for) not in (int, float) or not 0 <= if_silent_for < 1e9:
+            raise InvalidRequest("if_silent_for must be a number of seconds", field="if_silent_for")
+        request.if_silent_for.FromMilliseconds(math.ceil(if_silent_for * 1000))
+        seconds = self._names._seconds(timeout, REMOVE_MEMBER_SECONDS)
+        response = await self._names._call(request, seconds)
+        return members_from(response.members)
+
+    async def transfer_leadership(self, node_id: str = "", *, timeout: float | None = None) -> str:
+        """Makes another node the leader; see `namestore.ClusterCalls.transfer_leadership`."""
+        request = cluster.TransferLeadershipRequest(node_id=_checked_text(node_id, "node_id"))
+        seconds = self._names._seconds(timeout, TRANSFER_LEADERSHIP_SECONDS)
+        response = await self._names._call(request, seconds)
+        return str(response.leader_id)
+
+    async def open(self, *, revision: int = 0, timeout: float | None = None) -> None:
+        """Opens a restored cluster; see `namestore.ClusterCalls.open`."""
+        await self._names._call(
+            cluster.OpenClusterRequest(revision=_checked_revision(revision, "revision")),
+            self._names._seconds(timeout),
+        )
+
+    async def backup(self, *, timeout: float | None = None) -> AsyncBackup:
+        """Iterates the chunks of a backup; see `namestore.ClusterCalls.backup`."""
+        source = await BackupStream.begin(self._names._channel(), self._names._seconds(timeout))
+        return AsyncBackup(source, self)
+
+
+class ClaimCalls:
+    """`namestore.ClaimCalls` for asyncio."""
+
+    def __init__(self, names: NameStore) -> None:
+        self._names = names
+
+    async def claim(
+        self,
+        claim_id: str,
+        database: str,
+        owner: str = "",
+        *,
+        names: Iterable[str] = (),
+        old_name: str | None = None,
+        follows: Iterable[str] = (),
+        from_database: str = "",
+        timeout: float | None = None,
+    ) -> NameRecord | None:
+        """Claims the names of a row; see `namestore.ClaimCalls.claim`."""
+        request = registry.ClaimRequest(
+            claim_id=_checked_text(claim_id, "claim_id"),
+            database=_checked_text(database, "database"),
+            owner=_checked_text(owner),
+            names=[_checked_name(name) for name in several(names)],
+            old_name=_checked_text(old_name or "", "old_name", InvalidName),
+            follows=[_checked_text(each, "follows") for each in several(follows)],
+            from_database=_checked_text(from_database, "from_database"),
+        )
+        response = await self._names._call(request, self._names._seconds(timeout))
+        if not response.claimed:
+            raise refused(not_granted_from(request.names[0], response, b""))
+        return record_from(response.record) if request.names else None
+
+    async def settle(
+        self,
+        database: str,
+        *,
+        committed: Iterable[str] = (),
+        rolled_back: Iterable[str] = (),
+        timeout: float | None = None,
+    ) -> builtins.list[str]:
+        """Ends claims; see `namestore.ClaimCalls.settle`."""
+        request = registry.SettleRequest(
+            database=_checked_text(database, "database"),
+            committed=[_checked_text(each, "committed") for each in several(committed)],
+            rolled_back=[_checked_text(each, "rolled_back") for each in several(rolled_back)],
+        )
+        return list((await self._names._call(request, self._names._seconds(timeout))).settled)
+
+    async def list(
+        self, database: str = "", *, names: Iterable[str] = (), timeout: float | None = None
+    ) -> builtins.list[OpenClaim]:
+        """Returns the claims that are not settled; see `namestore.ClaimCalls.list`."""
+        found: list[OpenClaim] = []
+        database, token, seconds = (
+            _checked_text(database, "database"),
+            "",
+            self._names._seconds(timeout),
+        )
+        only = [_checked_name(name) for name in several(names)]
+        while True:
+            request = registry.ListClaimsRequest(database=database, names=only, page_token=token)
+            response = await self._names._call(request, seconds)
+            found += map(claim_from, response.claims)
+            token = response.next_page_token
+            if not token:
+                return found
 
 
 def _roles(members: Iterable[MemberState]) -> builtins.list[cluster.Member]:

@@ -54,7 +54,7 @@ class NameStore:
     - `owner`: The owner of the name. Later changes need the same owner.
     - `timeout`: Seconds for the whole call, including retries. None: the client's timeout.
     - `request_id`: The id of an earlier call whose outcome is unknown. None: a new request.
-    - `repair`: Apply the write even while the cluster is closed; see `open_cluster`. Ignored if the
+    - `repair`: Apply the write even while the cluster is closed; see `cluster.open`. Ignored if the
       caller lacks the right `operate`. Applications must not set it.
     - `reconciling`: For `namestore.reconcile`. A name that it releases is held back for at least 30
       days under any policy, and only a registration with it passes that. It needs the right `list`.
@@ -73,7 +73,7 @@ class NameStore:
             returns it. If the function fails, calls are tried again until their timeout. Needs
             `tls`.
         weights: How the client rates nodes. Writes go to the leader; reads, feeds and retries go to
-            the node with the best score. See `scores`.
+            the node with the best score. See `cluster.scores`.
         discover: Also use the members of the cluster that `endpoints` lacks, such as new replicas,
             at the addresses that the cluster lists. These must be valid from here.
 
@@ -721,105 +721,6 @@ class NameStore:
             timeout=timeout,
         )
 
-    # -- claims -------------------------------------------------------------------------------
-
-    def claim(
-        self,
-        claim_id: str,
-        database: str,
-        owner: str = "",
-        *,
-        names: Iterable[str] = (),
-        old_name: str | None = None,
-        follows: Iterable[str] = (),
-        from_database: str = "",
-        timeout: float | None = None,
-    ) -> NameRecord | None:
-        """Makes the new and the old name of a row pending, until `settle`.
-
-        This is one step of the protocol in docs/claims.md. Applications use `namestore.contrib` or
-        `namestore.claims`, which take all steps.
-
-        Args:
-            claim_id: A new random id: 1 to 64 of A-Z, a-z, 0-9, ".", "_" and "-".
-            database: The name of the database that has the row, in the same form.
-            owner: The owner of the row.
-            names: Up to 100 candidates. The row takes the first that can be granted. Empty: the
-                row is deleted.
-            old_name: The name that the row has now. Ignored unless the owner holds it permanently.
-            follows: Up to 1000 claims whose ids the transaction sees in the table of claims.
-            from_database: For a move: the database that has the original of the row. `names` must
-                be just `old_name`.
-            timeout: See the class.
-
-        Returns:
-            The record of the new name, whose `display_name` is the candidate. None without `names`.
-
-        Raises:
-            NameTaken: No candidate can be granted, and nothing was changed.
-            ChangeUnderWay: The old name has 100 claims, and some are not settled. Or a move meets
-                an unfinished one with a third database.
-
-        Retry: with the same arguments.
-        """
-        return _run(
-            self._names.claim,
-            claim_id,
-            database,
-            owner,
-            names=several(names),
-            old_name=old_name,
-            follows=several(follows),
-            from_database=from_database,
-            timeout=timeout,
-        )
-
-    def settle(
-        self,
-        database: str,
-        *,
-        committed: Iterable[str] = (),
-        rolled_back: Iterable[str] = (),
-        timeout: float | None = None,
-    ) -> builtins.list[str]:
-        """Ends 1 to 1000 claims. Returns the ids of those that were not settled before.
-
-        Args:
-            database: As for `claim`.
-            committed: Ids of claims. Their new names are confirmed and their old names released.
-            rolled_back: Ids of claims. Their new names are released and their old names stay.
-            timeout: See the class.
-
-        Raises:
-            NotOwner: A claim belongs to another database. The others were settled.
-            PermissionDenied: The caller lacks `register` for the new name of a claim, or `change`
-                for its old one. No claim was settled.
-
-        Retry: with the same arguments.
-        """
-        return _run(
-            self._names.settle,
-            database,
-            committed=several(committed),
-            rolled_back=several(rolled_back),
-            timeout=timeout,
-        )
-
-    def list_claims(
-        self, database: str = "", *, names: Iterable[str] = (), timeout: float | None = None
-    ) -> builtins.list[OpenClaim]:
-        """Returns the claims of a database that are not settled, oldest first.
-
-        It omits the claims that the caller may not `settle`.
-
-        Args:
-            database: As for `claim`. Empty: all databases.
-            names: Up to 100 names, in any spelling. Lists only the claims that take or give up one
-                of them, which is fast however many others there are. Empty: all names.
-            timeout: Seconds for each page of 1000 claims. None: the client's timeout.
-        """
-        return _run(self._names.list_claims, database, names=several(names), timeout=timeout)
-
     # -- many names, and their changes --------------------------------------------------------
 
     def list(
@@ -960,7 +861,40 @@ class NameStore:
         """
         return _run(self._names.list_namespaces, timeout=timeout)
 
-    # -- the cluster --------------------------------------------------------------------------
+    # -- the client ---------------------------------------------------------------------------
+
+    @property
+    def cluster(self) -> ClusterCalls:
+        """The calls for operators, such as `names.cluster.status()`."""
+        return ClusterCalls(self._names.cluster)
+
+    @property
+    def claims(self) -> ClaimCalls:
+        """The steps of the protocol of claims, such as `names.claims.settle(…)`."""
+        return ClaimCalls(self._names.claims)
+
+    def close(self) -> None:
+        """Closes the connections. Calls in progress fail. Destructors can call it."""
+        if sys.is_finalizing():
+            return  # the connections end with the process
+        background = portal()
+        if background.is_this_thread:
+            background.post(lambda: background.loop.create_task(self._names.close()))
+        else:
+            _run(self._names.close)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class ClusterCalls:
+    """`names.cluster`: the calls for operators. `NameStore` lists the errors of all calls."""
+
+    def __init__(self, calls: async_client.ClusterCalls) -> None:
+        self._calls = calls
 
     def status(
         self, endpoint: str | None = None, *, timeout: float | None = None
@@ -969,7 +903,7 @@ class NameStore:
 
         If a node does not answer, its entry contains the error.
         """
-        return _run(self._names.status, endpoint, timeout=timeout)
+        return _run(self._calls.status, endpoint, timeout=timeout)
 
     def scores(self, *, timeout: float | None = None) -> builtins.list[Score]:
         """Probes the nodes, and returns how this client rates each one that answers.
@@ -977,11 +911,11 @@ class NameStore:
         The scores include what the client has measured before. It does not raise for nodes that do
         not answer within `timeout`; `status` gives their errors.
         """
-        return _run(self._names.scores, timeout=timeout)
+        return _run(self._calls.scores, timeout=timeout)
 
     def members(self, *, timeout: float | None = None) -> tuple[MemberState, ...]:
         """Returns the members of the cluster, as one of its nodes knows them."""
-        return _run(self._names.members, timeout=timeout)
+        return _run(self._calls.members, timeout=timeout)
 
     def add_member(
         self,
@@ -1012,7 +946,7 @@ class NameStore:
         Retry: safe.
         """
         return _run(
-            self._names.add_member,
+            self._calls.add_member,
             node_id,
             raft_address,
             grpc_address,
@@ -1037,7 +971,7 @@ class NameStore:
 
         Retry: safe.
         """
-        return _run(self._names.promote_member, node_id, if_members=if_members, timeout=timeout)
+        return _run(self._calls.promote_member, node_id, if_members=if_members, timeout=timeout)
 
     def remove_member(
         self,
@@ -1058,7 +992,7 @@ class NameStore:
             if_members: Only if these are still the members, with the same roles. Empty: any.
             keep_seat: The seat of a voter becomes vacant until it votes again, or the monitor has
                 replaced it. Without this, the call also removes the node's vacant seat.
-            timeout: See the class.
+            timeout: See `NameStore`.
 
         Raises:
             InvalidRequest: A condition does not hold; nothing was done.
@@ -1069,7 +1003,7 @@ class NameStore:
         Retry: safe.
         """
         return _run(
-            self._names.remove_member,
+            self._calls.remove_member,
             node_id,
             if_silent_for=if_silent_for,
             keep_seat=keep_seat,
@@ -1082,7 +1016,7 @@ class NameStore:
 
         Args:
             node_id: The id of the new leader. Empty: the most up-to-date node.
-            timeout: See the class.
+            timeout: See `NameStore`.
 
         Raises:
             ChangeUnderWay: Another transfer is in progress.
@@ -1090,9 +1024,9 @@ class NameStore:
 
         Retry: safe.
         """
-        return _run(self._names.transfer_leadership, node_id, timeout=timeout)
+        return _run(self._calls.transfer_leadership, node_id, timeout=timeout)
 
-    def open_cluster(self, *, revision: int = 0, timeout: float | None = None) -> None:
+    def open(self, *, revision: int = 0, timeout: float | None = None) -> None:
         """Lets a restored or recovered cluster accept writes. Has no effect on an open cluster.
 
         Such a cluster is closed at first, because it may lack names that were granted: writes raise
@@ -1109,12 +1043,12 @@ class NameStore:
 
         Retry: safe with the same `revision`.
         """
-        _run(self._names.open_cluster, revision=revision, timeout=timeout)
+        _run(self._calls.open, revision=revision, timeout=timeout)
 
     def backup(self, *, timeout: float | None = None) -> Backup:
         """Iterates over the chunks of a backup of the whole registry at one revision.
 
-            with names.backup() as chunks:
+            with names.cluster.backup() as chunks:
                 for chunk in chunks: ...
 
         The chunks are opaque: `namestore-cli backup create` stores them in a form that can be
@@ -1123,25 +1057,111 @@ class NameStore:
         Raises:
             Unavailable: The backup could not start, or ended early. Start another one.
         """
-        return Backup(_run(self._names.backup, timeout=timeout))
+        return Backup(_run(self._calls.backup, timeout=timeout))
 
-    # -- the client ---------------------------------------------------------------------------
 
-    def close(self) -> None:
-        """Closes the connections. Calls in progress fail. Destructors can call it."""
-        if sys.is_finalizing():
-            return  # the connections end with the process
-        background = portal()
-        if background.is_this_thread:
-            background.post(lambda: background.loop.create_task(self._names.close()))
-        else:
-            _run(self._names.close)
+class ClaimCalls:
+    """`names.claims`: the steps of the protocol in docs/claims.md.
 
-    def __enter__(self) -> Self:
-        return self
+    Applications use `namestore.contrib` or `namestore.claims`, which take all steps.
+    """
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __init__(self, calls: async_client.ClaimCalls) -> None:
+        self._calls = calls
+
+    def claim(
+        self,
+        claim_id: str,
+        database: str,
+        owner: str = "",
+        *,
+        names: Iterable[str] = (),
+        old_name: str | None = None,
+        follows: Iterable[str] = (),
+        from_database: str = "",
+        timeout: float | None = None,
+    ) -> NameRecord | None:
+        """Makes the new and the old name of a row pending, until `settle`.
+
+        Args:
+            claim_id: A new random id: 1 to 64 of A-Z, a-z, 0-9, ".", "_" and "-".
+            database: The name of the database that has the row, in the same form.
+            owner: The owner of the row.
+            names: Up to 100 candidates. The row takes the first that can be granted. Empty: the
+                row is deleted.
+            old_name: The name that the row has now. Ignored unless the owner holds it permanently.
+            follows: Up to 1000 claims whose ids the transaction sees in the table of claims.
+            from_database: For a move: the database that has the original of the row. `names` must
+                be just `old_name`.
+            timeout: See `NameStore`.
+
+        Returns:
+            The record of the new name, whose `display_name` is the candidate. None without `names`.
+
+        Raises:
+            NameTaken: No candidate can be granted, and nothing was changed.
+            ChangeUnderWay: The old name has 100 claims, and some are not settled. Or a move meets
+                an unfinished one with a third database.
+
+        Retry: with the same arguments.
+        """
+        return _run(
+            self._calls.claim,
+            claim_id,
+            database,
+            owner,
+            names=several(names),
+            old_name=old_name,
+            follows=several(follows),
+            from_database=from_database,
+            timeout=timeout,
+        )
+
+    def settle(
+        self,
+        database: str,
+        *,
+        committed: Iterable[str] = (),
+        rolled_back: Iterable[str] = (),
+        timeout: float | None = None,
+    ) -> builtins.list[str]:
+        """Ends 1 to 1000 claims. Returns the ids of those that were not settled before.
+
+        Args:
+            database: As for `claim`.
+            committed: Ids of claims. Their new names are confirmed and their old names released.
+            rolled_back: Ids of claims. Their new names are released and their old names stay.
+            timeout: See `NameStore`.
+
+        Raises:
+            NotOwner: A claim belongs to another database. The others were settled.
+            PermissionDenied: The caller lacks `register` for the new name of a claim, or `change`
+                for its old one. No claim was settled.
+
+        Retry: with the same arguments.
+        """
+        return _run(
+            self._calls.settle,
+            database,
+            committed=several(committed),
+            rolled_back=several(rolled_back),
+            timeout=timeout,
+        )
+
+    def list(
+        self, database: str = "", *, names: Iterable[str] = (), timeout: float | None = None
+    ) -> builtins.list[OpenClaim]:
+        """Returns the claims of a database that are not settled, oldest first.
+
+        It omits the claims that the caller may not `settle`.
+
+        Args:
+            database: As for `claim`. Empty: all databases.
+            names: Up to 100 names, in any spelling. Lists only the claims that take or give up one
+                of them, which is fast however many others there are. Empty: all names.
+            timeout: Seconds for each page of 1000 claims. None: the client's timeout.
+        """
+        return _run(self._calls.list, database, names=several(names), timeout=timeout)
 
 
 class Reserving:
@@ -1212,7 +1232,7 @@ class Export(Items[NameRecord]):
 
 
 class Backup(Items[bytes]):
-    """An iterator over the chunks of a backup; see `NameStore.backup`."""
+    """An iterator over the chunks of a backup; see `ClusterCalls.backup`."""
 
     _items: AsyncBackup
 

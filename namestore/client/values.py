@@ -688,7 +688,7 @@ class MemberState:
 
 @value
 class Closure:
-    """What a closed cluster may lack; see `NameStore.open_cluster`.
+    """What a closed cluster may lack; see `ClusterCalls.open`.
 
     Attributes:
         missing_after: Changes after this time may be missing.

@@ -268,7 +268,7 @@ class LocalCluster:
         if not running:
             return {}
         with self.connect(*running, timeout=_STATUS_SECONDS) as store:
-            answers = zip(running, store.status(), strict=True)
+            answers = zip(running, store.cluster.status(), strict=True)
             return {node_id: answer.node for node_id, answer in answers if answer.node is not None}
 
     def names_digest(self, node_id: str) -> str:
@@ -308,7 +308,7 @@ class LocalCluster:
         self.create_node(node_id, region)
         node = self.config.node(node_id)
         with self.connect() as store:
-            store.add_member(node.id, node.raft, node.grpc, replica=True, timeout=timeout)
+            store.cluster.add_member(node.id, node.raft, node.grpc, replica=True, timeout=timeout)
 
     def delete_node(self, node_id: str, *, keep_data: bool = False) -> None:
         """Kills a node, and deletes it from cluster.toml with its files. Safe to repeat.

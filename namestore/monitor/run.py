@@ -192,17 +192,23 @@ class Monitor:
         """Calls the cluster. Returns the command for hosts that completes the action, if any."""
         node_id, host, members = action.node_id, action.host, action.members
         remove = partial(
-            store.remove_member, node_id, if_members=members, keep_seat=True, timeout=_CHANGE_S
+            store.cluster.remove_member,
+            node_id,
+            if_members=members,
+            keep_seat=True,
+            timeout=_CHANGE_S,
         )
         match action.verb:
             case Verb.TRANSFER:
-                store.transfer_leadership(node_id, timeout=_CHANGE_S)
+                store.cluster.transfer_leadership(node_id, timeout=_CHANGE_S)
             case Verb.CREATE:
                 return partial(self._hosts.create, node_id, host.region, members)
             case Verb.ADD:
-                store.add_member(node_id, host.raft, host.grpc, replica=True, timeout=_CHANGE_S)
+                store.cluster.add_member(
+                    node_id, host.raft, host.grpc, replica=True, timeout=_CHANGE_S
+                )
             case Verb.PROMOTE:
-                store.promote_member(node_id, if_members=members, timeout=_CHANGE_S)
+                store.cluster.promote_member(node_id, if_members=members, timeout=_CHANGE_S)
             case Verb.REMOVE:
                 remove(if_silent_for=action.if_silent_for)
             case Verb.DESTROY:
@@ -246,7 +252,7 @@ class Monitor:
 
     def _statuses(self) -> dict[str, NodeStatus]:
         """Returns the statuses of the cluster's nodes by address. If there are none, says why."""
-        answers = self._store.status(timeout=_STATUS_S)
+        answers = self._store.cluster.status(timeout=_STATUS_S)
         found = {each.endpoint: each.node for each in answers if each.node is not None}
         if any(status.database is not None for status in found.values()):
             raise InvalidRequest("this registry does not run on Raft, so it needs no monitor")

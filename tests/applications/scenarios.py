@@ -23,7 +23,8 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from namestore import NameStore, aio, claims
+from namestore import NameStore, claims
+from namestore.client.async_client import ClaimCalls
 from namestore.errors import OutcomeUnknown
 from tests.applications.databases import Databases
 
@@ -344,12 +345,12 @@ def _work(start: Any, scenario: Scenario, user: UUID, goal: _Goal, pipe: Connect
         setattr(owner, attribute, watched)
 
     def disturb(call: str) -> None:
-        original = getattr(aio.NameStore, call)
+        original = getattr(ClaimCalls, call)
 
         async def disturbed(self: Any, *args: Any, **options: Any) -> Any:
             if fault() in (f"delay {call}", f"lose {call}"):
                 late.append((args, options))
-                setattr(aio.NameStore, call, original)
+                setattr(ClaimCalls, call, original)
                 raise OutcomeUnknown("no answer")
             result = await original(self, *args, **options)
             if fault() == f"lose the answer to {call}":
@@ -357,7 +358,7 @@ def _work(start: Any, scenario: Scenario, user: UUID, goal: _Goal, pipe: Connect
             reach(f"after {call}")
             return result
 
-        setattr(aio.NameStore, call, disturbed)
+        setattr(ClaimCalls, call, disturbed)
 
     watch(claims.Table, "insert", "before insert", "after insert")
     watch(claims.Claims, "finish", "after commit", "after delete")
@@ -369,4 +370,4 @@ def _work(start: Any, scenario: Scenario, user: UUID, goal: _Goal, pipe: Connect
     if scenario.fault == "delay claim":
         pause()
         ((args, options),) = late
-        NameStore(start[1].endpoints, timeout=TIMEOUT_SECONDS).claim(*args, **options)
+        NameStore(start[1].endpoints, timeout=TIMEOUT_SECONDS).claims.claim(*args, **options)

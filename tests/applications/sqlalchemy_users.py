@@ -63,7 +63,7 @@ class Users:
 def insert_the_id_after_claiming(_: Settings) -> None:
     def claim(self: Any, table: Any, owner: str, old: Any, new: Any, *_: Any) -> Any:
         claim_id = UUID(owner).hex + (new[0][-3:] if new else "")
-        self._names.claim(claim_id, self.database, owner, names=new, old_name=old)
+        self._names.claims.claim(claim_id, self.database, owner, names=new, old_name=old)
         table.insert(claim_id)
         return claims.Change(claim_id, new[0] if new else None)
 

@@ -519,8 +519,8 @@ def test_reconciling_imports_an_existing_table(names: MemoryStore) -> None:
 def test_reconciling_releases_only_names_of_this_project(names: MemoryStore) -> None:
     sign_up("alice")
     names.register("user:imported")
-    names.claim("elsewhere", "asia", "o", names=["user:foreign"])
-    names.settle("asia", committed=["elsewhere"])
+    names.claims.claim("elsewhere", "asia", "o", names=["user:foreign"])
+    names.claims.settle("asia", committed=["elsewhere"])
     deleted = sign_up("bobby")
     with bypass():
         deleted.delete()

@@ -100,7 +100,7 @@ def test_unsafe_servers_are_refused(namestore: MemoryStore, stack: ExitStack, se
     address = f"{HOST}:{free_ports(1)[0]}"
     server = stack.enter_context(MySQL(*UNSAFE[setting].format(address=address).split()))
     site = Site(server.new_database(), namestore, stack)
-    namestore.claim("elsewhere", "eu", names=["page:open"])
+    namestore.claims.claim("elsewhere", "eu", names=["page:open"])
     for operation in (lambda: site.begin(Page(name="home")), site.database.sweep):
         with pytest.raises(ConfigError, match=f"not safe with {setting}"):
             operation()

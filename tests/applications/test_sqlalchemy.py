@@ -123,7 +123,7 @@ def settled(session: Session, names: MemoryStore) -> list[str]:
         for post in session.scalars(sa.select(Post))
     }
     assert {(each.display_name, each.owner) for each in names.list()} == rows
-    assert names.list_claims() == []
+    assert names.claims.list() == []
     ids = session.scalars(sa.select(Base.metadata.tables[TABLE]))
     assert all(each.startswith("primary.") for each in ids)  # the notes of sweeps on MySQL
     return sorted(user.username or "" for user in users)
@@ -303,7 +303,7 @@ def test_a_commit_succeeds_if_settling_fails_and_a_sweep_completes_it(
     names.fail_next("unavailable")
     session.commit()
     assert "until the next sweep" in caplog.text
-    names.claim("crashed", "eu", "bob", names=["user:bob"])
+    names.claims.claim("crashed", "eu", "bob", names=["user:bob"])
     assert database.sweep() == Swept(committed=1, rolled_back=1, open=0)
     assert settled(session, names) == ["ann"]
 
@@ -345,7 +345,7 @@ def test_claims_of_an_outer_transaction_wait_for_a_sweep(
     with sql_engine.connect() as connection, connection.begin() as outer:
         with Session(connection) as inner:
             saved(inner, User(username="ann"))
-        assert len(names.list_claims()) == 1
+        assert len(names.claims.list()) == 1
         outer.rollback()
     database.sweep()
     assert settled(session, names) == []
@@ -472,8 +472,8 @@ def test_an_existing_table_is_imported_and_its_rows_can_change_before(
     assert [(each.name, each.fixed) for each in report.differences] == [("user:ann", True)]
     assert settled(session, names) == ["ann", "bobby", "cem"]
     for name, where in (("lost", "eu"), ("far", "us")):
-        names.claim(name, where, name, names=[f"user:{name}"])
-        names.settle(where, committed=[name])
+        names.claims.claim(name, where, name, names=[f"user:{name}"])
+        names.claims.settle(where, committed=[name])
     database.reconcile(Base.metadata, release=True)
     assert ("user:lost" in names, "user:far" in names) == (False, True)
 
@@ -498,7 +498,7 @@ def test_a_flush_that_could_bypass_the_protocol_is_refused(
 def test_a_sweep_in_autocommit_never_keeps_the_id_of_a_probe(
     database_url: str, session: Session, names: MemoryStore, database: Database
 ) -> None:
-    names.claim("crashed", "eu", "bob", names=["user:bob"])
+    names.claims.claim("crashed", "eu", "bob", names=["user:bob"])
     wrong = sa.create_engine(database_url, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool)
     try:
         attach(wrong, names, database="eu").sweep()
@@ -662,8 +662,8 @@ async def test_an_async_session_behaves_the_same(database_url: str) -> None:
     with testing.registry() as registry:
         names = registry.aio
         database = attach(engine, names, database="eu")
-        await names.claim("crashed", "eu", "x", names=["user:ann"])
-        await names.claim("crashed-too", "eu", "y", names=["user:bob"])
+        await names.claims.claim("crashed", "eu", "x", names=["user:ann"])
+        await names.claims.claim("crashed-too", "eu", "y", names=["user:bob"])
         async with AsyncSession(engine) as session:
             user = User(username="ann", posts=[Post(title="Hello")])
             session.add(user)

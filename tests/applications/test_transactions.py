@@ -116,7 +116,7 @@ def test_a_claim_is_withdrawn_if_the_search_for_a_better_candidate_fails(
     site = open_site("sqlite")
     site.begin(Post()).commit()
     claims = Claims(site.names, "eu")
-    monkeypatch.setattr(site.names, "list_claims", Mock(side_effect=NoQuorum("no leader")))
+    monkeypatch.setattr(type(site.names.claims), "list", Mock(side_effect=NoQuorum("no leader")))
     with site.engine.begin() as connection, pytest.raises(NoQuorum):
         claims.change(_Connection(connection), "owner", new=["post:hello", "post:hello-2"])
     monkeypatch.undo()

@@ -42,10 +42,10 @@ def test_the_survivor_of_a_lost_majority_can_recover_alone(tmp_path: Path) -> No
         alone = NodeProcess("n1", path, [*SERVER_COMMAND, "--recover-alone", "--yes"])
         alone.start()
         with NameStore(cluster.endpoint("n1"), timeout=SERVE_SECONDS) as names:
-            eventually(lambda: len(names.members()) == 1, "it is a cluster of one")
+            eventually(lambda: len(names.cluster.members()) == 1, "it is a cluster of one")
             assert list(names.list()) == records
-            assert names.status()[0].node.closure.cause == "one node recovered it alone"
-            names.open_cluster()
+            assert names.cluster.status()[0].node.closure.cause == "one node recovered it alone"
+            names.cluster.open()
             assert names.register("user:new", owner="o")
         assert len(list(path.glob("n1.before-*/log"))) == 1
         cluster.start("n2")
@@ -57,7 +57,7 @@ def test_the_survivor_of_a_lost_majority_can_recover_alone(tmp_path: Path) -> No
         cluster.start("n2")
         with NameStore(cluster.endpoint("n1"), timeout=SERVE_SECONDS) as names:
             second = cluster.config.node("n2")
-            names.add_member("n2", second.raft, second.grpc, timeout=SERVE_SECONDS)
+            names.cluster.add_member("n2", second.raft, second.grpc, timeout=SERVE_SECONDS)
         cluster.wait_until_serving("n2", timeout=SERVE_SECONDS)
         alone.signal(signal.SIGKILL)
         alone.wait_gone(SERVE_SECONDS)
@@ -78,7 +78,7 @@ def test_nodes_from_disk_snapshots_start_closed(tmp_path: Path) -> None:
         cluster.wait_until_serving("n1", "n2", timeout=SERVE_SECONDS)
         with pytest.raises(ClusterClosed, match="started with --closed"):
             names.register("user:lost", timeout=2)
-        names.open_cluster(timeout=SERVE_SECONDS)
+        names.cluster.open(timeout=SERVE_SECONDS)
         assert names.register("user:new", timeout=SERVE_SECONDS)
 
 
@@ -127,10 +127,10 @@ def test_a_restored_cluster_rejects_nodes_of_the_old_one(tmp_path: Path) -> None
         first.start()
         with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as names:
             assert names.lookup("user:ann")
-            names.open_cluster()
+            names.cluster.open()
             assert not names.register("user:ann", owner="x")
             for other in map(cluster.config.node, ("n2", "n3")):
-                names.add_member(other.id, other.raft, other.grpc, timeout=SERVE_SECONDS)
+                names.cluster.add_member(other.id, other.raft, other.grpc, timeout=SERVE_SECONDS)
             assert list(names.list()) == records
             path = cluster.path
             eventually(lambda: not list(path.glob("*.temporary-*")), "the disk is tidied up")

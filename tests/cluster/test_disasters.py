@@ -176,7 +176,7 @@ def test_no_name_gets_two_rows_if_the_guide_is_followed(tmp_path: Path, disaster
                     operator.follow(heading)
                 application.wait_for_rows(20)
             assert isinstance(following.exception(SERVE_SECONDS), errors.RevisionCompacted)
-            assert len(names.members(timeout=SERVE_SECONDS)) == 3
+            assert len(names.cluster.members(timeout=SERVE_SECONDS)) == 3
             held = {each.name: each.owner for each in names.list(timeout=SERVE_SECONDS)}
     assert max(Counter(label for label, _ in application.rows).values()) == 1
     assert all(held[f"user:{label}"] == owner for label, owner in application.rows)

@@ -57,7 +57,7 @@ def test_no_node_and_no_later_backup_has_an_erased_owner(
         ("--data-dir", str(restored), "backup", "restore", url),
     ):
         assert CliRunner().invoke(cli, arguments).exit_code == 0
-    with embedded.open(restored, timeout=SERVE_SECONDS) as names, names.backup() as chunks:
+    with embedded.open(restored, timeout=SERVE_SECONDS) as names, names.cluster.backup() as chunks:
         found.append(repr(list(chunks)))
     for text in found:
         assert "bob@example.org" in text

@@ -21,14 +21,14 @@ def test_a_distant_node_keeps_the_bounds_of_stale_reads(tmp_path: Path) -> None:
     with Regions(cluster) as regions, cluster, logs_of_failures(cluster):
         cluster.bring_up(SERVE_SECONDS)
         with cluster.connect(timeout=SERVE_SECONDS) as near, cluster.connect("n3") as far:
-            near.transfer_leadership("n1", timeout=SERVE_SECONDS)
+            near.cluster.transfer_leadership("n1", timeout=SERVE_SECONDS)
             for number in range(3):
                 name = f"user:{number}"
                 revision = near.register(name).revision
                 assert far.contains(name, stale=True, min_revision=revision, timeout=SERVE_SECONDS)
 
             regions.cut_off("ap")
-            eventually(lambda: "replication delay" in str(far.status()), "n3 warns")
+            eventually(lambda: "replication delay" in str(far.cluster.status()), "n3 warns")
             assert far.contains("user:2", stale=True)
             with pytest.raises(errors.Unavailable):
                 far.contains("user:2", stale=True, max_staleness=2, timeout=1)

@@ -50,12 +50,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 def _add(cluster: LocalCluster, store: NameStore, node_id: str) -> list[str]:
     """Adds a node and returns the voters."""
     node = cluster.config.node(node_id)
-    members = store.add_member(node.id, node.raft, node.grpc, timeout=SERVE_SECONDS)
+    members = store.cluster.add_member(node.id, node.raft, node.grpc, timeout=SERVE_SECONDS)
     return [member.node_id for member in members if member.voter]
 
 
 def _voters(store: NameStore) -> list[str]:
-    return [member.node_id for member in store.members() if member.voter]
+    return [member.node_id for member in store.cluster.members() if member.voter]
 
 
 def _warnings(cluster: LocalCluster, node_id: str) -> list[str]:
@@ -100,16 +100,16 @@ def test_a_cluster_grows_to_five_nodes_and_shrinks_again_under_load(
         _change_with_kill(cluster, load, "n5", lambda: _add(cluster, store, "n5"))
         cluster.wait_until_serving(*ALL, timeout=SERVE_SECONDS)
         assert _voters(store) == ALL
-        _change_with_kill(cluster, load, "n2", lambda: store.remove_member("n5"))
+        _change_with_kill(cluster, load, "n2", lambda: store.cluster.remove_member("n5"))
         leader = cluster.wait_for_leader(timeout=SERVE_SECONDS)
-        _change_with_kill(cluster, load, leader, lambda: store.remove_member("n4"))
+        _change_with_kill(cluster, load, leader, lambda: store.cluster.remove_member("n4"))
         cluster.wait_until_serving(*FOUNDERS, timeout=SERVE_SECONDS)
         assert _voters(store) == FOUNDERS
         for node_id in FOUNDERS:
-            assert store.transfer_leadership(node_id) == node_id
+            assert store.cluster.transfer_leadership(node_id) == node_id
             load.wait_for_answers(10)
         with pytest.raises(errors.InvalidRequest):
-            store.transfer_leadership("n4")
+            store.cluster.transfer_leadership("n4")
     _finish(cluster, history)
 
 
@@ -118,13 +118,13 @@ def test_only_one_membership_change_runs_at_a_time(cluster: LocalCluster, histor
     with NameStore(endpoints_of(cluster, FOUNDERS), timeout=SERVE_SECONDS) as store:
         with ThreadPoolExecutor(1) as beside:
             waiting = beside.submit(_add, cluster, store, "n4")
-            eventually(lambda: len(store.members()) == 4, "n4 is taken in")
+            eventually(lambda: len(store.cluster.members()) == 4, "n4 is taken in")
             with pytest.raises(errors.ChangeUnderWay):
                 _add(cluster, store, "n5")
-            assert "n4" not in [member.node_id for member in store.remove_member("n4")]
+            assert "n4" not in [member.node_id for member in store.cluster.remove_member("n4")]
             cluster.start("n4")  # the client's retry adds it again
             assert waiting.result(SERVE_SECONDS) == [*FOUNDERS, "n4"]
-        store.remove_member("n4")
+        store.cluster.remove_member("n4")
         eventually(lambda: cluster.process("n4").pid is None, "n4 stopped")
         assert cluster.process("n4").exit_code == EXIT_REMOVED
         cluster.start("n4")

@@ -62,7 +62,7 @@ def cluster(place: tuple[LocalCluster, Regions], history: History) -> Iterator[L
         cluster.reload()
         judge(cluster, history)
     with cluster.connect(timeout=SERVE_SECONDS) as store:
-        assert {(m.node_id, m.voter) for m in store.members()} == {
+        assert {(m.node_id, m.voter) for m in store.cluster.members()} == {
             (n, True) for n in cluster.node_ids
         }
     assert sorted(node.region for node in cluster.config.nodes) == ["ap", "eu", "us"]
@@ -83,7 +83,7 @@ def test_the_leader_follows_preference_and_reach_and_a_short_cut_costs_no_host(
     cluster: LocalCluster, regions: Regions
 ) -> None:
     with cluster.connect(timeout=SERVE_SECONDS) as store:
-        store.transfer_leadership("n3")
+        store.cluster.transfer_leadership("n3")
     with MonitorProcess(cluster, leader_regions=["us", "eu"], dead_after=120) as monitor:
         monitor.wait_for("transfer n1")
         regions.cut_off("ap")
@@ -96,7 +96,7 @@ def test_the_leader_follows_preference_and_reach_and_a_short_cut_costs_no_host(
 
 def test_two_monitors_replace_a_leader_that_is_lost_with_its_disk(cluster: LocalCluster) -> None:
     with cluster.connect(timeout=SERVE_SECONDS) as store:
-        store.transfer_leadership("n1")
+        store.cluster.transfer_leadership("n1")
     with MonitorProcess(cluster, dead_after=3), MonitorProcess(cluster, dead_after=3):
         _lose(cluster, "n1")
         eventually(lambda: _is_gone(cluster, "n1"), "n1 is destroyed", 120)
@@ -130,7 +130,7 @@ def test_a_host_that_died_during_its_repair_is_replaced_after_the_command_failed
     node_id = next(node.id for node in cluster.config.nodes if node.region == "eu")
     _lose(cluster, node_id)
     with cluster.connect(timeout=SERVE_SECONDS) as store:
-        store.remove_member(node_id, keep_seat=True)
+        store.cluster.remove_member(node_id, keep_seat=True)
     script = f"""cd {tmp_path}; if [ $1 = create ]; then
         echo >> tries; [ $(wc -l < tries) -gt 4 ] || exit 1
         until [ -e go ]; do sleep 0.1; done

@@ -90,7 +90,7 @@ def test_a_node_that_cannot_start_refills_itself_but_not_twice_in_a_day(
     _wait_for(cluster, "n3", "repair.complete")
     with cluster.connect("n3", timeout=SERVE_SECONDS) as store:
         assert all(store.lookup_many(_NAMES))
-        assert all(member.voter for member in store.members())
+        assert all(member.voter for member in store.cluster.members())
     cluster.stop("n3")
     _flip(path / "state" / "CURRENT", 2)
     cluster.start("n3")
@@ -112,7 +112,7 @@ def test_a_node_repairs_itself_although_its_file_lists_no_other_member(
     own.unlink()
     with cluster.connect("n1", timeout=SERVE_SECONDS) as store:
         assert all(store.lookup_many(_NAMES))
-        assert not store.status()[0].node.vacant_seats
+        assert not store.cluster.status()[0].node.vacant_seats
 
 
 def test_a_node_that_a_damaged_block_stops_refills_itself_with_tls_and_tokens(

@@ -50,7 +50,7 @@ class Site:
 
     def voters(self) -> set[str]:
         with self.connect() as store:
-            return {member.node_id for member in store.members() if member.voter}
+            return {member.node_id for member in store.cluster.members() if member.voter}
 
     @contextmanager
     def monitored(self) -> Iterator[list[Event]]:

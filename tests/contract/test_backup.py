@@ -125,7 +125,7 @@ def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None
     assert (code, restored["names"]) == (0, 1)
     with embedded.open(tmp_path / "last") as names:
         assert content(names) == original
-        names.open_cluster()
+        names.cluster.open()
         assert names.register("user:bob", owner="x").refusal is Refusal.HELD_BACK
     code, (refused,) = run(tmp_path / "last", "restore", back)
     assert (code, "has data" in str(refused["message"])) == (3, True)
@@ -136,7 +136,7 @@ def test_a_backup_without_a_counter_is_refused(tmp_path: Path) -> None:
     url = (tmp_path / "backups").as_uri()
     with embedded.open(tmp_path / "registry") as names:
         use(names)
-        (chunk,) = names.backup()
+        (chunk,) = names.cluster.backup()
     rows, meta, _ = read_chunk(chunk)
 
     async def chunks() -> AsyncIterator[bytes]:

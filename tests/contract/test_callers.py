@@ -92,7 +92,7 @@ def test_the_status_warns_of_a_certificate_that_expires_soon(
     )
     callers = CallersConfig(files.certificate, files.key, tokens=TOKENS)
     with served_node(tmp_path, callers) as it, opened(it, authority, token="admin-token") as names:
-        (status,) = names.status()
+        (status,) = names.cluster.status()
     assert status.node is not None
     assert any("shown to callers, expires on" in warning for warning in status.node.warnings)
 
@@ -128,7 +128,7 @@ def test_a_token_gives_its_rights(node: ServedNode, authority: Authority) -> Non
             lambda: page.release("user:alice", owner="account-1"),
             lambda: next(page.list("user:")),
             lambda: next(page.watch("user:")),
-            lambda: page.remove_member("dev"),
+            lambda: page.cluster.remove_member("dev"),
         ):
             with pytest.raises(errors.PermissionDenied):
                 forbidden()
@@ -382,7 +382,7 @@ async def test_refused_calls_share_a_new_token_and_keep_their_timeouts(
         return "admin-token"
 
     async with aio.NameStore(node.endpoint, tls=authority.certificate, token=token) as names:
-        await names.status()
+        await names.cluster.status()
         with mock.patch.object(Callers, "guarded", side_effect=errors.Unauthenticated("expired")):
             calls = [names.history(f"user:{number}", timeout=3) for number in range(5)]
             async with asyncio.timeout(6):
@@ -524,7 +524,7 @@ def test_a_token_without_rights_is_refused_and_its_claims_are_logged(
     callers = CallersConfig(files.certificate, files.key, issuers=(issuer,))
     with served_node(tmp_path / "node", callers) as node:
         with opened(node, authority, token=token) as names:
-            assert isinstance(names.status()[0].error, errors.PermissionDenied)
+            assert isinstance(names.cluster.status()[0].error, errors.PermissionDenied)
             with pytest.raises(errors.PermissionDenied, match="has no rights"):
                 names.register("user:alice")
     logged = "roles is missing; groups = ['staff']; the token has iss, aud, exp, scope, groups"

@@ -48,7 +48,7 @@ def held(names: NameStore) -> dict[str, str]:
 
 
 def test_a_pending_name_is_held_and_only_settling_changes_it(names: NameStore) -> None:
-    names.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ann")
+    names.claims.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ann")
     for name in ("user:ann", "user:anna"):
         assert (record(names, name).pending, record(names, name).expire_time) == (True, None)
         assert names.register(name, "bob").refusal is Refusal.TAKEN
@@ -60,8 +60,8 @@ def test_a_pending_name_is_held_and_only_settling_changes_it(names: NameStore) -
 
 
 def test_a_committed_rename_redirects_and_holds_the_old_name_back(names: NameStore) -> None:
-    names.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ANN")
-    assert names.settle("eu", committed=["c1"]) == ["c1"]
+    names.claims.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ANN")
+    assert names.claims.settle("eu", committed=["c1"]) == ["c1"]
     assert held(names) == {"user:anna": "ann"}
     new = record(names, "user:anna")
     assert (new.payload, new.database, names.resolve("user:ann").redirect) == (b"data", "eu", new)
@@ -69,65 +69,65 @@ def test_a_committed_rename_redirects_and_holds_the_old_name_back(names: NameSto
 
 
 def test_a_claim_that_rolled_back_leaves_nothing_behind(names: NameStore) -> None:
-    names.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ann")
-    names.settle("eu", rolled_back=["c1"])
+    names.claims.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ann")
+    names.claims.settle("eu", rolled_back=["c1"])
     assert held(names) == {"user:ann": "ann"}
     assert names.register("user:anna", "bob")
 
 
 def test_a_claim_that_rolled_back_restores_redirect_and_hold_back(names: NameStore) -> None:
     names.rename("user:ann", "user:anna", "ann")
-    names.claim("c1", "eu", "ann", names=["user:ann"], old_name="user:anna")
-    names.settle("eu", rolled_back=["c1"])
+    names.claims.claim("c1", "eu", "ann", names=["user:ann"], old_name="user:anna")
+    names.claims.settle("eu", rolled_back=["c1"])
     assert names.resolve("user:ann").redirect == record(names, "user:anna")
     assert names.register("user:ann", "bob").refusal is Refusal.HELD_BACK
 
 
 def test_a_claim_is_settled_once_and_a_late_copy_of_it_does_nothing(names: NameStore) -> None:
-    first = names.claim("c1", "eu", "bob", names=["user:bob"])
-    names.settle("eu", committed=["c1"])
-    assert names.settle("eu", rolled_back=["c1"]) == []
-    assert names.claim("c1", "eu", "bob", names=["user:bob"]) == first
+    first = names.claims.claim("c1", "eu", "bob", names=["user:bob"])
+    names.claims.settle("eu", committed=["c1"])
+    assert names.claims.settle("eu", rolled_back=["c1"]) == []
+    assert names.claims.claim("c1", "eu", "bob", names=["user:bob"]) == first
     assert held(names)["user:bob"] == "bob"
     with pytest.raises(InvalidRequest, match="claim_id was used"):
-        names.claim("c1", "eu", "bob", names=["user:bobby"])
+        names.claims.claim("c1", "eu", "bob", names=["user:bobby"])
 
 
 def test_another_database_cannot_settle_a_claim(names: NameStore) -> None:
-    names.claim("c1", "eu", "bob", names=["user:bob"])
+    names.claims.claim("c1", "eu", "bob", names=["user:bob"])
     with pytest.raises(NotOwner, match="c1"):
-        names.settle("us", rolled_back=["c1"])
+        names.claims.settle("us", rolled_back=["c1"])
     assert record(names, "user:bob").pending
 
 
 def test_a_pending_rename_counts_once_against_the_limit(names: NameStore) -> None:
-    names.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ann")
+    names.claims.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ann")
     assert names.register("user:second", "ann")
-    names.claim("c2", "eu", "ann", names=["user:third"], old_name="user:second")
-    names.settle("eu", committed=["c1", "c2"])
+    names.claims.claim("c2", "eu", "ann", names=["user:third"], old_name="user:second")
+    names.claims.settle("eu", committed=["c1", "c2"])
     assert names.register("user:fourth", "ann").refusal is Refusal.OWNER_LIMIT
 
 
 @pytest.mark.parametrize("order", list(permutations("123")))
 def test_changes_of_one_row_can_be_settled_in_any_order(names: NameStore, order: str) -> None:
-    names.claim("1", "eu", "ann", names=["user:anna"], old_name="user:ann")
+    names.claims.claim("1", "eu", "ann", names=["user:anna"], old_name="user:ann")
     with pytest.raises(NameTaken):  # the first claim could still roll back
-        names.claim("0", "eu", "ann", names=["user:ann"], old_name="user:anna")
-    names.claim("2", "eu", "ann", names=["user:ann"], old_name="user:anna", follows=["1"])
-    names.claim("3", "eu", "ann", names=["user:Ann"], old_name="user:ann")
+        names.claims.claim("0", "eu", "ann", names=["user:ann"], old_name="user:anna")
+    names.claims.claim("2", "eu", "ann", names=["user:ann"], old_name="user:anna", follows=["1"])
+    names.claims.claim("3", "eu", "ann", names=["user:Ann"], old_name="user:ann")
     for claim_id in order:
-        names.settle("eu", committed=[claim_id])
+        names.claims.settle("eu", committed=[claim_id])
     assert held(names) == {"user:Ann": "ann"}
 
 
 def test_giving_up_a_name_twice_does_not_take_it_from_its_next_row(names: NameStore) -> None:
     names.register("post:a", "ann")
-    names.claim("1", "eu", "ann", old_name="post:a")
-    names.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
-    names.claim("3", "eu", "ann", old_name="post:a")
+    names.claims.claim("1", "eu", "ann", old_name="post:a")
+    names.claims.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
+    names.claims.claim("3", "eu", "ann", old_name="post:a")
     with pytest.raises(NameTaken):
-        names.claim("4", "eu", "cem", names=["post:a"], follows=["1", "2", "3"])
-    names.settle("eu", committed=["1", "2", "3"])
+        names.claims.claim("4", "eu", "cem", names=["post:a"], follows=["1", "2", "3"])
+    names.claims.settle("eu", committed=["1", "2", "3"])
     assert held(names)["post:a"] == "bob"
 
 
@@ -136,11 +136,11 @@ def test_a_name_that_was_just_given_up_passes_no_limit(names: NameStore, limit: 
     """A renamed row keeps its place, and a deleted row passes its place on."""
     names.put_namespace("post", policy_from({limit: 1}))
     names.register("post:a", "ann")
-    names.claim("1", "eu", "ann", old_name="post:a")
-    names.claim("2", "eu", "ann", names=["post:a"], follows=["1"])
-    names.claim("3", "eu", "ann", names=["post:b"], old_name="post:a", follows=["1", "2"])
+    names.claims.claim("1", "eu", "ann", old_name="post:a")
+    names.claims.claim("2", "eu", "ann", names=["post:a"], follows=["1"])
+    names.claims.claim("3", "eu", "ann", names=["post:b"], old_name="post:a", follows=["1", "2"])
     with pytest.raises(NameTaken) as refused:
-        names.claim("4", "eu", "ann", names=["post:a"], follows=["1", "2", "3"])
+        names.claims.claim("4", "eu", "ann", names=["post:a"], follows=["1", "2", "3"])
     assert refused.value.result.refusal in (Refusal.OWNER_LIMIT, Refusal.NAMESPACE_FULL)
 
 
@@ -151,11 +151,11 @@ def test_a_vacated_name_counts_for_the_owner_that_takes_it(
     """Its record stays that of the last owner until all its claims are settled."""
     names.put_namespace("post", Policy(names_per_owner_max=1))
     names.register_many([("post:a", "ann"), ("post:c", "bob" if old_name else "cem")])
-    names.claim("1", "eu", "ann", old_name="post:a")
-    names.claim("2", "eu", "bob", names=["post:a"], old_name=old_name, follows=["1"])
+    names.claims.claim("1", "eu", "ann", old_name="post:a")
+    names.claims.claim("2", "eu", "bob", names=["post:a"], old_name=old_name, follows=["1"])
     for claim_id in "21":
         assert names.check("post:b", "bob").refusal is Refusal.OWNER_LIMIT
-        names.settle("eu", committed=[claim_id])
+        names.claims.settle("eu", committed=[claim_id])
     names.release("post:a", "bob")
     assert names.register("post:b", "bob")
 
@@ -170,28 +170,28 @@ def test_another_owner_does_not_skip_a_hold_back_that_a_vacated_name_interrupted
         "post", Policy(), expected_version=names.get_namespace("post").policy_version
     )
     names.register("post:a", "ann")
-    names.claim("1", "eu", "ann", old_name="post:a")
+    names.claims.claim("1", "eu", "ann", old_name="post:a")
     with pytest.raises(NameTaken):
-        names.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
+        names.claims.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
 
 
 def test_a_claim_cannot_follow_one_of_another_database(names: NameStore) -> None:
     """That one can still roll back, and its row then keeps the name."""
     names.register("post:a", owner="ann")
-    names.claim("1", "eu", "ann", old_name="post:a")
+    names.claims.claim("1", "eu", "ann", old_name="post:a")
     with pytest.raises(NameTaken):
-        names.claim("2", "us", "bob", names=["post:a"], follows=["1"])
+        names.claims.claim("2", "us", "bob", names=["post:a"], follows=["1"])
 
 
 def test_another_owner_follows_a_deletion_unless_the_name_is_held_back(names: NameStore) -> None:
     names.register("post:a", "ann", b"data")
-    names.claim("1", "eu", "ann", old_name="post:a")
-    names.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
+    names.claims.claim("1", "eu", "ann", old_name="post:a")
+    names.claims.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
     assert names.put_namespace("post", Policy(look_alikes=True))
-    names.claim("3", "eu", "ann", old_name="user:ann")
+    names.claims.claim("3", "eu", "ann", old_name="user:ann")
     with pytest.raises(NameTaken):
-        names.claim("4", "eu", "bob", names=["user:ann"], follows=["3"])
-    names.settle("eu", committed=["2", "1", "3"])
+        names.claims.claim("4", "eu", "bob", names=["user:ann"], follows=["3"])
+    names.claims.settle("eu", committed=["2", "1", "3"])
     assert (held(names), record(names, "post:a").payload) == ({"post:a": "bob"}, b"")
     assert names.register("post:\u0430").refusal is Refusal.CONFUSABLE
 
@@ -203,35 +203,37 @@ def test_a_pending_name_gives_no_right_to_the_look_alikes_of_its_earlier_spellin
     """Il looks like l1 and ll. Its other spelling, il, does not."""
     names.put_namespace("post", Policy(profile=Profile.USERNAME, look_alikes=True))
     names.register("post:l1", "ann")
-    names.claim("0", "eu", "ann", names=["post:Il"], old_name="post:l1")
-    names.claim("1", "eu", "ann", names=["post:l1"], old_name="post:Il", follows=["0"])
-    names.claim("2", "eu", "bob", names=["post:iL"], follows=["1"])
+    names.claims.claim("0", "eu", "ann", names=["post:Il"], old_name="post:l1")
+    names.claims.claim("1", "eu", "ann", names=["post:l1"], old_name="post:Il", follows=["0"])
+    names.claims.claim("2", "eu", "bob", names=["post:iL"], follows=["1"])
     with pytest.raises(NameTaken, match="CONFUSABLE"):
-        names.claim("3", "eu", "bob", names=[twin], old_name="post:iL", follows=["0", "1", "2"])
+        names.claims.claim(
+            "3", "eu", "bob", names=[twin], old_name="post:iL", follows=["0", "1", "2"]
+        )
 
 
 def test_the_first_candidate_that_can_be_granted_is_taken(names: NameStore) -> None:
     candidates = ["user:admin", "user:ANN", "user:Bob", "user:cem"]
-    granted = names.claim("c1", "eu", "bob", names=candidates)
+    granted = names.claims.claim("c1", "eu", "bob", names=candidates)
     assert granted is not None
     assert (granted.name, granted.display_name) == ("user:bob", "user:Bob")
     for claim_id, wanted, refusal in (("c2", 1, "RESERVED_WORD"), ("c3", 3, "TAKEN")):
         with pytest.raises(NameTaken) as refused:
-            names.claim(claim_id, "eu", "cem", names=candidates[:wanted])
+            names.claims.claim(claim_id, "eu", "cem", names=candidates[:wanted])
         assert refused.value.result.refusal is Refusal(refusal)
 
 
 def test_an_old_name_of_another_owner_is_left_alone(names: NameStore) -> None:
-    names.claim("c1", "eu", "bob", names=["user:bob"], old_name="user:ann")
-    names.settle("eu", committed=["c1"])
+    names.claims.claim("c1", "eu", "bob", names=["user:bob"], old_name="user:ann")
+    names.claims.settle("eu", committed=["c1"])
     assert held(names) == {"user:ann": "ann", "user:bob": "bob"}
 
 
 def test_the_claims_of_a_name_are_limited(names: NameStore) -> None:
     for number in range(MARKS_MAX):
-        names.claim(str(number), "eu", "ann", old_name="user:ann")
+        names.claims.claim(str(number), "eu", "ann", old_name="user:ann")
     with pytest.raises(ChangeUnderWay):
-        names.claim("more", "eu", "ann", old_name="user:ann")
+        names.claims.claim("more", "eu", "ann", old_name="user:ann")
 
 
 def test_claims_are_listed_by_database_across_pages(
@@ -239,9 +241,9 @@ def test_claims_are_listed_by_database_across_pages(
 ) -> None:
     monkeypatch.setattr("namestore.server.service.read_path.PAGE_SIZE_MAX", 2)
     for number, database in enumerate(("eu", "us", "us", "us", "eu")):
-        names.claim(f"c{number}", database, names=[f"post:{number}"])
-    assert [claim.name for claim in names.list_claims("eu")] == ["post:0", "post:4"]
-    assert len(names.list_claims()) == 5
+        names.claims.claim(f"c{number}", database, names=[f"post:{number}"])
+    assert [claim.name for claim in names.claims.list("eu")] == ["post:0", "post:4"]
+    assert len(names.claims.list()) == 5
 
 
 def test_claims_are_listed_by_their_names_in_any_spelling(
@@ -249,28 +251,28 @@ def test_claims_are_listed_by_their_names_in_any_spelling(
 ) -> None:
     monkeypatch.setattr("namestore.server.service.read_path.PAGE_SIZE_MAX", 2)
     names.put_namespace("nick", Policy(profile=Profile.USERNAME))
-    names.claim("c1", "eu", "ann", names=["nick:Ann"])
-    names.claim("c2", "eu", "ann", names=["nick:anna"], old_name="nick:Ann")
-    names.claim("c3", "us", "ann", old_name="nick:anna")
-    names.claim("c4", "eu", "bob", names=["nick:bob"])
-    names.claim("c5", "eu", "cid", names=["nick:cid"])
-    names.settle("eu", committed=["c1"])
-    listed = names.list_claims("eu", names=["nick:ANN", "nick:anna", "nick:Cid", "nick:free"])
+    names.claims.claim("c1", "eu", "ann", names=["nick:Ann"])
+    names.claims.claim("c2", "eu", "ann", names=["nick:anna"], old_name="nick:Ann")
+    names.claims.claim("c3", "us", "ann", old_name="nick:anna")
+    names.claims.claim("c4", "eu", "bob", names=["nick:bob"])
+    names.claims.claim("c5", "eu", "cid", names=["nick:cid"])
+    names.claims.settle("eu", committed=["c1"])
+    listed = names.claims.list("eu", names=["nick:ANN", "nick:anna", "nick:Cid", "nick:free"])
     assert [claim.claim_id for claim in listed] == ["c2", "c5"]
-    assert [claim.claim_id for claim in names.list_claims(names=["nick:ANN"])] == ["c2"]
+    assert [claim.claim_id for claim in names.claims.list(names=["nick:ANN"])] == ["c2"]
 
 
 def test_claims_survive_a_restart_and_the_status_shows_the_oldest(tmp_path: Path) -> None:
     with embedded.open(tmp_path) as names:
-        names.claim("c1", "eu", "ann", names=["user:ann"])
+        names.claims.claim("c1", "eu", "ann", names=["user:ann"])
     with embedded.open(tmp_path) as names:
-        (claim,) = names.list_claims("eu")
+        (claim,) = names.claims.list("eu")
         assert (claim.claim_id, claim.owner, claim.name) == ("c1", "ann", "user:ann")
-        node = names.status()[0].node
+        node = names.cluster.status()[0].node
         assert node is not None
         assert (node.claim_count, node.oldest_claim_age is None) == (1, False)
-        names.settle("eu", committed=["c1"])
-        node = names.status()[0].node
+        names.claims.settle("eu", committed=["c1"])
+        node = names.cluster.status()[0].node
         assert node is not None
         assert (node.claim_count, node.oldest_claim_age) == (0, None)
 
@@ -283,13 +285,13 @@ def test_a_row_takes_the_reservation_of_its_owner_only(names: NameStore) -> None
     names.register("user:anonymous", ttl=600)
     for name, owner in (("user:anna", "bob"), ("user:anonymous", "")):
         with pytest.raises(NameTaken):
-            names.claim(f"c{owner}", "eu", owner, names=[name])
-    names.claim("c1", "eu", "ann", names=["user:Anna"])
+            names.claims.claim(f"c{owner}", "eu", owner, names=[name])
+    names.claims.claim("c1", "eu", "ann", names=["user:Anna"])
     assert record(names, "user:anna").expire_time is None
-    names.settle("eu", rolled_back=["c1"])
+    names.claims.settle("eu", rolled_back=["c1"])
     assert record(names, "user:anna").expire_time == reserved.expire_time
-    names.claim("c2", "eu", "ann", names=["user:Anna"])
-    names.settle("eu", committed=["c2"])
+    names.claims.claim("c2", "eu", "ann", names=["user:Anna"])
+    names.claims.settle("eu", committed=["c2"])
     now = record(names, "user:anna")
     assert (now.display_name, now.payload, now.database) == ("user:Anna", b"mail", "eu")
     assert (now.create_revision, now.expire_time) == (reserved.create_revision, None)
@@ -301,8 +303,10 @@ def test_a_row_takes_the_reservation_of_its_owner_only(names: NameStore) -> None
 def commit(names: NameStore, database: str, *, keeps: bool = False, source: str = "") -> None:
     """Ann's row in a database gives its name up, keeps it, or is a copy from `source`."""
     claim_id, new = uuid4().hex, ["user:ann"] if keeps or source else []
-    names.claim(claim_id, database, "ann", names=new, old_name="user:ann", from_database=source)
-    names.settle(database, committed=[claim_id])
+    names.claims.claim(
+        claim_id, database, "ann", names=new, old_name="user:ann", from_database=source
+    )
+    names.claims.settle(database, committed=[claim_id])
 
 
 def places(names: NameStore) -> tuple[str, str]:
@@ -325,8 +329,8 @@ def test_a_moving_name_stays_until_both_rows_give_it_up(
     commit(names, "eu", keeps=True)
     assert places(names) == ("eu", "us")
     for claim_id in ("once", "twice"):
-        names.claim(claim_id, first, "ann", old_name="user:ann")
-    names.settle(first, committed=["once", "twice"])
+        names.claims.claim(claim_id, first, "ann", old_name="user:ann")
+    names.claims.settle(first, committed=["once", "twice"])
     assert places(names) == ("", second)
     commit(names, second)
     assert held(names) == {}
@@ -343,10 +347,12 @@ def test_a_move_to_a_third_database_waits_for_the_one_before(names: NameStore) -
 
 def test_a_copy_cannot_keep_a_name_that_another_row_has_taken(names: NameStore) -> None:
     names.register("post:a", "ann")
-    names.claim("c1", "eu", "ann", old_name="post:a")
-    names.claim("c2", "eu", "bob", names=["post:a"], follows=["c1"])
+    names.claims.claim("c1", "eu", "ann", old_name="post:a")
+    names.claims.claim("c2", "eu", "bob", names=["post:a"], follows=["c1"])
     with pytest.raises(NameTaken):
-        names.claim("c3", "us", "ann", names=["post:a"], old_name="post:a", from_database="eu")
+        names.claims.claim(
+            "c3", "us", "ann", names=["post:a"], old_name="post:a", from_database="eu"
+        )
 
 
 @pytest.mark.parametrize(("new", "source"), (("user:anna", "eu"), ("user:ann", "us")))
@@ -354,4 +360,6 @@ def test_a_move_keeps_the_name_and_changes_the_database(
     names: NameStore, new: str, source: str
 ) -> None:
     with pytest.raises(InvalidRequest, match="from_database"):
-        names.claim("c1", "us", "ann", names=[new], old_name="user:ann", from_database=source)
+        names.claims.claim(
+            "c1", "us", "ann", names=[new], old_name="user:ann", from_database=source
+        )

@@ -87,10 +87,10 @@ def test_a_restart_keeps_the_node_closed_or_open(directory: Path) -> None:
     for is_closed in (True, False):
         with served_node(directory) as node, NameStore(node.endpoint, timeout=60) as names:
             assert names.lookup("user:ann")
-            (answer,) = names.status()
+            (answer,) = names.cluster.status()
             assert answer.node is not None
             assert (answer.node.closure is not None) is is_closed
-            names.open_cluster()
+            names.cluster.open()
 
 
 def test_a_repair_needs_both_the_flag_and_the_right(directory: Path, authority: Authority) -> None:
@@ -115,8 +115,8 @@ def test_a_repair_needs_both_the_flag_and_the_right(directory: Path, authority: 
             with pytest.raises(errors.ClusterClosed):
                 refused()
         with pytest.raises(errors.PermissionDenied):
-            application.open_cluster()
-        operator.open_cluster()
+            application.cluster.open()
+        operator.cluster.open()
         assert all(application.register_many(["user:new"], "x", repair=True))
 
 
@@ -159,7 +159,7 @@ def test_fixing_gives_names_to_their_rows_only_while_it_is_closed(
     with restored_into(tmp_path / "lost") as old:
         old.put_namespace("user", Policy(names_per_owner_max=1))
         old.register_many([("user:star", "ann"), ("user:bob", "bob")], database="eu")
-        old.claim("c", "eu", "eve", names=["user:moon"])
+        old.claims.claim("c", "eu", "eve", names=["user:moon"])
     options = ("--database", database) if database else ()
     with served_node(tmp_path / "lost") as node, NameStore(node.endpoint, timeout=60) as names:
 
@@ -168,7 +168,7 @@ def test_fixing_gives_names_to_their_rows_only_while_it_is_closed(
 
         assert names.lookup("user:star")
         assert "pending; sweep first" in fix("name,owner\nstar,bob\nmoon,joe\n")
-        names.open_cluster()
+        names.cluster.open()
         fix("name,owner\nstar,thief\n")
         names.erase("ann")
         record = names.lookup("user:star")

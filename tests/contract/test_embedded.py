@@ -142,13 +142,13 @@ def test_an_embedded_registry_has_no_members_to_change(tmp_path: Path) -> None:
     """The error does not suggest a newer server."""
     with embedded.open(tmp_path) as store:
         for order in (
-            lambda: store.add_member("n4", "127.0.0.1:7204", "127.0.0.1:7104"),
-            lambda: store.remove_member("n4"),
-            lambda: store.transfer_leadership(),
+            lambda: store.cluster.add_member("n4", "127.0.0.1:7204", "127.0.0.1:7104"),
+            lambda: store.cluster.remove_member("n4"),
+            lambda: store.cluster.transfer_leadership(),
         ):
             with pytest.raises(errors.InvalidRequest):
                 order()
-        assert len(store.members()) == 1
+        assert len(store.cluster.members()) == 1
 
 
 def test_the_asyncio_client_opens_the_same_directory(tmp_path: Path) -> None:

@@ -149,10 +149,10 @@ def test_metrics_count_calls_and_names(node: ServedNode, engine: str) -> None:
 def test_a_metric_shows_the_age_of_the_oldest_pending_name(node: ServedNode) -> None:
     count, age = named("namestore_claims"), named("namestore_oldest_claim_age_seconds")
     with NameStore(node.endpoint, timeout=30) as names:
-        names.claim("c1", "eu", names=["user:pending"])
+        names.claims.claim("c1", "eu", names=["user:pending"])
         eventually(lambda: metrics_of(node)[age] > 0, "the name has an age")
         assert metrics_of(node)[count] == 1
-        names.settle("eu", rolled_back=["c1"])
+        names.claims.settle("eu", rolled_back=["c1"])
         eventually(lambda: metrics_of(node)[age] == 0, "no name is pending")
 
 

@@ -74,7 +74,7 @@ def test_a_stream_is_closed_if_its_opening_is_interrupted(store: NameStore, name
     store.register("user:a")
     assert interrupted_calls(lambda: CALLS[name](store), 200, 2e-3)
     assert CALLS[name](store) in (None, list(store.list("user:")))
-    (status,) = store.status()
+    (status,) = store.cluster.status()
     assert status.node is not None
     assert status.node.watchers == 0
 

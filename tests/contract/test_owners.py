@@ -55,7 +55,7 @@ def test_the_names_of_an_owner_are_listed_in_order_with_and_without_an_index(
     names.rename("user:old", "user:newer", "ann")
     names.update("user:gift", "cem", new_owner="ann")
     names.update("a:z", "ann", new_owner="cem")
-    names.claim("c", "eu", "ann", names=["user:row"])
+    names.claims.claim("c", "eu", "ann", names=["user:row"])
     users = [f"user:{label}" for label in ("alice", "before", "gift", "newer", "row")]
     assert owned(names, "ann") == ["a:x", "user-b:x", *users, "usera:x"]
     assert owned(names, "ann", "user:") == users
@@ -90,8 +90,8 @@ def live(names: NameStore) -> None:
     names.register("user:bob", "bob")
     names.register(f"email:{ADDRESS}", OWNER, PAYLOAD, request_id=b"sign-up")
     names.register(f"email:{ADDRESS}", "bob", request_id=b"refused")
-    names.claim("c1", "eu", OWNER, names=["user:ann.old"])
-    names.settle("eu", committed=["c1"])
+    names.claims.claim("c1", "eu", OWNER, names=["user:ann.old"])
+    names.claims.settle("eu", committed=["c1"])
     names.update("user:ann.old", OWNER, payload=PAYLOAD)
     names.rename("user:ann.old", "user:given", OWNER)
     names.update("user:given", OWNER, payload=b"", new_owner="bob")
@@ -103,7 +103,7 @@ def live(names: NameStore) -> None:
 def left(names: NameStore) -> list[str]:
     """Returns the secrets that any call still returns."""
     asked = (f"email:{ADDRESS}", "user:ann.old", "user:given", "post:her-post")
-    with names.backup() as chunks:
+    with names.cluster.backup() as chunks:
         answers = [*chunks, *names.list(), *events(names), *map(names.history, asked)]
     answers += [names.resolve(name).redirect for name in asked]
     return [secret for secret in SECRETS if secret in repr(answers)]
@@ -189,11 +189,11 @@ def test_a_retry_of_a_complete_erasure_changes_nothing(names: NameStore) -> None
 
 def test_an_owner_with_a_pending_name_is_erased_only_after_settling(names: NameStore) -> None:
     names.register_many(["user:a", "post:a"], OWNER)
-    names.claim("c", "eu", OWNER, old_name="user:a")
+    names.claims.claim("c", "eu", OWNER, old_name="user:a")
     with pytest.raises(errors.ChangeUnderWay):
         names.erase(OWNER)
     assert len(owned(names, OWNER)) == 2
-    names.settle("eu", committed=["c"])
+    names.claims.settle("eu", committed=["c"])
     assert names.erase(OWNER) == 1
 
 

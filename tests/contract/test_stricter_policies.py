@@ -68,9 +68,9 @@ def test_names_of_other_owners_that_become_alike_open_no_hold_back(names: NameSt
 def test_a_policy_checks_the_spelling_that_a_claim_may_commit(names: NameStore) -> None:
     put(names)
     names.register_many([("user:paypal", "ann"), ("user:paypai", "bob")])
-    names.claim("1", "eu", "bob", names=["user:paypaI"], old_name="user:paypai")
+    names.claims.claim("1", "eu", "bob", names=["user:paypaI"], old_name="user:paypai")
     assert not put(names, look_alikes=True)
-    names.settle("eu", rolled_back=["1"])
+    names.claims.settle("eu", rolled_back=["1"])
     assert put(names, look_alikes=True)
 
 
@@ -80,10 +80,10 @@ def test_a_settled_name_has_the_new_keys_of_its_spelling_only(
 ) -> None:
     put(names)
     names.register("user:paypai", "bob")
-    names.claim("1", "eu", "bob", names=["user:paypaI"], old_name="user:paypai")
+    names.claims.claim("1", "eu", "bob", names=["user:paypaI"], old_name="user:paypai")
     assert put(names, look_alikes=True)
     assert not names.check("user:paypal")
     ids: dict[str, Any] = {outcome: ["1"]}
-    names.settle("eu", **ids)
+    names.claims.settle("eu", **ids)
     assert bool(names.check("user:paypal")) == (outcome == "rolled_back")
     assert not names.check("user:\u0440\u0430\u0443\u0440\u0430\u0456")

@@ -71,7 +71,7 @@ def test_a_trace_shows_the_path_of_a_register_call(
         }
         with NameStore([node.endpoint for node in served.values()], timeout=60) as names:
             names.register("user:first")
-            leader = next(each.node.leader_id for each in names.status() if each.node)
+            leader = next(each.node.leader_id for each in names.cluster.status() if each.node)
         follower = next(node_id for node_id in ids if node_id != leader)
         with NameStore(served[follower].endpoint, timeout=60) as names:
             assert spans.get_finished_spans() == ()

@@ -296,7 +296,7 @@ def test_the_command_exits_silently_on_a_broken_pipe(watching: tuple[NameStore, 
 
 
 def watchers(store: NameStore) -> int:
-    (status,) = store.status()
+    (status,) = store.cluster.status()
     return status.node.watchers if status.node is not None else -1
 
 

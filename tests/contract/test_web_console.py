@@ -71,7 +71,7 @@ def guarded(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> I
                 names.put_namespace("user", policy)
                 assert names.register("user:paypal", owner="account-17")
                 assert names.register("post:al\u200bice", owner="account-18")
-                names.claim("c1", "eu", "account-19", names=["user:joining"])
+                names.claims.claim("c1", "eu", "account-19", names=["user:joining"])
                 names.register_many([f"page:{each}" for each in range(60)])
                 assert names.register("post:first", owner="account-17")
                 assert names.rename("post:first", "post:second", "account-17")

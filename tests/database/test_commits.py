@@ -189,9 +189,9 @@ def test_the_round_trips_of_a_batch_do_not_grow_with_its_size(
     with registry(tmp_path, url) as names:
         assert names.put_namespace("user", Policy(names_per_owner_max=1))
         for number in range(20):
-            names.claim(f"new{number}", "eu", names=[f"user:{number}"], owner=str(number))
+            names.claims.claim(f"new{number}", "eu", names=[f"user:{number}"], owner=str(number))
         trips.clear()
-        names.settle("eu", rolled_back=[f"new{number}" for number in range(20)])
+        names.claims.settle("eu", rolled_back=[f"new{number}" for number in range(20)])
         assert list(names.list()) == []
         assert len(trips) <= 6
 
@@ -210,12 +210,16 @@ def test_the_round_trips_of_a_call_do_not_grow_with_its_candidates(
         with ThreadPoolExecutor(20) as threads:
             list(threads.map(lambda name: names.release(name, "ann"), held_back))
             list(
-                threads.map(lambda name: names.claim(name[5:], "eu", "ann", names=[name]), pending)
+                threads.map(
+                    lambda name: names.claims.claim(name[5:], "eu", "ann", names=[name]), pending
+                )
             )
         for number, refused in enumerate((taken, held_back, alike, pending)):
             trips.clear()
             free = f"user:claimed{number}"
-            assert names.claim(f"c{number}", "us", "bob", names=[*refused, free]).name == free
+            assert (
+                names.claims.claim(f"c{number}", "us", "bob", names=[*refused, free]).name == free
+            )
             assert len(trips) <= 8
             trips.clear()
             free = f"user:first{number}"
@@ -233,14 +237,14 @@ async def test_a_call_with_too_many_round_trips_fails_alone(
         async with aio.NameStore(node.endpoint, timeout=60) as names:
             assert all(await names.register_many(taken, "ann"))
             before, costly, after = await asyncio.gather(
-                names.claim("before", "eu", "bob", names=["user:before"]),
-                names.claim("costly", "eu", "bob", names=taken),
-                names.claim("after", "eu", "bob", names=["user:after"]),
+                names.claims.claim("before", "eu", "bob", names=["user:before"]),
+                names.claims.claim("costly", "eu", "bob", names=taken),
+                names.claims.claim("after", "eu", "bob", names=["user:after"]),
                 return_exceptions=True,
             )
             assert (before.name, after.name) == ("user:before", "user:after")
             assert isinstance(costly, InvalidRequest)
-            assert "database" not in str((await names.status())[0].node.warnings)
+            assert "database" not in str((await names.cluster.status())[0].node.warnings)
 
 
 def test_a_full_feed_costs_no_further_round_trips(url: str, trips: list[str]) -> None:

@@ -164,7 +164,7 @@ def test_the_switchover_of_the_guide_loses_nothing(
         beyond = f"SELECT pg_last_wal_replay_lsn() > '{checkpoint}'"
         eventually(lambda: standby.execute(beyond) == [(True,)], "the standby has everything")
         standby.run("pg_ctl", "promote", "-D", "data")
-        closure = eventually(lambda: names.status()[0].node.closure, "the closure")
+        closure = eventually(lambda: names.cluster.status()[0].node.closure, "the closure")
         assert closure.cause == "a standby of its database was promoted"
         opened = CliRunner().invoke(cli, ("--endpoints", node.endpoint, "cluster", "open", "--yes"))
         assert opened.exit_code == 0, opened.output

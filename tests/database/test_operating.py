@@ -298,7 +298,7 @@ def test_a_registry_moves_from_raft_to_a_database_and_back(url: str, tmp_path: P
         NameStore(node.endpoint, timeout=60) as names,
     ):
         assert content(names) == original
-        names.open_cluster()
+        names.cluster.open()
         assert not names.register("user:bob", "another")
         assert names.register("user:newcomer", "new")
         changed = content(names)
@@ -313,7 +313,7 @@ def test_a_registry_moves_from_raft_to_a_database_and_back(url: str, tmp_path: P
 def test_a_node_refuses_half_a_restore(url: str, tmp_path: Path) -> None:
     with embedded.open(tmp_path, timeout=60) as names:
         names.register_many([f"user:{number}" for number in range(1000)])
-        first, *_ = names.backup()
+        first, *_ = names.cluster.backup()
     with running_engine(url, schema="namestore_dev") as engine:
         assert propose(engine, restore_command(first)).result() is Verdict.ACCEPTED
     result = run_program(*SERVER_COMMAND, "--dev", "--database", url, "--grpc", "127.0.0.1:0")

@@ -59,8 +59,8 @@ def test_while_the_database_hangs_every_call_ends_and_status_answers(
         ]
         for call in [threads.submit(call) for call in calls * 5]:
             assert isinstance(call.exception(60), errors.Unavailable)
-        eventually(lambda: not names.status()[0].node.serving, "the node notices")
-        assert "this node cannot use the database" in names.status()[0].node.warnings[0]
+        eventually(lambda: not names.cluster.status()[0].node.serving, "the node notices")
+        assert "this node cannot use the database" in names.cluster.status()[0].node.warnings[0]
         answer = httpx.put(f"{node.http}/v1/names/user:bob", json={}, timeout=60).json()
         assert (answer["reason"], answer["retry"]) == ("NO_DATABASE", "safe")
         assert httpx.get(f"{node.http}/livez", timeout=60).status_code == 200
@@ -163,14 +163,14 @@ def test_the_promotion_of_an_asynchronous_standby_closes_the_registry(
             assert names.lookup("user:kept")
             refused = httpx.put(f"{node.http}/v1/names/user:lost", json={}, timeout=60)
             assert refused.json()["reason"] == "CLUSTER_CLOSED"
-            status = names.status()[0].node
+            status = names.cluster.status()[0].node
             assert status.closure.missing_after_revision == 1
             assert re.search("standby .* was promoted.*cluster open", status.warnings[0])
             with pytest.raises(errors.RevisionCompacted):
                 names.watch(from_revision=3)
             (repaired,) = names.register_many(["user:lost"], "owner", repair=True)
             assert repaired.record.create_revision > 2
-            names.open_cluster()
+            names.cluster.open()
             assert not names.register("user:lost", "another")
             assert names.register("user:new")
         with running_engine(standby.url()) as engine:

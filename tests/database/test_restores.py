@@ -177,7 +177,10 @@ def test_closed_protects_the_names_that_a_disk_snapshot_lacks(
     with server.going_back(), running_engine(server.url()) as engine:
         assert ask(engine, "user:lost") is Verdict.GRANTED
     with server_process(file, "--closed") as endpoint, NameStore(endpoint, timeout=60) as names:
-        assert "--closed" in eventually(lambda: names.status()[0].node, "the node").closure.cause
+        assert (
+            "--closed"
+            in eventually(lambda: names.cluster.status()[0].node, "the node").closure.cause
+        )
         with pytest.raises(errors.ClusterClosed):
             names.register("user:lost", timeout=1)
         result = run_program(*SERVER_COMMAND, "--config", file, "--node", "n1", "--check-config")

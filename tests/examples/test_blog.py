@@ -31,7 +31,7 @@ async def instances(
 ) -> AsyncIterator[Instances]:
     """Two instances with one registry. A crashed process of "eu" has left user:carol pending."""
     monkeypatch.chdir(tmp_path)
-    await registry.aio.claim("crashed", "eu", "carol", names=["user:carol"])
+    await registry.aio.claims.claim("crashed", "eu", "carol", names=["user:carol"])
     async with AsyncExitStack() as stack:
         clients = []
         for region in ("us", "eu"):
@@ -40,7 +40,7 @@ async def instances(
             await stack.enter_async_context(app.router.lifespan_context(app))
             client = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://blog")
             clients.append(await stack.enter_async_context(client))
-        while await registry.aio.list_claims():  # noqa: ASYNC110  # until the first sweep
+        while await registry.aio.claims.list():  # noqa: ASYNC110  # until the first sweep
             await asyncio.sleep(0.01)
         yield clients
 

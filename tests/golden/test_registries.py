@@ -53,7 +53,7 @@ def test_a_released_backup_is_restored(tmp_path: Path) -> None:
     unpack(_NODE, tmp_path)
     embedded.restore(tmp_path / "new", (tmp_path / "backup").as_uri(), key_file=tmp_path / "key")
     with embedded.open(tmp_path / "new", timeout=PATIENCE_SECONDS) as names:
-        names.open_cluster()
+        names.cluster.open()
         _check(names)
 
 
@@ -61,7 +61,7 @@ def test_a_node_starts_with_released_tables(tmp_path: Path, postgres: Postgres) 
     url = postgres.new_database()
     execute(url, _DATABASE.read_text())
     with _on_database(tmp_path, url) as names:
-        names.open_cluster()  # tables on another server count as restored
+        names.cluster.open()  # tables on another server count as restored
         _check(names)
 
 

@@ -132,7 +132,7 @@ class Repairer(WholeCaller):
 
         def look() -> None:
             if any(host.leads and host.state.meta.closure for host in self._hosts):
-                self._client.run(self._client.names.open_cluster, lambda _: self._open_later())
+                self._client.run(self._client.names.cluster.open, lambda _: self._open_later())
             else:
                 self._open_later()
 

@@ -69,7 +69,11 @@ class ObservedStore:
     def __exit__(self, *_: object) -> None:
         pass
 
-    def __getattr__(self, method: str) -> Callable[..., Any]:
+    def __getattr__(self, method: str) -> Any:
+        if method in ("cluster", "claims"):
+            group = ObservedStore(getattr(self.names, method))
+            vars(group).update(vars(self), names=group.names)
+            return group
         answer = self.answers.get(method) or getattr(self.names, method)
 
         def call(*arguments: Any, **options: Any) -> Any:

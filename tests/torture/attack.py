@@ -288,7 +288,7 @@ def _run(arguments: argparse.Namespace, honest: Target, pid: int) -> int:
         honest.address, timeout=5, tls=honest.authority or None, token=honest.token or None
     ) as store:
         deadline = time.monotonic() + 30
-        while not store.status()[0].node:
+        while not store.cluster.status()[0].node:
             if time.monotonic() > deadline:
                 raise RuntimeError("the node does not start")
             time.sleep(0.1)
@@ -307,7 +307,9 @@ def _run(arguments: argparse.Namespace, honest: Target, pid: int) -> int:
         took, failed = _honest_calls(store, until)
         for process in processes:
             process.join()
-        warnings = [each.node.warnings if each.node else each.error for each in store.status()]
+        warnings = [
+            each.node.warnings if each.node else each.error for each in store.cluster.status()
+        ]
         most, last = _memory_mib(pid, "VmHWM"), _memory_mib(pid, "VmRSS")
     slow = sorted(took)[int(len(took) * 0.99)]
     sys.stdout.write(

@@ -118,7 +118,7 @@ class Victim:
         with self._cluster.connect(_NODE, timeout=_PATIENCE_S) as store:
             owners = [record and record.owner for record in store.lookup_many(_OWNERS)]
             assert owners == list(_OWNERS.values()), f"{_NODE} has other names or owners"
-            with store.backup() as chunks:  # reads every row
+            with store.cluster.backup() as chunks:  # reads every row
                 assert all(chunks)
 
     def _stopped(self) -> str:
@@ -145,7 +145,7 @@ def run(directory: Path, flips: int, seed: int) -> None:
         for number in range(1, flips + 1):
             if rng.random() < 0.3:
                 with cluster.connect() as store, suppress(NamestoreError):
-                    store.transfer_leadership(_NODE)
+                    store.cluster.transfer_leadership(_NODE)
             history = History(time.monotonic)
             with Load(cluster.endpoint(_NODE), history, callers=3, names=10, pause=0.2) as near:
                 far = Load(cluster.endpoint("n1"), history, 1, 10, near.prefix, pause=0.2)

@@ -54,7 +54,7 @@ def claiming(
             stop.set()
         for result in results:
             result()
-        if left := _answered(lambda: store.list_claims(database)):
+        if left := _answered(lambda: store.claims.list(database)):
             raise Violation(f"all claims were settled or refused, but these are open: {left}")
 
 
@@ -98,7 +98,7 @@ class _Caller:
             call = freed and stack.enter_context(
                 self._history.call(self._client, Ask.RELEASE, freed, owner, f"{claim_id}/settle")
             )
-            _answered(lambda: self._store.settle(self._database, **ids))
+            _answered(lambda: self._store.claims.settle(self._database, **ids))
             if call:
                 call.answer(Said.RELEASED)
         self._rows.pop(owner, None)
@@ -111,7 +111,9 @@ class _Caller:
         names = [new] if new else []
 
         def claim() -> NameRecord | None:
-            return self._store.claim(claim_id, self._database, owner, names=names, old_name=old)
+            return self._store.claims.claim(
+                claim_id, self._database, owner, names=names, old_name=old
+            )
 
         if new is None:
             _answered(claim)

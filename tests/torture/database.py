@@ -150,7 +150,7 @@ def _wait_for_answers(cluster: LocalCluster, node_id: str, load: Load) -> None:
     with cluster.connect(node_id) as store:
 
         def has_answered() -> bool:
-            status = store.status()[0].node
+            status = store.cluster.status()[0].node
             if status is not None and status.closure is not None:
                 raise Violation(f"{node_id} has found that commits were lost")
             return load.answered >= goal

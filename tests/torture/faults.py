@@ -314,7 +314,7 @@ def transfer(stage: Stage, random: Random) -> Iterator[None]:
     with stage.operator() as store:
         for _ in range(random.randint(1, 3)):
             try:
-                store.transfer_leadership(stage.any_node(random), timeout=5.0)
+                store.cluster.transfer_leadership(stage.any_node(random), timeout=5.0)
             except NamestoreError as error:
                 stage.note("not transferred:", error.message)
             time.sleep(random.uniform(0.1, 1.0))
@@ -329,13 +329,13 @@ def remove_and_add(stage: Stage, random: Random) -> Iterator[None]:
     stage.bring_down(node)
     with stage.operator() as store:
         stage.note("remove", node)
-        _insist(store, lambda: store.remove_member(node, timeout=10), node, member=False)
+        _insist(store, lambda: store.cluster.remove_member(node, timeout=10), node, member=False)
         if not stage.cluster.process(node).wait_gone(RECOVERY_SECONDS):
             raise Violation(f"{node} was removed and still runs")
         yield
         stage.bring_back(node)
         stage.note("add", node)
-        _insist(store, lambda: store.add_member(node, own.raft, own.grpc, timeout=10), node)
+        _insist(store, lambda: store.cluster.add_member(node, own.raft, own.grpc, timeout=10), node)
 
 
 def _insist(
@@ -346,7 +346,7 @@ def _insist(
     while True:
         try:
             change()
-            if member is (node in [each.node_id for each in store.members() if each.voter]):
+            if member is (node in [each.node_id for each in store.cluster.members() if each.voter]):
                 return
             problem = "no effect"
         except NamestoreError as error:

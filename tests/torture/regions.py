@@ -73,7 +73,7 @@ class _Faults:
     def kill_a_replica_and_move_the_leader(self) -> None:
         self._cluster.kill(self._random.choice(list(_REPLICAS)))
         with self._cluster.connect() as names, suppress(NamestoreError):
-            names.transfer_leadership()
+            names.cluster.transfer_leadership()
 
 
 def _play(cluster: LocalCluster, regions: Regions, seed: int, seconds: float) -> int:
@@ -104,7 +104,7 @@ def _measure_delays(cluster: LocalCluster, seconds: float) -> float:
     terms, end = set[int](), time.monotonic() + seconds
     with cluster.connect() as names:
         while time.monotonic() < end:
-            for answer in names.status():
+            for answer in names.cluster.status():
                 if answer.node is None:
                     raise Violation(f"{answer.endpoint} does not answer: {answer.error}")
                 delays[answer.node.node_id].append(answer.node.replication_delay_ms)
@@ -126,7 +126,7 @@ def _run(path: Path, seed: int, steady_s: float, faults_s: float) -> None:
         for node_id, region in _REPLICAS.items():
             cluster.add_replica(node_id, region)
         with cluster.connect() as names:
-            names.transfer_leadership(cluster.node_ids[0])
+            names.cluster.transfer_leadership(cluster.node_ids[0])
         for pair in combinations(_REGIONS, 2):
             regions.link(*pair).jitter, regions.link(*pair).loss = _JITTER_S, _LOSS
         cluster.wait_until_serving(timeout=SERVE_SECONDS)

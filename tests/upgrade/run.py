@@ -122,7 +122,7 @@ def wait(condition: Callable[[], bool], what: str) -> None:
 
 def wait_until_ready(store: NameStore) -> None:
     """Waits until any node can be stopped without an interruption."""
-    wait(lambda: not why_not_ready(store.status()), "ready for the next node")
+    wait(lambda: not why_not_ready(store.cluster.status()), "ready for the next node")
 
 
 def _seconds(operation: Operation) -> float:

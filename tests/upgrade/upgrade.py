@@ -76,9 +76,9 @@ def _replace(store: NameStore, node_id: str, before: LocalCluster, after: LocalC
 
 def _lead(store: NameStore, node_id: str) -> None:
     """Transfers leadership to a node."""
-    wait(lambda: store.transfer_leadership(node_id) == node_id, f"led by {node_id}")
+    wait(lambda: store.cluster.transfer_leadership(node_id) == node_id, f"led by {node_id}")
 
 
 def _revision(store: NameStore) -> int:
     """Returns the newest revision of any node."""
-    return max(each.node.revision for each in store.status() if each.node is not None)
+    return max(each.node.revision for each in store.cluster.status() if each.node is not None)

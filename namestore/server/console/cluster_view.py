@@ -119,7 +119,7 @@ class ClusterView:
                 tls = await asyncio.to_thread(self._tls)
                 token = self._callers.members.member_token if self._callers.members else None
             async with NameStore(addresses, tls=tls, token=token) as others:
-                return await others.status(timeout=_PATIENCE_S)
+                return await others.cluster.status(timeout=_PATIENCE_S)
         except (NamestoreError, OSError) as error:  # such as a certificate that is being replaced
             stated = error if isinstance(error, NamestoreError) else Unreachable(str(error))
             return [EndpointStatus(address, None, stated) for address in addresses]

@@ -76,7 +76,7 @@ class Others:
         unasked = endpoints(config, node_id) + ([config.node(node_id).grpc] if with_own else [])
         while unasked:
             with connect(config, unasked) as store:
-                for answer in store.status():
+                for answer in store.cluster.status():
                     self._note(answer)
             told = dict.fromkeys(m.grpc for s in self.statuses.values() for m in self._members(s))
             unasked = [address for address in told if address not in self._answers]
@@ -166,7 +166,7 @@ def check_stopped(
 
 def _is_new(config: ClusterConfig, node: KnownMember) -> bool:
     with suppress(ConfigError), connect(config, [node.grpc]) as store:
-        (answer,) = store.status()
+        (answer,) = store.cluster.status()
         return answer.node is not None and not (answer.node.cluster_id or answer.node.term)
     return False
 

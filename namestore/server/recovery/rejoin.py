@@ -84,7 +84,7 @@ def leave_and_wipe(
         return None
     if not stays:
         with others.connect() as store:
-            store.remove_member(node_id, keep_seat=True, timeout=REMOVE_SECONDS)
+            store.cluster.remove_member(node_id, keep_seat=True, timeout=REMOVE_SECONDS)
         _log.info("rejoin.removed", node=node_id)
     wipe(node.data_dir)
     others.remember()
@@ -126,7 +126,7 @@ def _add(config: ClusterConfig, node_id: str, replica: bool) -> None:
                 "machine"
             )
         timeout = _ADD_REPLICA_SECONDS if replica else _ADD_SECONDS
-        store.add_member(node_id, node.raft, node.grpc, replica=replica, timeout=timeout)
+        store.cluster.add_member(node_id, node.raft, node.grpc, replica=replica, timeout=timeout)
 
 
 def check_not_replaced(node_id: str, members: Sequence[MemberState]) -> None:

@@ -172,7 +172,9 @@ class SelfRepair:
         self._note(Step.LEAVING)
         try:
             with others.connect() as store:
-                store.remove_member(self._node_id, keep_seat=True, timeout=rejoin.REMOVE_SECONDS)
+                store.cluster.remove_member(
+                    self._node_id, keep_seat=True, timeout=rejoin.REMOVE_SECONDS
+                )
         except NamestoreError as error:
             if not isinstance(error, OutcomeUnknown):
                 self._note(before)

@@ -166,8 +166,10 @@ def test_json_output_matches_the_golden_files(
     if case in LIFE:
         live(store)
     if case.startswith("claims"):
-        store.names.claim("c1", "eu", "account-17", names=["user:alina"], old_name="user:alice")
-        store.names.claim("c2", "us", "o", names=["user:bob"])
+        store.names.claims.claim(
+            "c1", "eu", "account-17", names=["user:alina"], old_name="user:alice"
+        )
+        store.names.claims.claim("c2", "us", "o", names=["user:bob"])
     drawn = iter(range(1, 100))
     draws = "namestore.client.async_client.draw_request_id"
     monkeypatch.setattr(draws, lambda: bytes([next(drawn)]) * 16)

@@ -14,9 +14,9 @@ from tests.unit.cli.conftest import Run
 @pytest.fixture(autouse=True)
 def _claims(store: ObservedStore) -> None:
     store.names.register("user:ann", "ann")
-    store.names.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ann")
-    store.names.claim("c2", "eu", "bob", names=["user:bob"])
-    store.names.claim("c3", "us", "cem", names=["user:cem"])
+    store.names.claims.claim("c1", "eu", "ann", names=["user:anna"], old_name="user:ann")
+    store.names.claims.claim("c2", "eu", "bob", names=["user:bob"])
+    store.names.claims.claim("c3", "us", "cem", names=["user:cem"])
 
 
 def test_claims_are_settled_by_id_or_all_of_a_database(run: Run, store: ObservedStore) -> None:
@@ -43,7 +43,7 @@ def test_an_unclear_request_settles_nothing(
     run: Run, store: ObservedStore, arguments: tuple[str, ...], code: int
 ) -> None:
     assert run("claims", "settle", *arguments).exit_code == code
-    assert len(store.names.list_claims()) == 3
+    assert len(store.names.claims.list()) == 3
 
 
 def test_the_status_shows_the_age_of_the_oldest_pending_name(

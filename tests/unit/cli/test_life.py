@@ -108,7 +108,7 @@ def test_limit_says_whether_there_are_more(
 ) -> None:
     for each in "abc":
         store.names.put_namespace(each, Policy())
-        store.names.claim(each * 16, "eu", "ann", names=[f"{each}:name"])
+        store.names.claims.claim(each * 16, "eu", "ann", names=[f"{each}:name"])
     whole, cut = run(*command, "--limit", "3"), run(*command, "--limit", "2")
     assert (len(whole.stdout.splitlines()), whole.stderr) == (3, "")
     assert cut.stdout.splitlines() == whole.stdout.splitlines()[:2]

@@ -79,7 +79,7 @@ def test_names_that_changed_after_the_export_are_left_alone(
     for label in ("slow", "waiting", "early"):
         names.register(f"user:{label}", "8", ttl=timedelta(days=6))
     names.confirm("user:early", "8")
-    names.claim("c1", "eu", "11", names=["user:pending"])
+    names.claims.claim("c1", "eu", "11", names=["user:pending"])
     set_clock(monkeypatch, AFTER)
     names.confirm("user:slow", "8")
     names.register("user:young", "10")
@@ -118,9 +118,9 @@ def test_a_name_that_a_row_takes_after_the_comparison_stays(
     names, correct = store.names, reconciling._correct
 
     def late(*arguments: Any) -> None:
-        names.claim("1", "eu", "2", names=["user:bobby"], old_name="user:bob")
-        names.claim("2", "eu", "2", names=["user:bob"], old_name="user:bobby", follows=["1"])
-        names.settle("eu", committed=["1", "2"])
+        names.claims.claim("1", "eu", "2", names=["user:bobby"], old_name="user:bob")
+        names.claims.claim("2", "eu", "2", names=["user:bob"], old_name="user:bobby", follows=["1"])
+        names.claims.settle("eu", committed=["1", "2"])
         correct(*arguments)
 
     monkeypatch.setattr(reconciling, "_correct", late)
@@ -161,8 +161,8 @@ def test_doubtful_input_changes_nothing(
 
 def claimed(names: NameStore, name: str, owner: str, database: str, source: str = "") -> None:
     claim_id = f"{database}-{owner}"
-    names.claim(claim_id, database, owner, names=[name], old_name=name, from_database=source)
-    names.settle(database, committed=[claim_id])
+    names.claims.claim(claim_id, database, owner, names=[name], old_name=name, from_database=source)
+    names.claims.settle(database, committed=[claim_id])
 
 
 def places(store: ObservedStore) -> dict[str, str]:
@@ -246,13 +246,13 @@ def test_a_released_name_stays_closed_for_30_days_unless_a_row_has_it(
         if then == "erase":
             names.erase("9")
         elif then == "roll back":
-            names.claim("c", "eu", "9", names=["user:o1"])
-            names.settle("eu", rolled_back=["c"])
+            names.claims.claim("c", "eu", "9", names=["user:o1"])
+            names.claims.settle("eu", rolled_back=["c"])
         set_clock(monkeypatch, BEFORE + timedelta(days=30, seconds=-1))
         refused = names.register_many([f"user:{twin}", "user:gone"], "5")
         assert [each.refusal for each in refused] == [Refusal.HELD_BACK] * 2
         with pytest.raises(NameTaken):
-            names.claim("d", "eu", "5", names=["user:o1"])
+            names.claims.claim("d", "eu", "5", names=["user:o1"])
         report = reconcile(names, "user", lambda: [(twin, "7")], fix=True, databases=["us"])
         assert [each.name for each in report.differences if each.fixed] == [f"user:{twin}"]
         set_clock(monkeypatch, BEFORE + timedelta(days=30))

@@ -6,6 +6,7 @@ import asyncio
 import inspect
 from collections.abc import Callable
 from datetime import timedelta
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ import pytest
 
 import namestore
 from namestore import NameStore, aio, embedded, errors
-from namestore.client import portal, values
+from namestore.client import async_client, portal, values
 from namestore.rpc.methods import BY_NAME, METHODS
 from tests.support.scripted_nodes import Scene
 
@@ -37,8 +38,9 @@ def test_every_result_type_is_exported() -> None:
             assert getattr(namestore, name) is kind
 
 
-def test_both_clients_have_the_same_methods_and_parameters() -> None:
-    blocking, awaited = public(NameStore), public(aio.NameStore)
+@pytest.mark.parametrize("kind", ("NameStore", "ClusterCalls", "ClaimCalls"))
+def test_both_clients_have_the_same_methods_and_parameters(kind: str) -> None:
+    blocking, awaited = public(getattr(namestore, kind)), public(getattr(async_client, kind))
     assert blocking.keys() == awaited.keys()
     for name, method in blocking.items():
         twin = inspect.signature(awaited[name]).parameters
@@ -114,9 +116,9 @@ def test_blocking_inside_an_event_loop_warns_once(
         ("history", {"name": "user:a", "stale": True, "min_revision": -1}, "min_revision"),
         ("release", {"name": "user:a", "create_revision": -1}, "create_revision"),
         ("put_namespace", {"namespace": "user", "policy": "strict"}, "policy"),
-        ("add_member", {"node_id": 4, "raft_address": "a:1", "grpc_address": "a:2"}, "node_id"),
-        ("remove_member", {"node_id": None}, "node_id"),
-        ("transfer_leadership", {"node_id": 4}, "node_id"),
+        ("cluster.add_member", {"node_id": 4, "raft_address": "", "grpc_address": ""}, "node_id"),
+        ("cluster.remove_member", {"node_id": None}, "node_id"),
+        ("cluster.transfer_leadership", {"node_id": 4}, "node_id"),
     ),
 )
 def test_an_invalid_argument_is_refused_with_its_field(
@@ -125,7 +127,7 @@ def test_an_invalid_argument_is_refused_with_its_field(
     """The client sends nothing."""
     scene = Scene()
     with pytest.raises(errors.InvalidRequest) as caught:
-        scene.run(getattr(scene.names, method)(**arguments))
+        scene.run(attrgetter(method)(scene.names)(**arguments))
     assert caught.value.metadata["field"] == field
     assert scene.seen == []
 

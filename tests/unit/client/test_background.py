@@ -82,7 +82,10 @@ def test_an_answer_is_used_although_the_event_loop_was_blocked(store: MemoryStor
 
     async def use() -> None:
         await store.aio.contains("user:a")
-        for call in (store.aio.register("user:a", timeout=0.2), store.aio.members(timeout=0.2)):
+        for call in (
+            store.aio.register("user:a", timeout=0.2),
+            store.aio.cluster.members(timeout=0.2),
+        ):
             begun = asyncio.ensure_future(call)
             await asyncio.sleep(0)
             time.sleep(0.4)  # noqa: ASYNC251

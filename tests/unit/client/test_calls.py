@@ -325,7 +325,7 @@ def test_a_node_that_is_not_ready_is_skipped(scene: Scene) -> None:
     old = scene.nodes["a:1"].status
     old.not_serving = True
     old.members.add(node_id="n9")
-    assert scene.run(scene.names.members()) == ()
+    assert scene.run(scene.names.cluster.members()) == ()
     assert scene.run(scene.names.register("user:a"))
     assert {node for node, _, _, _ in scene.seen} == {"n2"}
 
@@ -355,8 +355,8 @@ async def test_small_calls_travel_on_the_session_and_large_ones_alone(scene: Sce
     for count in (SMALL_CALL_NAMES_MAX, SMALL_CALL_NAMES_MAX + 1):
         many = [f"user:{number}" for number in range(count)]
         await asyncio.gather(
-            names.claim("c", "eu", names=many),
-            names.settle("eu", committed=many[:1], rolled_back=many[1:]),
+            names.claims.claim("c", "eu", names=many),
+            names.claims.settle("eu", committed=many[:1], rolled_back=many[1:]),
             names.check_many(many),
             names.lookup_many(many),
             names.register_first(many),
@@ -393,13 +393,13 @@ def test_every_field_of_a_registration_arrives(scene: Scene, override: bool) -> 
 def test_status_reports_every_endpoint_without_raising(scene: Scene) -> None:
     """A node that is away is an entry with an error."""
     scene.nodes["b:1"].reachable = False
-    a, b, c = scene.run(scene.names.status())
+    a, b, c = scene.run(scene.names.cluster.status())
     assert a.node is not None
     assert a.node.node_id == "n1"
     assert isinstance(b.error, errors.Unreachable)
     assert c.error is None
     with pytest.raises(errors.InvalidRequest, match="not one of this client's endpoints"):
-        scene.run(scene.names.status("z:1"))
+        scene.run(scene.names.cluster.status("z:1"))
 
 
 @simulated

@@ -49,7 +49,7 @@ async def test_a_stale_read_asks_for_the_highest_revision_seen(
     checked = pb.CheckResponse(results=[{}], revision=12)
     scene.nodes["a:1"].script = [lambda _: answer, answer_plainly, lambda _: checked]
     scene.nodes["a:1"].status.revision = 99  # the status shows no names
-    await scene.names.members()
+    await scene.names.cluster.members()
     await getattr(scene.names, call)(*arguments)
     await scene.names.lookup("user:a", stale=True)
     await scene.names.check("user:a", stale=True, max_staleness=2)

@@ -148,7 +148,7 @@ async def test_scores_show_each_term(scene: Scene) -> None:
     scene.nodes["b:1"].reachable = False
     status = scene.nodes["c:1"].status
     status.replication_delay_ms, status.error_rate = 200, 0.004
-    far, near = await scene.names.scores()
+    far, near = await scene.names.cluster.scores()
     assert (far.node_id, far.reads, far.writes) == ("n1", False, True)
     assert (near.node_id, near.reads, near.writes) == ("n3", True, False)
     terms = near.delay, near.response, near.distance, near.errors, near.total, near.value
@@ -159,9 +159,9 @@ async def test_scores_show_each_term(scene: Scene) -> None:
 async def test_a_slow_first_probe_does_not_count_against_a_node(scene: Scene) -> None:
     """Behind a proxy, it includes the time to connect."""
     scene.nodes["c:1"].delay_s = 0.5
-    await scene.names.status()
+    await scene.names.cluster.status()
     scene.nodes["c:1"].delay_s = 0.001
-    assert (await scene.names.scores())[2].total == pytest.approx(1, abs=0.01)
+    assert (await scene.names.cluster.scores())[2].total == pytest.approx(1, abs=0.01)
 
 
 @pytest.mark.parametrize("weight", (-1, float("nan"), float("inf"), "1"))

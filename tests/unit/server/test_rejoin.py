@@ -24,6 +24,7 @@ class Others:
 
     def __init__(self, *looks: EndpointStatus) -> None:
         self.looks = list(looks)
+        self.cluster = self
         self.removed: list[str] = []
         self.error: Exception | None = None
         self.now = 0.0

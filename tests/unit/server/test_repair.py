@@ -77,7 +77,7 @@ def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Scene:
     def connect(_: ClusterConfig, addresses: list[str]) -> Any:
         answers = [SimpleNamespace(endpoint=a, node=running.get(a), error=None) for a in addresses]
         return nullcontext(
-            SimpleNamespace(status=lambda: answers, remove_member=made.remove_member)
+            Mock(cluster=Mock(status=lambda: answers, remove_member=made.remove_member))
         )
 
     monkeypatch.setattr(others, "connect", connect)
