@@ -55,7 +55,7 @@ _FLAGS = (
     "redirect_after_rename",
     "index_owners",
 )
-_GROUP = re.compile(r"[a-z0-9-]{1,32}")
+EXCLUSION_GROUP = re.compile(r"[a-z0-9-]{1,32}")
 
 
 class Profile(StrEnum):
@@ -253,7 +253,7 @@ class Policy:
             if getattr(self, name) and self.profile is Profile.EMAIL:
                 _refuse(f"policy.{name}", "does not apply to e-mail addresses; leave it out")
         group = self.exclusion_group
-        if type(group) is not str or (group and not _GROUP.fullmatch(group)):
+        if type(group) is not str or (group and not EXCLUSION_GROUP.fullmatch(group)):
             _refuse(
                 "policy.exclusion_group",
                 f"{group!r} must be 1 to 32 characters from a-z, 0-9 and -",
@@ -399,7 +399,7 @@ def policy_from(values: Mapping[str, Any]) -> Policy:
     _check_keys("policy", values, [*_POLICY_KEYS, "preset"])
     found = dict(values)
     if "preset" in found:
-        found = policy_to(_preset(found.pop("preset"))) | found
+        found = policy_to(preset(found.pop("preset"))) | found
     if "profile" in found:
         found["profile"] = _profile(found["profile"])
     if "hold_back" in found:
@@ -431,7 +431,8 @@ def read_words(text: str) -> tuple[str, ...]:
     return tuple(sorted({line for line in lines if line}))
 
 
-def _preset(name: Any) -> Policy:
+def preset(name: Any) -> Policy:
+    """Returns the entry of `PRESETS` with this name. Raises `InvalidRequest`."""
     if not isinstance(name, str) or name not in PRESETS:
         _refuse("policy.preset", f"{name!a} is not a preset; use one of {', '.join(PRESETS)}")
     return PRESETS[name]

@@ -71,7 +71,7 @@ from namestore.v1 import registry_pb2 as pb
 
 # Longer texts cannot become a name and are refused without normalization. NFC merges at most three
 # code points into one, which has at least two bytes.
-_NAME_CHARS_MAX = 33 + 2 * LABEL_BYTES_MAX
+NAME_CHARS_MAX = 33 + 2 * LABEL_BYTES_MAX
 # A character has at most four bytes in UTF-8.
 _OWNER_CHARS_MAX = OWNER_BYTES_MAX // 4
 _DURATION_SECONDS_MAX = 315_576_000_000
@@ -778,7 +778,7 @@ def _is_plain(name: str, owner: str, payload: bytes, request_id: bytes) -> bool:
 
 def checked_name(text: str, field: str) -> str:
     """Returns a name in NFC. Raises `InvalidName`."""
-    if len(text) > _NAME_CHARS_MAX:
+    if len(text) > NAME_CHARS_MAX:
         raise InvalidName(
             f"{field} has {len(text)} characters; "
             f"a label has 1 to {LABEL_BYTES_MAX} bytes of UTF-8",
@@ -800,7 +800,7 @@ def checked_namespace(text: str, field: str) -> str:
 
 def checked_prefix(prefix: str) -> str:
     """Returns a prefix of names in NFC. Raises `InvalidRequest`."""
-    if len(prefix) <= _NAME_CHARS_MAX:
+    if len(prefix) <= NAME_CHARS_MAX:
         prefix = unicodedata.normalize("NFC", prefix)
         if len(prefix.encode()) <= _PREFIX_BYTES_MAX:
             return prefix

@@ -8,9 +8,20 @@ from pathlib import Path
 import pytest
 
 from namestore import NameStore, embedded
+from namestore.server import process
+from namestore.server.http.app import application
+from tests.support.described import calls_match_the_document, recording  # noqa: F401
 from tests.support.running_node import RunningNode, start
 from tests.support.served_node import ServedNode, served_node
 from tests.support.transports import Stage
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _recorded_calls() -> Iterator[None]:
+    """Records the calls over HTTP to all nodes in this process, also those of a browser."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(process, "application", lambda *given: recording(application(*given)))
+        yield
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from hashlib import sha256
 from importlib import resources
 from typing import Any
 
-from google.protobuf.json_format import MessageToDict, ParseDict
+from google.protobuf.json_format import ParseDict
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
@@ -24,12 +24,11 @@ from starlette.routing import BaseRoute, Route
 from namestore.config import VERBS, ClusterConfig
 from namestore.policy import PRESETS
 from namestore.policy.confusables import script_name
-from namestore.rpc.policies import fill_policy
 from namestore.server.access.callers import Callers
 from namestore.server.access.rights import GuardedNode
 from namestore.server.console.cluster_view import ClusterView
 from namestore.server.console.sign_in import SignIn
-from namestore.server.http import problems
+from namestore.server.http import mapping, problems
 from namestore.server.http.access import NodeFor
 from namestore.server.http.calls import read_body
 from namestore.server.http.operations import LONG_BODY_BYTES_MAX
@@ -186,13 +185,7 @@ async def _characters(node: Any, request: Request, timeout: float) -> Any:
 async def _presets(node: Any, request: Request, timeout: float) -> Any:
     """Returns the recommended policies by name, in the form of the API."""
     del node, request, timeout
-    messages = {name: namespaces_pb2.Policy() for name in PRESETS}
-    for name, message in messages.items():
-        fill_policy(message, PRESETS[name])
-    return {
-        name: MessageToDict(message, always_print_fields_with_no_presence=True)
-        for name, message in messages.items()
-    }
+    return {name: mapping.preset_members(name) for name in PRESETS}
 
 
 async def _policy(node: Any, request: Request, timeout: float) -> Any:

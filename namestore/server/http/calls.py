@@ -10,10 +10,9 @@ understood is refused, never ignored. Every error becomes a problem.
 from __future__ import annotations
 
 import asyncio
-import base64
 import json
 import re
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
@@ -24,7 +23,7 @@ from urllib.parse import parse_qsl, unquote_to_bytes
 from uuid import uuid4
 
 from google.protobuf.descriptor import FieldDescriptor
-from google.protobuf.json_format import MessageToJson, ParseDict, ParseError
+from google.protobuf.json_format import ParseError
 from google.protobuf.message import Message
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
@@ -37,10 +36,9 @@ from namestore.config import LimitsConfig
 from namestore.core.limits import REQUEST_ID_BYTES_MAX
 from namestore.core.names import shown
 from namestore.errors import InvalidName, InvalidRequest
-from namestore.rpc.methods import METHODS
 from namestore.server.access.limits import CallerLimits, time_for
 from namestore.server.access.rights import GuardedNode
-from namestore.server.http import problems
+from namestore.server.http import mapping, problems
 from namestore.server.http.access import NodeFor
 from namestore.server.http.operations import BODY_BYTES_MAX, Operation
 from namestore.server.service.node import stated_error
@@ -59,27 +57,6 @@ _JSON = "application/json"
 # Python code reads and writes JSON. Above this size, that takes longer than a call, so a thread
 # does it while other calls continue.
 _ON_LOOP_BYTES_MAX = 16 * 1024
-# The maximum length of a list in a request: the reserved words of a policy.
-_LIST_ITEMS_MAX = 4096
-
-
-def _fields(kinds: Collection[int], message: Any) -> Iterator[str]:
-    """Yields the JSON names of all fields of these types, in a message and in those it contains."""
-    for field in message.fields:
-        if field.type in kinds:
-            yield from (field.name, field.json_name)
-        elif field.message_type is not None:
-            yield from _fields(kinds, field.message_type)
-
-
-_BYTES, _ENUMS, _NUMBERS = (
-    frozenset(name for request in METHODS for name in _fields(kinds, request.DESCRIPTOR))
-    for kinds in (
-        {FieldDescriptor.TYPE_BYTES},
-        {FieldDescriptor.TYPE_ENUM},
-        {FieldDescriptor.TYPE_UINT32, FieldDescriptor.TYPE_UINT64},
-    )
-)
 
 
 # -- calls ----------------------------------------------------------------------------------------
@@ -186,7 +163,7 @@ class Calls:
         message: Any = operation.method.request_type()
         known = {"timeout", *operation.in_query, *operation.parameters}
         lists: dict[str, list[str]] = {
-            name: [] for name, each in operation.in_query.items() if each.default_value == []
+            name: [] for name, each in operation.in_query.items() if mapping.is_list(each)
         }
         query = _query_of(request, known, lists)
         seconds = _seconds(query.pop("timeout", None))
@@ -194,7 +171,7 @@ class Calls:
             node.check_verb(operation.method.call)  # reading such a body is expensive
         if operation.body:
             target = message if operation.body == "*" else getattr(message, operation.body)
-            await read_body(request, operation.body_bytes_max, partial(ParseDict, message=target))
+            await read_body(request, operation.body_bytes_max, partial(mapping.fill, target))
             if getattr(target, "request_id", b""):
                 raise InvalidRequest(
                     f"send requestId in the header {KEY_HEADER}", field="request_id"
@@ -240,18 +217,10 @@ async def answered(
         if "revision" in answer.DESCRIPTOR.fields_by_name:
             own[REVISION_HEADER] = str(answer.revision)
         answer = getattr(answer, operation.response_body)
-    write = partial(as_json, answer)
-    return Response(await off_loop(answer.ByteSize(), write), operation.status, own, _JSON)
-
-
-def as_json(message: Message) -> str:
-    """Converts a message by protobuf's JSON mapping.
-
-    Fields that are not set have their defaults.
-    """
-    return MessageToJson(
-        message, indent=None, ensure_ascii=False, always_print_fields_with_no_presence=True
+    body = await off_loop(
+        answer.ByteSize(), lambda: json.dumps(mapping.members_of(answer), ensure_ascii=False)
     )
+    return Response(body, operation.status, own, _JSON)
 
 
 def _refused(message: Any, answer: Any) -> dict[str, Any] | None:
@@ -269,7 +238,7 @@ def _refused(message: Any, answer: Any) -> dict[str, Any] | None:
                 f"{shown(message.name)} is not held",
                 "NAME_NOT_FOUND",
                 problems.NEVER,
-                problems.fields_of(answer),
+                mapping.fields_of(answer),
             )
         case namespaces_pb2.PutNamespaceResponse() if not (answer.accepted or message.check_only):
             return problems.problem(
@@ -277,7 +246,7 @@ def _refused(message: Any, answer: Any) -> dict[str, Any] | None:
                 f"{answer.conflict_count} existing names would break the policy",
                 "INVALID_BY_POLICY",
                 problems.NEVER,
-                problems.fields_of(answer),
+                mapping.fields_of(answer),
             )
     return None
 
@@ -374,7 +343,7 @@ def _fill_from_query(message: Message, descriptor: FieldDescriptor, text: str) -
     elif descriptor.type == FieldDescriptor.TYPE_ENUM:
         value = text.upper()
     try:
-        ParseDict(_checked_object([(descriptor.name, value)]), message)
+        mapping.fill(message, mapping.checked_object([(descriptor.name, value)]))
     except ParseError as error:
         raise InvalidRequest(str(error), field=descriptor.name) from None
 
@@ -409,7 +378,7 @@ async def read_body(request: Request, bytes_max: int, read: Callable[[dict[str, 
 
     def understood() -> T:
         try:
-            values = json.loads(data.decode(), object_pairs_hook=_checked_object)
+            values = json.loads(data.decode(), object_pairs_hook=mapping.checked_object)
             if not isinstance(values, dict):
                 raise InvalidRequest("the body is not a JSON object")
             if b"\\u" in data:  # raises for lone surrogates, which protobuf cannot handle
@@ -420,39 +389,3 @@ async def read_body(request: Request, bytes_max: int, read: Callable[[dict[str, 
             raise InvalidRequest(f"the body is invalid: {text}") from None
 
     return await off_loop(len(data), understood)
-
-
-def _checked_object(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
-    """Checks an object in a body.
-
-    Refuses what `json_format` would guess, or take seconds to read.
-    """
-    found = dict(pairs)
-    if len(found) < len(pairs):
-        raise InvalidRequest("an object in the body has a duplicate field")
-    for name, value in pairs:
-        if isinstance(value, list) and len(value) > _LIST_ITEMS_MAX:
-            raise InvalidRequest(f"{shown(name)} has {len(value)} items, which is too many")
-        if value is None:
-            raise InvalidRequest(f"{shown(name)} is null; leave it out", field=name)
-        if name in _ENUMS:
-            _check_enum(name, value)
-        if name in _BYTES and isinstance(value, str):
-            _check_base64(name, value)
-        if name in _NUMBERS and isinstance(value, str) and not re.fullmatch("[0-9]+", value):
-            raise InvalidRequest(f"{name} must be a whole number", field=name)
-    return found
-
-
-def _check_enum(name: str, value: Any) -> None:
-    """Refuses numbers, which protobuf would accept."""
-    if not isinstance(value, str) or not value[:1].isalpha():
-        raise InvalidRequest(f"{name} must be one of the names in /openapi.json", field=name)
-
-
-def _check_base64(name: str, text: str) -> None:
-    plain = text.rstrip("=").replace("-", "+").replace("_", "/")
-    try:
-        base64.b64decode(plain + "=" * (-len(plain) % 4), validate=True)
-    except ValueError:
-        raise InvalidRequest(f"{name} is not base64", field=name) from None

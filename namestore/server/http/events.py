@@ -9,23 +9,18 @@ Invariants: an id is sent only after all events up to it. A feed that fails ends
 from __future__ import annotations
 
 import json
-from base64 import b64encode
+import re
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from functools import lru_cache, partial
-from typing import Any
+from functools import partial
 
-from google.protobuf.descriptor import FieldDescriptor
-from google.protobuf.json_format import MessageToDict
-from google.protobuf.message import Message
-from google.protobuf.timestamp_pb2 import Timestamp
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import BaseRoute
 from starlette.types import Receive, Scope, Send
 
 from namestore.errors import InvalidRequest
 from namestore.server.access.rights import GuardedNode
-from namestore.server.http import problems
+from namestore.server.http import mapping, problems
 from namestore.server.http.calls import Call, Calls, off_loop
 from namestore.server.http.operations import WATCH, Operation
 from namestore.server.service.node import stated_error
@@ -37,7 +32,6 @@ POSITION_MS = 15_000
 # How long a browser waits before it reconnects.
 _RETRY_MS = 1_000
 _EVENTS_MAX = 256
-_NO_RECORD = MessageToDict(pb.NameRecord(), always_print_fields_with_no_presence=True)
 
 
 def routes(calls: Calls) -> list[BaseRoute]:
@@ -51,7 +45,7 @@ async def _watch(calls: Calls, operation: Operation, call: Call) -> Response:
     """Starts a feed. Errors raised here become responses; later ones become events."""
     last_id = call.request.headers.get("Last-Event-ID")
     if last_id is not None:
-        if not (last_id.isascii() and last_id.isdigit() and len(last_id) < 20):
+        if not re.fullmatch(mapping.DIGITS, last_id) or int(last_id) >= 2**63:
             raise InvalidRequest("Last-Event-ID must be the id of an event", field="from_revision")
         call.message.from_revision = int(last_id) + 1
     call.message.progress_ms, call.message.events_max = POSITION_MS, _EVENTS_MAX
@@ -87,42 +81,8 @@ def _written(first: pb.Event) -> str:
 def _event(event: pb.Event) -> str:
     if event.kind == pb.Event.PROGRESS:  # without data, a browser only stores the id
         return f"id: {event.revision}\n\n"
-    data = json.dumps(members_of(event), ensure_ascii=False)
+    data = json.dumps(mapping.fields_of(event, without="more"), ensure_ascii=False)
     return f"id: {event.revision}\ndata: {data}\n\n"
-
-
-def members_of(message: Message) -> dict[str, Any]:
-    """Does the same as `problems.fields_of`, but several times as fast.
-
-    Thousands of events per second can arrive.
-    """
-    return {
-        field.json_name: _value(field, value)
-        for field, value in message.ListFields()
-        if field.name != "more"
-    }
-
-
-def _value(field: FieldDescriptor, value: Any) -> Any:
-    match field.type:
-        case FieldDescriptor.TYPE_UINT64:
-            return str(value)
-        case FieldDescriptor.TYPE_ENUM:
-            return pb.Event.Kind.Name(value)
-        case FieldDescriptor.TYPE_BYTES:
-            return b64encode(value).decode()
-        case FieldDescriptor.TYPE_MESSAGE if isinstance(value, pb.NameRecord):
-            return _NO_RECORD | members_of(value)
-        case FieldDescriptor.TYPE_MESSAGE:
-            return _time(value.seconds, value.nanos)
-    return value
-
-
-@lru_cache
-def _time(seconds: int, nanos: int) -> str:
-    """Converts a time. All changes of a log entry have the same."""
-    text: str = Timestamp(seconds=seconds, nanos=nanos).ToJsonString()
-    return text
 
 
 class _Stream(StreamingResponse):

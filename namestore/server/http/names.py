@@ -28,6 +28,7 @@ from namestore.server.http.operations import (
     OPERATIONS,
     REGISTER_MANY,
     SUGGEST,
+    SUGGESTIONS,
     WATCH,
     Operation,
 )
@@ -47,7 +48,7 @@ def routes(calls: Calls) -> list[BaseRoute]:
 
 async def _suggest(operation: Operation, call: Call) -> Response:
     """Checks alternatives to a name, and returns the available ones. See `NameStore.suggest`."""
-    name, text = call.query.get("name", ""), call.query.get("count", "3")
+    name, text = call.query.get("name", ""), call.query.get("count", str(SUGGESTIONS))
     checked_name(name, "name")
     count = int(text) if re.fullmatch("[0-9]{1,9}", text) else text
     call.message.names.extend([name, *alternatives(name, count, SystemRandom())])
@@ -68,6 +69,8 @@ async def _create_slug(operation: Operation, call: Call) -> Response:
     prefix, slug = call.query.get("prefix", ""), call.query.get("slug")
     if ":" not in prefix:
         raise InvalidRequest("prefix must have a colon, such as post:", field="prefix")
+    if call.message.name:
+        raise InvalidRequest("this call takes the parameter slug instead of name", field="name")
     short = boolean("short", call.query.get("short", "false"))
     title = call.query.get("title", "")
     slugs = slug_candidates(slug, title=title, seed=call.request_id, short=short)

@@ -1,59 +1,126 @@
 """/openapi.json: describes the HTTP API, from the table of operations and the proto.
 
-The schemas follow from protobuf's descriptors and its JSON mapping
-(https://protobuf.dev/programming-guides/json). Only the format of names is defined here.
+The schemas follow from protobuf's descriptors and from `mapping`. The tables below add what
+descriptors lack. A message has one schema in answers, where its fields are required, and another
+in requests, where they have limits and may be null.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import cache
 from http import HTTPStatus
 from typing import Any
 
-from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.descriptor import FieldDescriptor
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
 from namestore import __version__
-from namestore.core.names import NAMESPACE
-from namestore.server.http import problems
-from namestore.server.http.calls import KEY_CHARS_MAX, KEY_HEADER
-from namestore.server.http.operations import OPERATIONS, WATCH, Operation
+from namestore.core import limits, policy
+from namestore.core.commands import PAYLOAD_BYTES_MAX
+from namestore.core.names import LABEL_BYTES_MAX, NAMESPACE
+from namestore.rpc.requests import NAME_CHARS_MAX
+from namestore.server.http import mapping, problems
+from namestore.server.http.calls import KEY_CHARS_MAX, KEY_HEADER, REVISION_HEADER
+from namestore.server.http.operations import CREATE_SLUG, OPERATIONS, WATCH, Operation
+from namestore.v1 import namespaces_pb2
+from namestore.v1 import registry_pb2 as pb
 
 _Schema = dict[str, Any]
 
 _TEXT: _Schema = {"type": "string"}
-_NAMESPACE: _Schema = {"type": "string", "pattern": f"^{NAMESPACE.pattern}$"}
-_NAME: _Schema = {"type": "string", "pattern": f"^{NAMESPACE.pattern}:.+$"}
-_BASE64 = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$"
-_WELL_KNOWN: dict[str, _Schema] = {
-    "google.protobuf.Timestamp": {"type": "string", "format": "date-time"},
-    "google.protobuf.Duration": {"type": "string", "pattern": r"^[0-9]{1,9}(\.[0-9]{1,9})?s$"},
-}
-_SCALARS: dict[int, _Schema] = {
+_DIGITS: _Schema = {**_TEXT, "pattern": f"^{mapping.DIGITS}$"}
+_TYPES: dict[int | str, _Schema] = {
     FieldDescriptor.TYPE_BOOL: {"type": "boolean"},
-    FieldDescriptor.TYPE_BYTES: {"type": "string", "contentEncoding": "base64", "pattern": _BASE64},
+    FieldDescriptor.TYPE_BYTES: {
+        **_TEXT,
+        "contentEncoding": "base64",
+        "pattern": f"^{mapping.BASE64}$",
+    },
     FieldDescriptor.TYPE_DOUBLE: {"type": "number"},
     FieldDescriptor.TYPE_STRING: _TEXT,
     FieldDescriptor.TYPE_UINT32: {"type": "integer", "minimum": 0, "maximum": 2**32 - 1},
-    # JavaScript has no 64-bit integers.
-    FieldDescriptor.TYPE_UINT64: {"type": "string", "pattern": "^[0-9]{1,19}$"},
+    FieldDescriptor.TYPE_UINT64: _DIGITS,  # JavaScript has no 64-bit integers
+    "google.protobuf.Timestamp": {**_TEXT, "format": "date-time"},
+    "google.protobuf.Duration": {**_TEXT, "pattern": f"^{mapping.SECONDS}$"},
 }
-_PROBLEM: _Schema = {
-    "type": "object",
-    "description": "RFC 9457. A refusal also has the fields of the corresponding gRPC response.",
-    "properties": {
-        "title": _TEXT,
-        "status": {"type": "integer"},
-        "detail": _TEXT,
-        "reason": _TEXT,
-        "retry": {"enum": [problems.SAFE, problems.SAME_ID, problems.NEVER]},
+
+
+def _bytes(size: int) -> _Schema:
+    return {"maxLength": -(-size // 3) * 4, "description": f"At most {size} bytes, in base64."}
+
+
+_NAME = {
+    "pattern": rf"^{NAMESPACE.pattern}:[^\x00-\x1f\x7f-\x9f]+$",
+    "maxLength": NAME_CHARS_MAX,
+    "description": f"namespace:label. The label has at most {LABEL_BYTES_MAX} bytes of UTF-8.",
+}
+_NAMESPACE = {"pattern": f"^{NAMESPACE.pattern}$"}
+_LABEL = {"pattern": f"^{limits.CLAIM_LABEL.pattern}$"}
+_OWNER = {
+    "maxLength": limits.OWNER_BYTES_MAX,
+    "description": f"At most {limits.OWNER_BYTES_MAX} bytes of UTF-8.",
+}
+_BATCH = {"maxItems": limits.BATCH_REQUESTS_MAX}
+_CLAIM_IDS = {**_BATCH, "items": _LABEL}
+_LENGTH, _PERIOD = {"maximum": LABEL_BYTES_MAX}, {"maximum": policy.SECONDS_MAX}
+_DOMAINS = {
+    "maxItems": policy.EMAIL_DOMAINS_MAX,
+    "items": {"minLength": 1, "maxLength": 2 * policy.EMAIL_DOMAIN_CHARS_MAX},
+}
+# The limits in requests, by `Message.field` or else by the name of the field.
+LIMITS: dict[str, _Schema] = {
+    **dict.fromkeys(("name", "from_name", "to_name", "old_name"), _NAME),
+    **dict.fromkeys(("Namespace.name", "GetNamespaceRequest.name", "namespace"), _NAMESPACE),
+    **dict.fromkeys(("claim_id", "database", "from_database"), _LABEL),
+    **dict.fromkeys(("committed", "rolled_back", "follows"), _CLAIM_IDS),
+    **dict.fromkeys(("owner", "new_owner"), _OWNER),
+    "EraseRequest.owner": {**_OWNER, "minLength": 1},
+    "payload": _bytes(PAYLOAD_BYTES_MAX),
+    "request_id": _bytes(limits.REQUEST_ID_BYTES_MAX),
+    "requests": _BATCH,
+    "names": {"maxItems": limits.CANDIDATES_MAX, "items": _NAME},
+    "RegisterManyRequest.names": {**_BATCH, "items": _NAME},
+    "CheckRequest.names": {**_BATCH, "minItems": 1},  # an invalid name gets an answer
+    "prefix": {"maxLength": NAME_CHARS_MAX},
+    "page_size": {"maximum": limits.PAGE_SIZE_MAX},
+    # Policies.
+    **dict.fromkeys(policy.EMAIL_FIELDS, _DOMAINS),
+    **dict.fromkeys(("length_min", "length_max"), _LENGTH),
+    **dict.fromkeys(("minimum_s", "maximum_s"), _PERIOD),
+    **dict.fromkeys(("reservation_default_s", "reservation_longest_s"), _PERIOD),
+    "percent": {"maximum": policy.HOLD_BACK_PERCENT_MAX},
+    "held_back_per_owner_max": {"maximum": policy.HELD_BACK_PER_OWNER_MAX},
+    "names_max": {"maximum": policy.NAMES_MAX},
+    "names_per_owner_max": {"maximum": policy.NAMES_PER_OWNER_MAX},
+    "characters": {"maxLength": policy.CHARACTERS_CHARS_MAX},
+    "exclusion_group": {"pattern": f"^{policy.EXCLUSION_GROUP.pattern}$"},
+    "reserved": {
+        "maxItems": policy.RESERVED_WORDS_MAX,
+        "items": {"minLength": 1, "maxLength": policy.RESERVED_WORD_CHARS_MAX},
     },
-    "required": ["title", "status", "detail", "reason", "retry"],
 }
+# The fields that requests must have, and those that answers always have although they have no
+# default. A record can lack `create_time`: without the right `read`, a caller sees only its name.
+REQUIRED = {
+    *("RegisterRequest.name", "RenameRequest.to_name", "CheckRequest.names", "EraseRequest.owner"),
+    *("ClaimRequest.database", "SettleRequest.database"),
+    *("Event.revision", "Event.kind", "Event.time", "Holding.from_time", "OpenClaim.create_time"),
+    *("PutNamespaceResponse.namespace", "PolicyConflict.kind"),
+}
+# The answers whose fields become members of a problem, and the numbers in the metadata of errors.
+_REFUSED = (
+    pb.RegisterResponse,
+    pb.RenameResponse,
+    pb.ClaimResponse,
+    pb.LookupResponse,
+    namespaces_pb2.PutNamespaceResponse,
+)
+_METADATA = ("createRevision", "oldestRevision", "newestRevision", "policyVersion", "retryAfterMs")
+_PROBLEM = {"$ref": "#/components/schemas/Problem"}
 
 
 def routes() -> list[BaseRoute]:
@@ -73,7 +140,8 @@ def _text() -> str:
 
 def document() -> dict[str, Any]:
     """Returns the description as an OpenAPI 3.1 document."""
-    schemas: dict[str, _Schema] = {"Problem": _PROBLEM}
+    schemas: dict[str, _Schema] = {}
+    schemas["Problem"] = _problem(schemas)
     paths: dict[str, dict[str, Any]] = {}
     for operation in OPERATIONS:
         described = _operation(operation, schemas)
@@ -95,105 +163,187 @@ def document() -> dict[str, Any]:
     }
 
 
+def _problem(schemas: dict[str, _Schema]) -> _Schema:
+    reasons = {kind.REASON for kind in problems.ANSWERS} | {*_names(pb.Refusal.DESCRIPTOR)}
+    always = {
+        "title": _TEXT,
+        "status": {"type": "integer"},
+        "detail": _TEXT,
+        "reason": {**_TEXT, "enum": sorted(reasons)},
+        "retry": {**_TEXT, "enum": [problems.SAFE, problems.SAME_ID, problems.NEVER]},
+    }
+    of_errors = {"field": _TEXT, "idempotencyKey": _TEXT, **dict.fromkeys(_METADATA, _DIGITS)}
+    fields: list[Any] = [field for answer in _REFUSED for field in answer.DESCRIPTOR.fields]
+    of_refusals = {
+        field.json_name: _field(field, schemas, _answer)
+        for field in fields
+        if field.type != FieldDescriptor.TYPE_BOOL  # such as `registered`, which is false
+    }
+    return {
+        "type": "object",
+        "description": "An error or a refusal (RFC 9457). docs/errors.md explains the reasons.",
+        "properties": always | of_errors | of_refusals,
+        "required": [*always],
+    }
+
+
 def _operation(operation: Operation, schemas: dict[str, _Schema]) -> dict[str, Any]:
     request: Any = operation.method.request_type.DESCRIPTOR
-    answer: Any = operation.method.response_type.DESCRIPTOR
-    if operation.response_body:
-        answer = answer.fields_by_name[operation.response_body].message_type
+    if operation.body not in ("", "*"):
+        request = request.fields_by_name[operation.body].message_type
     described: dict[str, Any] = {
         "operationId": operation.name or operation.rpc,
         "summary": operation.summary,
-        "parameters": _parameters(operation, schemas),
+        "parameters": _parameters(operation, request, schemas),
         "responses": {
-            str(int(operation.status)): {
-                "description": HTTPStatus(operation.status).phrase,
-                "content": {operation.media_type: {"schema": _answer(operation, answer, schemas)}},
-            },
+            str(int(operation.status)): _success(operation, schemas),
             "default": {
                 "description": "An error or a refusal",
-                "content": {
-                    problems.MEDIA_TYPE: {"schema": {"$ref": "#/components/schemas/Problem"}}
-                },
+                "headers": {"Retry-After": {"schema": {"type": "integer"}}},
+                "content": {problems.MEDIA_TYPE: {"schema": _PROBLEM}},
             },
         },
     }
     if operation.body:
-        if operation.body != "*":
-            request = request.fields_by_name[operation.body].message_type
-        without = {"request_id", *operation.in_path, *operation.left_out}
+        body = _request(request, schemas, {"request_id", *operation.in_path, *operation.left_out})
         described["requestBody"] = {
             "required": True,
-            "content": {"application/json": {"schema": _object(request, schemas, without)}},
+            "content": {"application/json": {"schema": body}},
         }
     return described
 
 
-def _answer(operation: Operation, answer: Descriptor, schemas: dict[str, _Schema]) -> _Schema:
-    """Returns the schema of an answer; for the feed, that of each server-sent event."""
-    described = _reference(answer, schemas)
-    if operation is not WATCH:
-        return described
-    content = {"anyOf": [described, {"$ref": "#/components/schemas/Problem"}]}
-    data = {**_TEXT, "contentMediaType": "application/json", "contentSchema": content}
-    return {"type": "object", "properties": {"id": _TEXT, "event": _TEXT, "data": data}}
+def _success(operation: Operation, schemas: dict[str, _Schema]) -> dict[str, Any]:
+    answer: Any = operation.method.response_type.DESCRIPTOR
+    headers = {"Location": _TEXT} if operation is CREATE_SLUG else {}
+    if operation.response_body:
+        if "revision" in answer.fields_by_name:
+            headers[REVISION_HEADER] = _DIGITS
+        answer = answer.fields_by_name[operation.response_body].message_type
+    schema = _reference(answer, schemas, _answer)
+    if operation is WATCH:  # the schema of each server-sent event
+        content = {"anyOf": [schema, _PROBLEM]}
+        data = {**_TEXT, "contentMediaType": "application/json", "contentSchema": content}
+        schema = {"type": "object", "properties": {"id": _TEXT, "event": _TEXT, "data": data}}
+    return {
+        "description": HTTPStatus(operation.status).phrase,
+        "headers": {name: {"required": True, "schema": each} for name, each in headers.items()},
+        "content": {operation.media_type: {"schema": schema}},
+    }
 
 
-def _parameters(operation: Operation, schemas: dict[str, _Schema]) -> list[dict[str, Any]]:
-    named = _NAMESPACE if operation.path.startswith("/v1/namespaces/") else _NAME
-    found = [_parameter("path", name, named) for name in operation.in_path]
-    for field in operation.in_query.values():
-        schema = _field(field, schemas)
+def _parameters(operation: Operation, request: Any, schemas: dict[str, _Schema]) -> list[_Schema]:
+    found = []
+
+    def add(place: str, name: str, schema: Mapping[str, Any], description: str = "") -> None:
+        required = place == "path" or name in operation.required
+        described = {"name": name, "in": place, "required": required, "schema": dict(schema)}
+        found.append({**described, "description": description} if description else described)
+
+    for name in operation.in_path:
+        add("path", name, _limited(request.fields_by_name[name], schemas, is_required=True))
+    for name, field in operation.in_query.items():
+        schema = _limited(field, schemas, is_required=False)
         if "enum" in schema:
-            schema = {**schema, "enum": [name.lower() for name in schema["enum"]]}
-        found.append(_parameter("query", field.name, schema))
-    found += [_parameter("query", name, dict(s)) for name, s in operation.parameters.items()]
+            schema["enum"] = [each.lower() for each in schema["enum"]]
+        add("query", name, schema)
+    for name, own in operation.parameters.items():
+        add("query", name, own)
     seconds = {"type": "number", "exclusiveMinimum": 0}
-    found.append(_parameter("query", "timeout", seconds, "Seconds that the call may take."))
+    add("query", "timeout", seconds, "Seconds that the call may take.")
     if operation.method.writes:
-        key = {"type": "string", "minLength": 1, "maxLength": KEY_CHARS_MAX}
-        found.append(_parameter("header", KEY_HEADER, key, "The same for all retries of a call."))
+        key = {**_TEXT, "minLength": 1, "maxLength": KEY_CHARS_MAX}
+        add("header", KEY_HEADER, key, "The same for all retries of a call.")
     if operation is WATCH:
-        last = _SCALARS[FieldDescriptor.TYPE_UINT64]
-        found.append(_parameter("header", "Last-Event-ID", last, "Continues after this event."))
+        add("header", "Last-Event-ID", _DIGITS, "Continues after this event.")
     return found
-
-
-def _parameter(place: str, name: str, schema: _Schema, description: str = "") -> dict[str, Any]:
-    described = {"name": name, "in": place, "required": place == "path", "schema": schema}
-    return {**described, "description": description} if description else described
 
 
 # -- schemas --------------------------------------------------------------------------------------
 
-
-def _reference(message: Descriptor, schemas: dict[str, _Schema]) -> _Schema:
-    """Returns a reference to the schema of a message, and adds the schema if it is missing."""
-    if message.full_name in _WELL_KNOWN:
-        return _WELL_KNOWN[message.full_name]
-    name = message.full_name.removeprefix(f"{message.file.package}.")
-    if name not in schemas:
-        schemas[name] = {}  # messages can contain themselves
-        schemas[name] = _object(message, schemas)
-    return {"$ref": f"#/components/schemas/{name}"}
+# `_answer` or `_request`.
+_Describe = Callable[[Any, dict[str, _Schema]], _Schema]
 
 
-def _object(
-    message: Descriptor, schemas: dict[str, _Schema], without: Collection[str] = ()
-) -> _Schema:
-    fields = [field for field in message.fields if field.name not in without]
+def _answer(message: Any, schemas: dict[str, _Schema]) -> _Schema:
+    """Returns the schema of a message in answers. It is open: later versions can add fields."""
+    is_event = message is pb.Event.DESCRIPTOR  # the feed sends events singly, without defaults
+    fields = [field for field in message.fields if not (is_event and field.name == "more")]
+    always = () if is_event else mapping.defaults(message)
     return {
         "type": "object",
-        "properties": {field.json_name: _field(field, schemas) for field in fields},
+        "properties": {field.json_name: _field(field, schemas, _answer) for field in fields},
+        "required": [
+            each.json_name for each in fields if each.json_name in always or _key(each) in REQUIRED
+        ],
+    }
+
+
+def _request(message: Any, schemas: dict[str, _Schema], without: Collection[str] = ()) -> _Schema:
+    """Returns the schema of a message in a body."""
+    fields = [field for field in message.fields if field.name not in without]
+    required = [field.json_name for field in fields if _key(field) in REQUIRED]
+    properties = {}
+    for field in fields:
+        schema = _limited(field, schemas, is_required=field.json_name in required)
+        if field.type in (FieldDescriptor.TYPE_UINT32, FieldDescriptor.TYPE_UINT64):
+            schema |= {**_DIGITS, "type": ["integer", "string"], "minimum": 0}
+        properties[field.json_name] = schema
+    if message is namespaces_pb2.Policy.DESCRIPTOR:
+        about = "Absent fields have the values of this preset."
+        properties["preset"] = {**_TEXT, "enum": [*policy.PRESETS], "description": about}
+    return {
+        "type": "object",
+        "properties": {
+            name: schema if name in required else _or_null(schema)
+            for name, schema in properties.items()
+        },
+        "required": required,
         "additionalProperties": False,
     }
 
 
-def _field(field: Any, schemas: dict[str, _Schema]) -> _Schema:
-    if field.type == FieldDescriptor.TYPE_MESSAGE:
-        schema = _reference(field.message_type, schemas)
-    elif field.type == FieldDescriptor.TYPE_ENUM:
-        schema = {"type": "string", "enum": [value.name for value in field.enum_type.values]}
+def _or_null(schema: _Schema) -> _Schema:
+    if "$ref" in schema or "enum" in schema:
+        return {"anyOf": [schema, {"type": "null"}]}
+    types = schema["type"] if isinstance(schema["type"], list) else [schema["type"]]
+    return {**schema, "type": [*types, "null"]}
+
+
+def _limited(field: Any, schemas: dict[str, _Schema], *, is_required: bool) -> _Schema:
+    """Returns the schema of a field of a request, with its limits."""
+    schema = _field(field, schemas, _request)
+    own = dict(LIMITS.get(_key(field)) or LIMITS.get(field.name, {}))
+    if "items" in own:
+        own["items"] = schema["items"] | own["items"]
+    if "pattern" in own and not is_required:
+        own["pattern"] = f"^(?:{own['pattern'][1:-1]})?$"  # it may be empty
+    return schema | own
+
+
+def _field(field: Any, schemas: dict[str, _Schema], describe: _Describe) -> _Schema:
+    if field.enum_type is not None:
+        schema = {**_TEXT, "enum": _names(field.enum_type)}
+    elif mapping.type_of(field) in _TYPES:
+        schema = _TYPES[mapping.type_of(field)]
     else:
-        schema = _SCALARS[field.type]
-    # Older versions of protobuf have no `is_repeated`.
-    return {"type": "array", "items": schema} if field.default_value == [] else schema
+        schema = _reference(field.message_type, schemas, describe)
+    return {"type": "array", "items": schema} if mapping.is_list(field) else schema
+
+
+def _reference(message: Any, schemas: dict[str, _Schema], describe: _Describe) -> _Schema:
+    """Returns a reference to the schema of a message, and adds the schema if it is missing."""
+    name = message.full_name.removeprefix(f"{message.file.package}.").replace(".", "")
+    if describe is _request and not name.endswith("Request"):
+        name += "Request"
+    if name not in schemas:
+        schemas[name] = describe(message, schemas)
+    return {"$ref": f"#/components/schemas/{name}"}
+
+
+def _names(enum: Any) -> list[str]:
+    return [value.name for value in enum.values if not mapping.is_unspecified(value.name)]
+
+
+def _key(field: Any) -> str:
+    return f"{field.containing_type.name}.{field.name}"

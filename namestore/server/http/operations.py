@@ -15,6 +15,8 @@ from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
 
+from namestore.client.suggestions import SUGGESTIONS_MAX
+from namestore.core.names import NAMESPACE
 from namestore.rpc.methods import BY_NAME, Method
 
 BODY_BYTES_MAX = 64 * 1024
@@ -34,6 +36,7 @@ class Operation:
         response_body: The field of the answer to send. Empty: the whole answer.
         status: The status of a successful response.
         parameters: Further parameters of the query, with their JSON schemas.
+        required: Those of them that callers must give.
         left_out: Fields of the request that callers cannot set.
         body_bytes_max: The maximum size of the body.
         media_type: The content type of the response.
@@ -47,7 +50,8 @@ class Operation:
     body: str = ""
     response_body: str = ""
     status: HTTPStatus = HTTPStatus.OK
-    parameters: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    parameters: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    required: Collection[str] = ()
     left_out: Collection[str] = ()
     body_bytes_max: int = BODY_BYTES_MAX
     media_type: str = "application/json"
@@ -74,6 +78,8 @@ class Operation:
 
 
 _TEXT, _FLAG = {"type": "string"}, {"type": "boolean"}
+_PREFIXED = {"type": "string", "pattern": f"^{NAMESPACE.pattern}:"}
+SUGGESTIONS = 3
 # While Python reads JSON, it holds the interpreter lock for much of the time, and the node's other
 # threads wait. A thousand names fit, unless most have a large payload.
 LONG_BODY_BYTES_MAX = 1024 * 1024
@@ -95,7 +101,8 @@ CREATE_SLUG = Operation(
     body="*",
     response_body="record",
     status=HTTPStatus.CREATED,
-    parameters={"prefix": _TEXT, "slug": _TEXT, "title": _TEXT, "short": _FLAG},
+    parameters={"prefix": _PREFIXED, "slug": _TEXT, "title": _TEXT, "short": _FLAG},
+    required=("prefix",),
     left_out=("name",),
     name="RegisterSlug",
 )
@@ -113,7 +120,16 @@ SUGGEST = Operation(
     "/v1/names:suggest",
     "Check",
     "Returns available names that are like a given one.",
-    parameters={"name": _TEXT, "count": {"type": "integer"}},
+    parameters={
+        "name": _PREFIXED,
+        "count": {
+            "type": "integer",
+            "minimum": 1,
+            "maximum": SUGGESTIONS_MAX,
+            "default": SUGGESTIONS,
+        },
+    },
+    required=("name",),
     left_out=("names",),
     name="Suggest",
 )

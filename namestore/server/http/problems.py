@@ -9,13 +9,10 @@ Invariant: `retry` is "safe" only if this request was certainly not applied.
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any
 
-from google.protobuf.json_format import MessageToDict
-from google.protobuf.message import Message
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
@@ -24,6 +21,7 @@ from namestore import errors
 from namestore.core.names import shown
 from namestore.rpc.errors import Code
 from namestore.rpc.responses import Refusable
+from namestore.server.http.mapping import camel, fields_of
 from namestore.v1 import registry_pb2 as pb
 
 MEDIA_TYPE = "application/problem+json"
@@ -103,7 +101,7 @@ def of_error(error: errors.NamestoreError, code: Code | None = None) -> dict[str
     status, retry = ANSWERS[type(error)]
     if code is Code.INTERNAL:
         status, retry = HTTPStatus.INTERNAL_SERVER_ERROR, SAFE
-    more = {_camel(key): value for key, value in error.metadata.items()}
+    more = {camel(key): value for key, value in error.metadata.items()}
     detail = _key_reused(error) if isinstance(error, errors.RequestIdReused) else error.message
     return problem(status, detail, error.REASON, retry, more)
 
@@ -154,14 +152,3 @@ def of_refusal(name: str, answer: Refusable) -> dict[str, Any]:
     detail = f"{shown(name)} was refused. {answer.message}"
     # Repeating the request would only return the same answer.
     return problem(HTTPStatus.CONFLICT, detail, reason, NEVER, fields_of(answer))
-
-
-def fields_of(answer: Message) -> dict[str, Any]:
-    """Returns the fields that are set in a message, as further members of a problem."""
-    written = MessageToDict(answer, always_print_fields_with_no_presence=True)
-    return {field.json_name: written[field.json_name] for field, _ in answer.ListFields()}
-
-
-def _camel(key: str) -> str:
-    """Converts a key to camel case, as in all other JSON: `oldestRevision` for oldest_revision."""
-    return re.sub("_([a-z])", lambda found: found[1].upper(), key)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
@@ -12,21 +13,26 @@ from urllib.parse import quote
 
 import httpx
 import pytest
-from google.protobuf.timestamp_pb2 import Timestamp
+from google.protobuf.json_format import MessageToDict, ParseDict
+from openapi_spec_validator import validate
 
 from namestore import errors
 from namestore.config import LimitsConfig, dev_config
+from namestore.core.policy import PRESETS
 from namestore.rpc.errors import STATUS_OF_ERROR
 from namestore.rpc.methods import BY_NAME
+from namestore.rpc.policies import policy_of
 from namestore.server.access.limits import REQUEST_BYTES_MAX, CallerLimits
 from namestore.server.access.rights import Caller, GuardedNode, Rights
 from namestore.server.console import routes as console
-from namestore.server.http import events, problems
+from namestore.server.http import mapping, openapi, problems
 from namestore.server.http.app import application
-from namestore.server.http.openapi import document
 from namestore.server.http.operations import OPERATIONS, WATCH
 from namestore.server.service.node import Node
+from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
+from tests.support import described
+from tests.support.described import calls_match_the_document  # noqa: F401
 from tests.support.fake_engine import FakeEngine
 
 # A request (method, path, body), its status, and a part of the answer.
@@ -34,13 +40,7 @@ Example = tuple[str, dict[str, Any] | None, int, dict[str, Any]]
 TAKEN = {"reason": "TAKEN", "retry": "never"}
 NOT_FOUND = {"reason": "NAME_NOT_FOUND", "retry": "never"}
 INVALID = {"reason": "INVALID_ARGUMENT", "retry": "never"}
-FREE = {
-    "available": True,
-    "refusal": "REFUSAL_UNSPECIFIED",
-    "inWay": "",
-    "message": "",
-    "policyReason": "",
-}
+FREE = {"available": True, "inWay": "", "message": "", "policyReason": ""}  # and no refusal
 ANN = {"owner": "ann"}
 EU = {"database": "eu"}
 
@@ -48,6 +48,8 @@ EU = {"database": "eu"}
 EXAMPLES: dict[str, tuple[Example, ...]] = {
     "PUT /v1/names/{name}": (
         ("user:new", {"owner": "cem", "ttl": "600s"}, 201, {"name": "user:new", "owner": "cem"}),
+        ("user:null", {"owner": None, "ttl": None}, 201, {"owner": ""}),
+        ("user:new", {"ttl": "1_0s"}, 400, {**INVALID, "field": "ttl"}),
         ("user:a", {"owner": "cem"}, 409, {**TAKEN, "refusal": "TAKEN"}),
         ("new", {}, 400, {"reason": "INVALID_NAME", "field": "name"}),
         ("user:new", {"payload": "no base64!"}, 400, {**INVALID, "field": "payload"}),
@@ -63,6 +65,8 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
     ),
     "PATCH /v1/names/{name}": (
         ("user:a", {**ANN, "newOwner": "cem"}, 200, {"owner": "cem", "payload": "aGk="}),
+        ("user:a", {**ANN, "newOwner": None, "payload": None}, 200, {**ANN, "payload": "aGk="}),
+        ("user:a", {**ANN, "modRevision": 9, "mod_revision": None}, 400, INVALID),
         ("user:b", ANN, 409, {"reason": "NOT_OWNER"}),
         ("user:a", {**ANN, "new": "cem"}, 400, INVALID),
     ),
@@ -103,12 +107,15 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
         ("?prefix=user:&slug=hello", ANN, 201, {"name": "user:hello"}),
         ("?prefix=user:&slug=b", ANN, 409, TAKEN),
         ("?prefix=user:&slug=a%00", ANN, 400, {"reason": "INVALID_NAME", "field": "slug"}),
+        ("?prefix=user:", {"name": "user:c"}, 400, {"field": "name"}),
         ("?slug=hello", ANN, 400, {"field": "prefix"}),
     ),
     "POST /v1/names:batch": (
         ("", {"names": ["user:c"], **ANN}, 200, {}),
         ("", {"names": ["user:b", "user:c"], "mode": "ALL_OR_NOTHING"}, 200, {}),
         ("", {"names": ["user:b", "user:d", "user:e"], "mode": "FIRST"}, 200, {}),
+        ("", {"names": ["user:f"], "requests": None, "mode": None}, 200, {}),
+        ("", {"names": ["user:c"], "mode": 1}, 400, {"field": "mode"}),
         ("", {"names": ["user:c"], "requests": [{}]}, 400, {"field": "names"}),
     ),
     "POST /v1/names:check": (
@@ -149,6 +156,7 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
         ("post", {"policy": {"profile": "SLUG"}}, 200, {"accepted": True}),
         ("user?check_only=true", {"policy": {"lengthMin": 2}}, 200, {"accepted": False}),
         ("user", {"policy": {"lengthMin": 2}}, 409, {"conflictCount": "2"}),
+        ("user", {"policy": {"preset": "name"}}, 400, {"field": "policy.preset"}),
         ("user?check_only=1", {"policy": {}}, 400, {"field": "check_only"}),
     ),
 }
@@ -158,7 +166,8 @@ def serving(node: Any, allowed_origins: Sequence[str] = ()) -> httpx.AsyncClient
     """Returns a client of this node's API."""
     node_for = AsyncMock(return_value=node)
     served = application(node_for, LimitsConfig(), CallerLimits(), allowed_origins)
-    return httpx.AsyncClient(transport=httpx.ASGITransport(served), base_url="http://node")
+    transport = httpx.ASGITransport(described.recording(served))
+    return httpx.AsyncClient(transport=transport, base_url="http://node")
 
 
 @pytest.fixture
@@ -340,6 +349,13 @@ async def test_a_reserved_word_gets_a_readable_refusal_and_no_suggestions(
     assert (await client.get("/v1/names:suggest?name=staff:מנהל")).json()["results"] == []
 
 
+async def test_a_policy_takes_absent_fields_from_its_preset(client: httpx.AsyncClient) -> None:
+    policy = {"preset": "username", "lookAlikes": False, "lengthMin": None, "lengthMax": 9}
+    put = await client.put("/v1/namespaces/team", json={"policy": policy})
+    stored = policy_of(ParseDict(put.json()["namespace"]["policy"], namespaces_pb2.Policy()))
+    assert stored == replace(PRESETS["username"], look_alikes=False, length_max=9)
+
+
 async def test_any_name_fits_into_a_path(client: httpx.AsyncClient) -> None:
     for name in ("user:x:rename", "user:a/history", "user:x:rename:confirm", "user:%2F é?#"):
         path = f"/v1/names/{quote(name, safe='')}"
@@ -369,7 +385,7 @@ async def test_pages_of_other_sites_call_only_if_they_are_allowed(node: Node) ->
         (b'{"\\ud800": 1}', "application/json", 400),
         (b'{"\\ud800": null}', "application/json", 400),
         (b'{"requestId": "YQ=="}', "application/json", 400),
-        (b'{"payload": null}', "application/json", 400),
+        (b'{"unknown": null}', "application/json", 400),
         (b"[" * 50_000, "application/json", 400),
         (b" " * 100_000, "application/json", 413),
         (b" " * (REQUEST_BYTES_MAX + 1), "application/json", 413),
@@ -401,25 +417,42 @@ async def test_callers_that_leave_during_a_request_are_not_logged(
     assert [each for each in caplog.records if each.levelno >= logging.ERROR] == []
 
 
-def test_events_are_converted_by_the_json_mapping() -> None:
-    """The feed has its own conversion, because protobuf's is too slow for it."""
-    time = Timestamp(seconds=1_800_000_000, nanos=5_000_000)
-    record = pb.NameRecord(
-        name="user:a", owner="é", payload=b"\xff", create_revision=2**63, expire_time=time
-    )
-    event = pb.Event(
-        revision=7,
-        kind=pb.Event.RENAMED,
-        record=record,
-        time=time,
-        other_name="user:b",
-        namespace="user",
-        caught_up=True,
-        by="ann",
-        override=True,
-        create_revision=3,
-    )
-    assert len(event.ListFields()) == len(event.DESCRIPTOR.fields) - 1, "all but `more` are set"
-    members = events.members_of(event)
-    assert members == problems.fields_of(event)
-    assert members.keys() <= document()["components"]["schemas"]["Event"]["properties"].keys()
+def filled(message: Any) -> Any:
+    """Sets every field of a message, and of those in it."""
+    values = {bool: True, bytes: b"\xff", float: 0.5, int: 1, str: "X_UNSPECIFIED"}
+    for field in message.DESCRIPTOR.fields:
+        own = getattr(message, field.name)
+        if field.message_type is None and mapping.is_list(field):
+            own.append("é" if field.type == field.TYPE_STRING else 1)
+        elif field.message_type is None:
+            setattr(message, field.name, values[type(own)])
+        elif field.message_type is not message.DESCRIPTOR:
+            filled(own.add() if mapping.is_list(field) else own)
+    return message
+
+
+def test_answers_are_converted_by_the_json_mapping() -> None:
+    """The node has its own conversion, because protobuf's is slow."""
+    for operation in OPERATIONS:
+        answer = filled(operation.method.response_type())
+        expected = MessageToDict(answer, always_print_fields_with_no_presence=True)
+        assert mapping.members_of(answer) == expected
+
+
+def test_the_document_is_valid_and_requires_what_is_always_sent() -> None:
+    validate(openapi.document())
+    schemas = openapi.document()["components"]["schemas"]
+    assert {"name", "owner", "pending"} <= {*schemas["NameRecord"]["required"]}
+
+
+def test_the_tables_of_the_document_name_existing_fields() -> None:
+    def names(message: Any) -> Iterator[str]:
+        for field in message.fields:
+            yield from (field.name, f"{message.name}.{field.name}")
+            if field.message_type not in (None, message):
+                yield from names(field.message_type)
+
+    methods = [operation.method for operation in OPERATIONS]
+    kinds = [kind for each in methods for kind in (each.request_type, each.response_type)]
+    existing = {name for kind in kinds for name in names(kind.DESCRIPTOR)}
+    assert {*openapi.LIMITS, *openapi.REQUIRED} - existing == set()

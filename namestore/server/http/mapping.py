@@ -1,0 +1,174 @@
+"""Protobuf's JSON mapping (https://protobuf.dev/programming-guides/json), as the node uses it.
+
+It differs from protobuf's own conversion in three ways. An answer leaves out an enum that is
+unspecified, because its name would be true in JavaScript. A request must write numbers, bytes and
+durations in the forms below, where protobuf would guess. And a policy can name a preset.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64encode
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache, lru_cache
+from typing import Any
+
+from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.duration_pb2 import Duration
+from google.protobuf.json_format import MessageToDict, ParseDict
+from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
+from google.protobuf.timestamp_pb2 import Timestamp
+
+from namestore.core.names import shown
+from namestore.core.policy import RESERVED_WORDS_MAX, preset
+from namestore.errors import InvalidRequest
+from namestore.rpc.methods import METHODS
+from namestore.rpc.policies import fill_policy
+from namestore.v1 import namespaces_pb2
+
+BASE64 = "(?:{0}{{4}})*(?:{0}{{2}}(?:==)?|{0}{{3}}=?)?".format("[A-Za-z0-9+/_-]")
+DIGITS = "[0-9]{1,20}"
+SECONDS = r"[0-9]{1,12}(?:\.[0-9]{1,9})?s"
+# The form of a text by the type of its field, and the words for it.
+_FORMS = {
+    FieldDescriptor.TYPE_BYTES: (BASE64, "base64"),
+    FieldDescriptor.TYPE_ENUM: ("[A-Z][A-Z0-9_]*", "one of the names in /openapi.json"),
+    FieldDescriptor.TYPE_UINT32: (DIGITS, "a whole number"),
+    FieldDescriptor.TYPE_UINT64: (DIGITS, "a whole number"),
+    Duration.DESCRIPTOR.full_name: (SECONDS, 'seconds followed by s, such as "1.5s"'),
+}
+
+
+def type_of(field: Any) -> int | str:
+    """Returns the full name of a field's message, or else its `FieldDescriptor.TYPE_…`."""
+    found: int | str = field.message_type.full_name if field.message_type else field.type
+    return found
+
+
+def is_list(field: Any) -> bool:
+    """Whether a field is repeated. Older versions of protobuf have no `is_repeated`."""
+    return isinstance(field.default_value, list)
+
+
+def is_unspecified(name: str) -> bool:
+    """Whether this value of an enum stands for no value."""
+    return name.endswith("_UNSPECIFIED")
+
+
+def camel(key: str) -> str:
+    """Converts a key to camel case: `oldestRevision` for oldest_revision."""
+    return re.sub("_([a-z])", lambda found: found[1].upper(), key)
+
+
+# -- answers --------------------------------------------------------------------------------------
+
+
+def members_of(message: Message) -> dict[str, Any]:
+    """Converts a message, with its `defaults`.
+
+    It is several times as fast as protobuf's conversion, and a feed can have thousands of events
+    per second.
+    """
+    return {**defaults(message.DESCRIPTOR), **fields_of(message)}
+
+
+def fields_of(message: Message, without: str = "") -> dict[str, Any]:
+    """Converts only the fields that are set, except the one that `without` names."""
+    return {
+        field.json_name: (
+            [_value(field, each) for each in value] if is_list(field) else _value(field, value)
+        )
+        for field, value in message.ListFields()
+        if field.name != without
+    }
+
+
+@cache
+def defaults(message: Any) -> Mapping[str, Any]:
+    """Returns the members that every message with this descriptor has, with their empty values."""
+    empty = MessageToDict(GetMessageClass(message)(), always_print_fields_with_no_presence=True)
+    return {name: value for name, value in empty.items() if not is_unspecified(str(value))}
+
+
+def _value(field: Any, value: Any) -> Any:
+    match field.type:
+        case FieldDescriptor.TYPE_UINT64:
+            return str(value)
+        case FieldDescriptor.TYPE_ENUM:
+            return field.enum_type.values_by_number[value].name
+        case FieldDescriptor.TYPE_BYTES:
+            return b64encode(value).decode()
+        case FieldDescriptor.TYPE_MESSAGE if isinstance(value, Timestamp):
+            return _time(value.seconds, value.nanos)
+        case FieldDescriptor.TYPE_MESSAGE:
+            return value.ToJsonString() if isinstance(value, Duration) else members_of(value)
+    return value
+
+
+@lru_cache
+def _time(seconds: int, nanos: int) -> str:
+    """Converts a time. All changes of a log entry have the same."""
+    text: str = Timestamp(seconds=seconds, nanos=nanos).ToJsonString()
+    return text
+
+
+def preset_members(name: Any) -> dict[str, Any]:
+    """Converts the preset with this name. Raises `InvalidRequest` if there is none."""
+    message = namespaces_pb2.Policy()
+    fill_policy(message, preset(name))
+    return members_of(message)
+
+
+# -- requests -------------------------------------------------------------------------------------
+
+
+def _types(message: Any) -> Iterator[tuple[str, int | str]]:
+    """Yields the JSON name and type of the fields that have a form, also in contained messages."""
+    for field in message.fields:
+        if type_of(field) in _FORMS:
+            yield field.json_name, type_of(field)
+        elif field.message_type is not None:
+            yield from _types(field.message_type)
+
+
+_TYPES = dict(each for request in METHODS for each in _types(request.DESCRIPTOR))
+
+
+def checked_object(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
+    """Returns an object of a request, with its keys in camel case.
+
+    Raises:
+        InvalidRequest: Protobuf would guess what it means, or take seconds to read it.
+    """
+    found: dict[str, Any] = {}
+    for name, value in pairs:
+        key = camel(name)
+        if key in found:
+            raise InvalidRequest(f"{shown(name)} is given twice", field=name)
+        if isinstance(value, list) and len(value) > RESERVED_WORDS_MAX:  # the longest list
+            raise InvalidRequest(f"{shown(name)} has {len(value)} items, which is too many")
+        kind = _TYPES.get(key)
+        is_text = isinstance(value, str)
+        # Protobuf would accept the number of an enum.
+        if kind and (is_text or (kind == FieldDescriptor.TYPE_ENUM and value is not None)):
+            form, words = _FORMS[kind]
+            if not (is_text and re.fullmatch(form, value)):
+                raise InvalidRequest(f"{name} must be {words}", field=name)
+        found[key] = value
+    return found
+
+
+def fill(message: Message, values: dict[str, Any]) -> None:
+    """Fills a message from a `checked_object`. A member that is null counts as absent.
+
+    Raises:
+        ParseError: A member is unknown, or has another type.
+        InvalidRequest: The preset is unknown.
+    """
+    policy = values.get("policy")
+    if isinstance(policy, dict) and (name := policy.pop("preset", None)) is not None:
+        policy |= {
+            key: each for key, each in preset_members(name).items() if policy.get(key) is None
+        }
+    ParseDict(values, message)
