@@ -266,11 +266,14 @@ async def test_reconciling_needs_its_rights_and_is_not_for_end_users(
         await getattr(guarded(node, *others, right), call)(request_, 5)
 
 
+_PURGE = pb.EraseRequest(owner="ann", purge=True)
+
+
 def test_every_flag_of_a_write_has_a_test_of_its_right() -> None:
     """A new flag that makes an exception must not be open to every caller."""
     tested = {
         (message.DESCRIPTOR.name, field.name)
-        for _, request, *_ in (*_EXCEPTIONS, *_FOR_RECONCILING)
+        for _, request, *_ in (*_EXCEPTIONS, *_FOR_RECONCILING, ("erase", _PURGE))
         for message in (request, *getattr(request, "requests", ()))
         for field, _ in message.ListFields()
     }
@@ -303,11 +306,10 @@ async def test_erasing_needs_the_right_for_its_namespaces_and_owner(
 
 async def test_a_purge_needs_the_right_operate() -> None:
     node: Any = Reached()
-    request = pb.EraseRequest(owner="ann", purge=True)
     with pytest.raises(PermissionDenied, match="operate"):
-        await guarded(node, "erase").erase(request, 5)
+        await guarded(node, "erase").erase(_PURGE, 5)
     with pytest.raises(NameNotFound):
-        await guarded(node, "erase", "operate").erase(request, 5)
+        await guarded(node, "erase", "operate").erase(_PURGE, 5)
 
 
 async def test_an_application_without_read_sees_that_a_name_is_pending(node: Node) -> None:
