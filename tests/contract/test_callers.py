@@ -105,14 +105,14 @@ def test_a_session_settles_only_the_claims_of_its_callers_names(
         opened(node, authority, token="admin-token") as admin,
         opened(node, authority, token="blog-token") as blog,
     ):
-        admin.claim("other", "eu", names=["mail:ann"])
-        blog.claim("own", "eu", names=["blog:a"])
-        assert [each.claim_id for each in blog.list_claims("eu")] == ["own"]
-        assert blog.list_claims("eu", names=["mail:ann"]) == []
+        admin.claims.claim("other", "eu", names=["mail:ann"])
+        blog.claims.claim("own", "eu", names=["blog:a"])
+        assert [each.claim_id for each in blog.claims.list("eu")] == ["own"]
+        assert blog.claims.list("eu", names=["mail:ann"]) == []
         with pytest.raises(errors.PermissionDenied):
-            blog.settle("eu", rolled_back=["own", "other"])
-        assert blog.settle("eu", rolled_back=["own"]) == ["own"]
-        assert admin.settle("eu", rolled_back=["other"]) == ["other"]
+            blog.claims.settle("eu", rolled_back=["own", "other"])
+        assert blog.claims.settle("eu", rolled_back=["own"]) == ["own"]
+        assert admin.claims.settle("eu", rolled_back=["other"]) == ["other"]
 
 
 def test_a_token_gives_its_rights(node: ServedNode, authority: Authority) -> None:

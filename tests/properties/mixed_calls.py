@@ -161,7 +161,9 @@ class Driver:
         claim_id = f"{self._prefix}{len(self.steps)}"
         follows = [each for each, end in self._ended.items() if end == (row.database, True)]
         old = row.name or None
-        record = self._call("claim", claim_id, *row[:2], names=new, old_name=old, follows=follows)
+        record = self._call(
+            "claims.claim", claim_id, *row[:2], names=new, old_name=old, follows=follows
+        )
         if record is not None:
             assert (record.display_name in new, record.owner) == (True, row.owner)
             self._granted(record)
@@ -185,7 +187,7 @@ class Driver:
         for claim_id in ids[: self._random.choice((1, 1, 100))]:
             database, commits = self._ended.pop(claim_id)
             self._call(
-                "settle", database, **{"committed" if commits else "rolled_back": [claim_id]}
+                "claims.settle", database, **{"committed" if commits else "rolled_back": [claim_id]}
             )
 
     def _register(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from operator import attrgetter
 from pathlib import Path
 from pprint import pformat
 from typing import Any
@@ -47,7 +48,7 @@ class Both:
         def ask(client: NameStore, *arguments: Any, **options: Any) -> Any:
             self.steps_left = self.steps_allowed
             try:
-                answer = getattr(client, method)(*arguments, **options)
+                answer = attrgetter(method)(client)(*arguments, **options)
             except NamestoreError as error:
                 return error
             return list(answer) if method == "list" else answer
