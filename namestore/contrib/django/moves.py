@@ -46,7 +46,8 @@ def move(instance: M, *, to: str, copy: Callable[[M], object] | None = None) -> 
         NotSupportedError: Nothing identifies the row in both databases. Or `copy` is needed,
             because other rows depend on this one, or it refers to an automatic number.
         InvalidRequest: Both databases are the same, neither has the row, or `copy` did not save it.
-        NameRefused, RegistryUnavailable: As for `save()`.
+        namestore.contrib.django.errors.NameRefused: As for `save()`.
+        RegistryUnavailable: As for `save()`.
 
     Retry: safe, and needed after an error or a crash. Until then, both databases may have the row.
     """
