@@ -199,7 +199,11 @@ class Driver:
             self._granted(result.record, override=override)
 
     def _batch(self) -> None:
-        asked, together = [(self._name(), self._owner()) for _ in range(3)], self._chance(0.5)
+        # Independent names wait for a later round if their node has not seen their policy yet. So
+        # only those of one namespace are decided in a certain order.
+        together = self._chance(0.5)
+        space = "" if together else self._space()
+        asked = [(self._name(space), self._owner()) for _ in range(3)]
         results = self._call("register_many", asked, all_or_nothing=together)
         assert not together or len(set(map(bool, results))) == 1
         for result in filter(None, results):

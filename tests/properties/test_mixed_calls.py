@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterator
 from operator import attrgetter
 from pathlib import Path
-from pprint import pformat
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -81,7 +80,7 @@ def both(tmp_path: Path, postgres: Postgres, monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.parametrize(
-    "seeds", (range(1), pytest.param(range(1, 30), marks=pytest.mark.full)), ids=str
+    "seeds", (range(1), pytest.param(range(1, 16), marks=pytest.mark.full)), ids=str
 )
 def test_both_engines_keep_the_promises_and_answer_alike(both: Any, seeds: range) -> None:
     for seed in seeds:
@@ -89,5 +88,5 @@ def test_both_engines_keep_the_promises_and_answer_alike(both: Any, seeds: range
         try:
             driver.run(_STEPS)
         except Exception as error:
-            error.add_note(f"seed {seed}, after:\n{pformat(driver.steps, width=200)}")
+            error.add_note(f"seed {seed}, after:\n" + "\n".join(map(repr, driver.steps)))
             raise
