@@ -103,7 +103,7 @@ def test_a_node_that_cannot_start_refills_itself_but_not_twice_in_a_day(
 def test_a_node_repairs_itself_although_its_file_lists_no_other_member(
     cluster: LocalCluster,
 ) -> None:
-    """As after the replacement of all others. It must not start a cluster of its own, either."""
+    """As after the replacement of all others."""
     path, own = _stop_with_names(cluster, "n1"), cluster.path / "n1.toml"
     own.write_text(without_node(without_node(cluster.config_path.read_text(), "n2"), "n3"))
     _flip(path / "identity", 40)

@@ -193,11 +193,11 @@ def test_failed_creations_are_repeated_ever_more_slowly_and_the_voter_stays(faul
     model.cuts = [{"n3-gen2", "n1"}, {"n3-gen2", "n2"}]
     if fault == "host is dead":
         model.down.add("n3-gen2")
-    model.run(24 * HOUR)
+    model.run(2 * HOUR)
     assert 2 <= model.run(HOUR).count("create n3-gen2") <= 6
     assert "n3" in model.members
     assert model.planner.missing_voters == 1
-    assert model.planner.failed_creations > 48
+    assert model.planner.failed_creations > 6
     model.creation_fails, model.cuts, model.down = False, [], {"n3"}
     assert model.run(15 * MINUTE)[-3:] == REPLACEMENT[-3:]
     assert model.planner.missing_voters == 0

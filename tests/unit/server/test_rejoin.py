@@ -9,11 +9,13 @@ from unittest.mock import MagicMock
 import pytest
 
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, PeerState
-from namestore.config import ClusterConfig, NodeConfig
+from namestore.config import ClusterConfig, NodeConfig, dev_config
 from namestore.engine import Role
 from namestore.errors import ConfigError, MemberRemoved, NoQuorum, OutcomeUnknown, Unavailable
+from namestore.raft.node import open_engine
 from namestore.server.recovery import others as others_module
 from namestore.server.recovery import rejoin
+from namestore.storage.data_dir import KnownMember, note_members, wipe
 from tests.support.observed_store import status_of
 
 NODES = ("n1", "n2", "n3")
@@ -155,3 +157,18 @@ async def test_a_node_does_not_join_beside_the_one_that_replaces_it(
         await rejoin.join(ClusterConfig("test", nodes), "n2")
     await rejoin.join(ClusterConfig("test", nodes), "n3")
     assert [call.args[0] for call in store.add_member.call_args_list] == ["n3"]
+
+
+def test_an_emptied_node_that_has_known_members_starts_no_cluster(tmp_path: Path) -> None:
+    """It is the only node in its configuration. Its list of members has a damaged line."""
+    note_members(tmp_path, [KnownMember("n2", "127.0.0.1:1", "127.0.0.1:2")])
+    (tmp_path / "members").write_bytes(b"\xff n3 h:1\n" + (tmp_path / "members").read_bytes())
+    wipe(tmp_path)
+    engine = open_engine(dev_config(tmp_path), "dev", on_fatal=lambda _: None)
+    engine.start()
+    try:
+        status = engine.status()
+    finally:
+        engine.stop(10)
+    assert [member.node_id for member in status.members] == ["dev", "n2"]
+    assert "does not start a new one" in " ".join(status.warnings)
