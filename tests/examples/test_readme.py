@@ -22,7 +22,8 @@ TUTORIAL = README.parent / "docs" / "tutorial.md"
 def examples(page: Path) -> list[str]:
     """Returns the code on a page, except parts of Django projects: see `test_django_guide.py`."""
     found = re.findall(r"^```python\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
-    return [code for code in found if page.stem != "django" and "contrib.django" not in code]
+    is_part = page.stem in ("django", "moving-a-row")  # the latter continues two guides
+    return [code for code in found if not is_part and "contrib.django" not in code]
 
 
 def follow(page: Path, cluster: LocalCluster) -> None:
