@@ -645,7 +645,7 @@ def _move(
 
 def _fields_of(mapper: Any) -> list[_Field]:
     """Returns the unique columns of a class, including inherited ones."""
-    named = (own for table in mapper.tables for own in _fields.get(table.name.lower(), ()))
+    named = (own for table in mapper.tables for own in _fields_named(table))
     return sorted({own for own in named if own.mapper is mapper}, key=lambda own: own.title)
 
 

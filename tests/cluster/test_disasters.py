@@ -127,7 +127,9 @@ class Operator:
         result = run_program(*program, *arguments, cwd=cluster.path)
         if arguments[0] == "reconcile":
             # A sign-up whose answer was lost leaves a name without a row, and so exit code 1.
-            summary = re.search(r"missing (\d+),.* wrong database (\d+),.* fixed (\d+);", result.stdout)
+            summary = re.search(
+                r"missing (\d+),.* wrong database (\d+),.* fixed (\d+);", result.stdout
+            )
             assert summary, result.stderr
             missing, misplaced, fixed = map(int, summary.groups())
             assert 0 < missing == fixed - misplaced

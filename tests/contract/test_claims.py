@@ -336,6 +336,16 @@ def test_a_moving_name_stays_until_both_rows_give_it_up(
     assert held(names) == {}
 
 
+def test_the_claims_of_a_whole_move_can_be_settled_together(names: NameStore) -> None:
+    names.claims.claim(
+        "copy", "us", "ann", names=["user:ann"], old_name="user:ann", from_database="eu"
+    )
+    names.claims.claim("deletion", "eu", "ann", old_name="user:ann")
+    names.claims.settle("eu", committed=["deletion"])
+    names.claims.settle("us", committed=["copy"])
+    assert places(names) == ("", "us")
+
+
 def test_a_move_to_a_third_database_waits_for_the_one_before(names: NameStore) -> None:
     commit(names, "us", source="eu")
     with pytest.raises(ChangeUnderWay):
