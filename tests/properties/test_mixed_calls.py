@@ -22,9 +22,10 @@ from tests.support.served_node import registry
 pytestmark = pytest.mark.slow
 
 _STEPS = 70
-# Times and request ids are all that may differ between two registries.
+# Only times and request ids may differ, and the revision at which a policy refuses a name.
 _INCIDENTAL = re.compile(
     r"datetime\.datetime\(.*?\)|\d{4}-\d\d-\d\d[ T:.\dZ]*|request_id=b(['\"]).*?\1[,)]"
+    r"|\brevision=\d+"
 )
 
 
