@@ -31,6 +31,7 @@ if TYPE_CHECKING:
         DatabaseStatus,
         Ending,
         EndpointStatus,
+        EventKind,
         Granted,
         Holding,
         LookupResult,
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
         Refusal,
         RegisterResult,
     )
+    from namestore.core.policy import PRESETS, HoldBack, Policy, PolicyReason, Profile
 
 __version__ = "0.1.0"
 
@@ -66,11 +68,13 @@ __all__ = [
     "NotGranted",
     "NoRecord",
     "Refusal",
+    "PolicyReason",
     "CheckResult",
     "LookupResult",
     "OpenClaim",
     # Changes and streams
     "NameEvent",
+    "EventKind",
     "NameHistory",
     "Holding",
     "Ending",
@@ -78,6 +82,10 @@ __all__ = [
     "Export",
     "Backup",
     # Policies
+    "Policy",
+    "PRESETS",
+    "Profile",
+    "HoldBack",
     "NamespaceState",
     "PutResult",
     "PolicyConflict",
@@ -97,16 +105,16 @@ __all__ = [
     "__version__",
 ]
 
-_MODULES = {
-    **dict.fromkeys(
-        ("NameStore", "ClusterCalls", "ClaimCalls", "Backup", "Export", "Feed"), "sync_client"
-    ),
-    **dict.fromkeys(("Score", "Weights"), "score"),
-}
+# Each name comes from the first of these that has it.
+_MODULES = [
+    f"namestore.{each}"
+    for each in ("core.policy", "client.values", "client.sync_client", "client.score")
+]
 
 
 def __getattr__(name: str) -> Any:
     """Loads the client when it is first used, because servers and tools do not need it."""
     if name in __all__:
-        return getattr(import_module(f"namestore.client.{_MODULES.get(name, 'values')}"), name)
+        modules = map(import_module, _MODULES)
+        return next(getattr(module, name) for module in modules if hasattr(module, name))
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -34,7 +34,7 @@ from namestore.claims_table import (
     table_of,
 )
 from namestore.client import async_client, sync_client
-from namestore.client.values import NotGranted, OpenClaim
+from namestore.client.values import NotGranted, OpenClaim, several
 from namestore.core.limits import BATCH_REQUESTS_MAX, CANDIDATES_MAX, CLAIM_LABEL
 from namestore.errors import ConfigError, InvalidName, NamestoreError, NameTaken
 from namestore.rpc.refusals import Refusal
@@ -184,7 +184,7 @@ class Claims:
             ConfigError: Claims are not safe in this database, or their table is missing.
             NamestoreError: The registry did not answer. Roll back; trying again is safe.
         """
-        table = table_of(connection)
+        table, new = table_of(connection), several(new, "new")
         lock_sqlite(connection)
         block, source = _copying.get(), ""
         if block and block.target == self.database and new and old is None:
@@ -237,9 +237,10 @@ class Claims:
         It logs errors instead of raising them, because the transaction's result stands and the next
         sweep settles the claims.
         """
+        claim_ids = several(claim_ids, "claim_ids")
         try:
             table = table_of(connection)
-            for part in _parts(list(claim_ids)):
+            for part in _parts(claim_ids):
                 self._resolve(table, part, table.committed(part))
         except Exception as error:  # noqa: BLE001  # also those of any database driver
             _log.warning("names stay pending until the next sweep: %s", error)

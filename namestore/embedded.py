@@ -29,6 +29,7 @@ from namestore.client import async_client
 from namestore.client.local import LocalNetwork, SessionStream
 from namestore.client.portal import portal
 from namestore.client.sync_client import NameStore
+from namestore.client.values import Seconds
 from namestore.config import BackupConfig, ClusterConfig, NodeConfig, RaftConfig
 from namestore.engine import Engine
 from namestore.errors import (
@@ -55,7 +56,7 @@ _log = logging.getLogger("namestore.embedded")
 _opened_in: int | None = None
 
 
-def open(path: str | PathLike[str], *, timeout: float = 5.0) -> NameStore:  # noqa: A001  # the contract's name
+def open(path: str | PathLike[str], *, timeout: Seconds = 5.0) -> NameStore:  # noqa: A001  # the contract's name
     """Opens the registry in a directory and returns a client. Creates the directory if necessary.
 
     The registry stops when you close the client, or when the process ends.
@@ -66,7 +67,7 @@ def open(path: str | PathLike[str], *, timeout: float = 5.0) -> NameStore:  # no
 
     Args:
         path: The directory.
-        timeout: Default timeout of calls, in seconds.
+        timeout: Default timeout of calls.
 
     Raises:
         InvalidRequest: The path is empty.
@@ -78,7 +79,9 @@ def open(path: str | PathLike[str], *, timeout: float = 5.0) -> NameStore:  # no
     return NameStore._wrapping(portal().run(open_async, path, timeout=timeout))
 
 
-async def open_async(path: str | PathLike[str], *, timeout: float = 5.0) -> async_client.NameStore:
+async def open_async(
+    path: str | PathLike[str], *, timeout: Seconds = 5.0
+) -> async_client.NameStore:
     """Like `open`, but returns a `namestore.aio.NameStore`."""
     seconds = async_client.checked_timeout(timeout)
     checked = _checked(path)

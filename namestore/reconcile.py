@@ -19,7 +19,7 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from namestore.client.sync_client import NameStore
-from namestore.client.values import CheckResult, Closure, NameRecord, NewName, Refusal
+from namestore.client.values import CheckResult, Closure, NameRecord, NewName, Refusal, several
 from namestore.core.limits import BATCH_REQUESTS_MAX, CLAIM_LABEL
 from namestore.core.names import counted, normalized_name, shown
 from namestore.errors import InvalidName, InvalidRequest, Refused, RevisionCompacted
@@ -179,7 +179,9 @@ def reconcile(
     doubtful: set[tuple[str, str | None]] = set()
 
     def read() -> Iterator[_Row]:
-        for label, owner, *given in rows() if callable(rows) else rows:
+        for row in rows() if callable(rows) else rows:
+            several(row, "a row")
+            label, owner, *given = row
             if (database := given[0] if given else only) is None:
                 doubtful.add((prefix + label, owner))
             else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from namestore.claims_table import TABLE, Connection
+from namestore.client.values import several
 
 __all__ = ["schemas_with"]
 
@@ -52,6 +53,6 @@ def schemas_with(connection: Connection, table: str, columns: Iterable[str]) -> 
 
     if connection.vendor == "postgresql":
         connection.execute("SET LOCAL row_security = off", {})
-    found = set.intersection(*(having(table, column) for column in columns))
+    found = set.intersection(*(having(table, column) for column in several(columns, "columns")))
     others = having(TABLE, "id") - {connection.schema} if sql is _MYSQL else set()
     return {schema: schema not in others for schema in sorted(found)}

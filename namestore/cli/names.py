@@ -47,6 +47,7 @@ from namestore.client.values import (
     NameRecord,
     Refusal,
     RegisterResult,
+    Ttl,
 )
 from namestore.core.names import normalized_name
 from namestore.errors import InvalidRequest, NamestoreError, NameTaken, PermissionDenied, Refused
@@ -82,19 +83,12 @@ _skip_hold_back_option = click.option(
 )
 # How many of an owner's names `erase` shows before it asks.
 _SHOWN_BEFORE_ERASING = 20
-_ERASE_SECONDS = 600.0
 
 
 def _freshness_options(function: Callable[..., int]) -> Callable[..., int]:
     for option in reversed(_FRESHNESS_OPTIONS):
         function = option(function)
     return function
-
-
-def _reading(freshness: dict[str, Any]) -> dict[str, Any]:
-    """Converts these options to the arguments of a read. Each bound implies --stale."""
-    is_bounded = freshness["max_staleness"] is not None or freshness["min_revision"] is not None
-    return freshness | {"stale": freshness["stale"] or is_bounded}
 
 
 def _each_name(session: Session, names: Sequence[str], act: Callable[[str], int]) -> int:
@@ -132,10 +126,10 @@ def _each_name(session: Session, names: Sequence[str], act: Callable[[str], int]
 )
 @click.option(
     "--ttl",
-    type=duration,
+    type=lambda text: text if text == "default" else duration(text),
     metavar="TIME",
-    help="Reserve the name for this time, such as 90s, 15m, 2h or 7d; 0 means the time in the "
-    "namespace's policy. The confirm command makes it permanent.  [default: permanent]",
+    help="Reserve the name for this time, such as 90s, 15m, 2h or 7d; default means the time in "
+    "the namespace's policy. The confirm command makes it permanent.  [default: permanent]",
 )
 @click.option("--first", is_flag=True, help="Register only the first NAME that can be granted.")
 @override_option
@@ -145,7 +139,7 @@ def register_command(
     session: Session,
     names: tuple[str, ...],
     payload: str,
-    ttl: float | None,
+    ttl: Ttl | None,
     first: bool,
     override: bool,
     request_id: bytes | None,
@@ -222,7 +216,7 @@ def check_command(session: Session, names: tuple[str, ...], **freshness: Any) ->
     The exit code is 1 if a name would be refused, also if it is invalid.
     """
     with session.store() as store:
-        results = store.check_many(names, session.owner or "", **_reading(freshness))
+        results = store.check_many(names, session.owner or "", **freshness)
     for result in results:
         value = {"name": result.name, "available": result.available} | fields_of(result)
         session.result(_check_line(result), value)
@@ -266,11 +260,11 @@ def lookup_command(session: Session, names: tuple[str, ...], **freshness: Any) -
 
     def look_up(name: str) -> int:
         canonical = normalized_name(name)
-        found = store.resolve(name, **_reading(freshness))
+        found = store.resolve(name, **freshness)
         if found.record is not None:
             line, available = f"held  {record_line(found.record)}", False
         else:
-            check = store.check(canonical, **_reading(freshness))
+            check = store.check(canonical, **freshness)
             line, available = _check_line(check), check.available
             if found.redirect is not None:
                 line = f"renamed  {shown(canonical)}  now {record_line(found.redirect)}"
@@ -298,7 +292,7 @@ def lookup_command(session: Session, names: tuple[str, ...], **freshness: Any) -
 @fence_option
 @owner_option
 def confirm_command(
-    session: Session, name: str, request_id: bytes | None, create_revision: int
+    session: Session, name: str, request_id: bytes | None, create_revision: int | None
 ) -> int:
     """Make the reservation of NAME permanent.
 
@@ -327,7 +321,7 @@ def update_command(
     payload: str | None,
     new_owner: str | None,
     request_id: bytes | None,
-    create_revision: int,
+    create_revision: int | None,
 ) -> int:
     """Change the payload or the owner of NAME.
 
@@ -370,7 +364,7 @@ def rename_command(
     override: bool,
     skip_hold_back: bool,
     request_id: bytes | None,
-    create_revision: int,
+    create_revision: int | None,
 ) -> int:
     """Rename FROM to TO in one step.
 
@@ -402,7 +396,7 @@ def release_command(
     name: str,
     skip_hold_back: bool,
     request_id: bytes | None,
-    create_revision: int,
+    create_revision: int | None,
 ) -> int:
     """Release NAME, so that others can register it.
 
@@ -454,7 +448,7 @@ def erase_command(
             namespace=namespace,
             purge=purge,
             request_id=request_id,
-            timeout=session.timeout or _ERASE_SECONDS,
+            timeout=session.timeout,
         )
     value = {"erased": True, "namespace": namespace or None, "released": released}
     session.result(f"erased  names released: {released:,}", value)
@@ -542,9 +536,7 @@ def list_command(session: Session, prefix: str, limit: int | None, **freshness: 
     only the names of that owner are.
     """
     with session.store() as store:
-        for record in limited(
-            store.list(prefix, owner=session.owner, **_reading(freshness)), limit
-        ):
+        for record in limited(store.list(prefix, owner=session.owner, **freshness), limit):
             session.result(record_line(record), record)
     return DONE
 
@@ -560,7 +552,7 @@ def history_command(session: Session, name: str, limit: int | None, **freshness:
     """
     canonical = normalized_name(name)
     with session.store() as store:
-        history = store.history(name, **_reading(freshness))
+        history = store.history(name, **freshness)
     for holding in reversed([*limited(reversed(history.holdings), limit)]):
         value = {"name": canonical, **fields_of(holding)}
         session.result(_holding_line(holding), value)
@@ -592,7 +584,7 @@ def _holding_line(holding: Holding) -> str:
 @prefix_argument
 @click.option(
     "--from-revision",
-    type=WholeNumber(min=1),
+    type=WholeNumber(min=0),
     metavar="N",
     help="Start at revision N, the last one seen plus 1.  [default: only new changes]",
 )
@@ -614,7 +606,7 @@ def watch_command(
     next_revision = from_revision
     with (
         session.store() as store,
-        store.watch(prefix, from_revision=from_revision or 0, squash=squash) as feed,
+        store.watch(prefix, from_revision=from_revision, squash=squash) as feed,
     ):
         try:
             for event in islice(feed, count):

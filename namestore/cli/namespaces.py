@@ -35,8 +35,6 @@ from namestore.core.names import counted
 from namestore.policy import PRESETS, Policy, policy_from, policy_to, read_words
 from namestore.terminal import tell
 
-# Timeout of `set`, during which the server checks all existing names.
-_SET_SECONDS: Final = 600.0
 # A policy key: the path of a file with reserved words, relative to the policy's file.
 _WORDS_FILE: Final = "reserved_file"
 
@@ -81,8 +79,9 @@ def load_policy(path: Path) -> Policy:
         values = tomllib.loads(path.read_text("utf-8"))
         if _WORDS_FILE in values:
             words = (path.parent / values.pop(_WORDS_FILE)).read_text("utf-8")
-            values["reserved"] = [*values.get("reserved", ()), *read_words(words)]
-    except (OSError, ValueError) as error:
+            own = policy_from(values).reserved if "reserved" in values else ()
+            values["reserved"] = [*own, *read_words(words)]
+    except (OSError, TypeError, ValueError) as error:
         raise click.UsageError(f"{path}: {error}") from error
     return policy_from(values)
 
@@ -153,22 +152,16 @@ def set_command(
 
     If existing names conflict with it, they are listed and nothing changes.
     """
-    if request_id is not None and expected_version is None:
-        raise click.UsageError(
-            "--request-id requires --expected-version, so that a retry sends the same request."
-        )
     policy = chosen_policy(preset, policy_file)
     with session.store() as store:
-        if expected_version is None:
-            expected_version = store.get_namespace(namespace).policy_version
         result = store.put_namespace(
             namespace,
             policy,
             expected_version=expected_version,
-            check_only=dry_run,
+            dry_run=dry_run,
             keep_look_alikes=keep_look_alikes,
             request_id=request_id,
-            timeout=session.timeout or _SET_SECONDS,
+            timeout=session.timeout,
         )
     return _print_put(session, result, dry_run=dry_run)
 
@@ -231,7 +224,7 @@ def _print_put(session: Session, result: PutResult, *, dry_run: bool) -> int:
 
 
 def _state_line(state: NamespaceState) -> str:
-    profile = state.policy.profile.value if state.policy else "no policy"
+    profile = state.policy.profile if state.policy else "no policy"
     line = f"{shown(state.name)}  version {state.policy_version}  {profile}"
     if state.pending_policy is not None:
         line += f"  pending version {state.pending_version}"

@@ -253,10 +253,9 @@ override_option = click.option(
 )
 fence_option = click.option(
     "--create-revision",
-    type=WholeNumber(min=0),
-    default=0,
+    type=WholeNumber(min=1),
     metavar="N",
-    help="Fail if the name was registered again after revision N.",
+    help="Fail unless the name's create_revision is N.",
 )
 limit_option = click.option(
     "--limit", type=WholeNumber(min=1), metavar="N", help="Print at most N.  [default: all]"

@@ -11,7 +11,6 @@ import asyncio
 import builtins
 import hashlib
 import logging
-import math
 import os
 import re
 import weakref
@@ -25,7 +24,6 @@ from random import Random, SystemRandom
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
-from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 
 from namestore.client.batcher import PERMANENT, Lookup, Register
@@ -59,6 +57,8 @@ from namestore.client.values import (
     OpenClaim,
     PutResult,
     RegisterResult,
+    Seconds,
+    Ttl,
     check_result_from,
     claim_from,
     granted_from,
@@ -71,11 +71,13 @@ from namestore.client.values import (
     record_from,
     register_result_from,
     rename_result_from,
+    seconds_of,
+    several,
     status_from,
 )
 from namestore.core.limits import BATCH_REQUESTS_MAX, PAGE_SIZE_MAX, REQUEST_ID_BYTES_MAX
 from namestore.core.names import normalized_name, shown
-from namestore.core.policy import Policy
+from namestore.core.policy import Policy, PolicyReason
 from namestore.errors import (
     ClientMisuse,
     ConfigError,
@@ -93,7 +95,7 @@ from namestore.errors import (
     Unreachable,
 )
 from namestore.rpc import methods
-from namestore.rpc.columns import without
+from namestore.rpc.columns import ttl_fields, without
 from namestore.rpc.refusals import Refusal, deciding_place, sentence
 from namestore.rpc.request_ids import REQUEST_ID_BYTES, draw_request_id
 from namestore.v1 import cluster_pb2 as cluster
@@ -101,7 +103,7 @@ from namestore.v1 import namespaces_pb2 as namespaces
 from namestore.v1 import registry_pb2 as registry
 
 # Default timeouts of calls that usually take longer than others.
-PUT_NAMESPACE_SECONDS = 60.0
+PUT_NAMESPACE_SECONDS = 600.0
 ERASE_SECONDS = 600.0
 ADD_MEMBER_SECONDS = 600.0
 REMOVE_MEMBER_SECONDS = 60.0
@@ -110,7 +112,6 @@ TRANSFER_LEADERSHIP_SECONDS = 15.0
 # Larger than any registry accepts. The limit keeps a single call from filling a batch.
 _TEXT_BYTES_MAX = 4096
 _REVISION_MAX = 2**64 - 1
-_TTL_SECONDS_MAX = 1_000_000_000
 _TIMEOUT_SECONDS_MAX = 1_000_000
 _ATTEMPTS_MAX = BATCH_REQUESTS_MAX
 _PLACE = re.compile(r"(requests|names)\[(\d+)\]")
@@ -123,7 +124,8 @@ _log = logging.getLogger("namestore.client")
 class NameStore:
     """`namestore.NameStore` for asyncio, with the same arguments and methods.
 
-    Await the methods; iterate `list` and `watch` with `async for`. Several event loops can share a
+    Await the methods, except `reserve`, `list`, `watch`, `export` and `cluster.backup`: use these
+    with `async with`, and the last four also with `async for`. Several event loops can share a
     client. Cancelling a write does not undo it: it may have been applied.
 
         async with NameStore("127.0.0.1:7101") as names:
@@ -134,7 +136,7 @@ class NameStore:
         self,
         endpoints: str | Sequence[str],
         *,
-        timeout: float = 5.0,
+        timeout: Seconds = 5.0,
         tls: Tls = None,
         certificate: tuple[Path, Path] | None = None,
         token: Token = None,
@@ -150,7 +152,7 @@ class NameStore:
 
     @classmethod
     def _over(
-        cls, network: Network, endpoints: Sequence[str], timeout: float, random: Random
+        cls, network: Network, endpoints: Sequence[str], timeout: Seconds, random: Random
     ) -> Self:
         """Creates a client over another network, such as one in this process."""
         client = cls.__new__(cls)
@@ -161,7 +163,7 @@ class NameStore:
         self,
         addresses: Sequence[str],
         network: Network,
-        timeout: float,
+        timeout: Seconds,
         random: Random,
         weights: Weights = DEFAULT_WEIGHTS,
         discover: bool = False,
@@ -193,10 +195,10 @@ class NameStore:
         owner: str = "",
         payload: bytes = b"",
         *,
-        ttl: float | timedelta | None = None,
+        ttl: Ttl | None = None,
         override: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> RegisterResult:
         """Registers a name; see `namestore.NameStore.register`."""
         request = Register(
@@ -204,7 +206,7 @@ class NameStore:
             _checked_text(owner),
             _checked_payload(payload),
             _checked_request_id(request_id),
-            PERMANENT if ttl is None else _milliseconds(ttl),
+            _ttl_ms(ttl),
             bool(override),
         )
         channel, seconds = self._channel(), self._seconds(timeout)
@@ -217,14 +219,14 @@ class NameStore:
         owner: str = "",
         payload: bytes = b"",
         *,
-        ttl: float | timedelta | None = None,
+        ttl: Ttl | None = None,
         all_or_nothing: bool = False,
         override: bool = False,
         database: str = "",
         reconciling: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> builtins.list[RegisterResult]:
         """Registers many names; see `namestore.NameStore.register_many`."""
         identity = _checked_request_id(request_id)
@@ -269,9 +271,9 @@ class NameStore:
         owner: str = "",
         payload: bytes = b"",
         *,
-        ttl: float | timedelta | None = None,
+        ttl: Ttl | None = None,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> RegisterResult:
         """Registers the first available name; see `namestore.NameStore.register_first`."""
         identity, wanted = _checked_request_id(request_id), several(names)
@@ -302,7 +304,7 @@ class NameStore:
         short: bool = False,
         attempts: int = ATTEMPTS,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameRecord:
         """Registers a slug for a post; see `namestore.NameStore.register_slug`."""
         if ":" not in _checked_name(prefix):
@@ -340,9 +342,9 @@ class NameStore:
         owner: str = "",
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> CheckResult:
         """Says whether a name would be granted; see `namestore.NameStore.check`."""
         return (
@@ -362,9 +364,9 @@ class NameStore:
         owner: str = "",
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> builtins.list[CheckResult]:
         """Checks many names; see `namestore.NameStore.check_many`."""
         freshness = _freshness(stale, max_staleness, min_revision)
@@ -380,7 +382,7 @@ class NameStore:
         return [results[name] for name in wanted]
 
     async def suggest(
-        self, name: str, count: int = 3, *, owner: str = "", timeout: float | None = None
+        self, name: str, count: int = 3, *, owner: str = "", timeout: Seconds | None = None
     ) -> builtins.list[str]:
         """Returns available names like this one; see `namestore.NameStore.suggest`."""
         normalized_name(_checked_name(name))
@@ -395,9 +397,9 @@ class NameStore:
         name: str,
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameRecord | None:
         """Looks a name up; see `namestore.NameStore.lookup`."""
         return (await self._resolve(name, stale, max_staleness, min_revision, timeout)).record
@@ -407,9 +409,9 @@ class NameStore:
         name: str,
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> LookupResult:
         """Looks a name up and follows a rename; see `namestore.NameStore.resolve`."""
         return await self._resolve(name, stale, max_staleness, min_revision, timeout)
@@ -419,9 +421,9 @@ class NameStore:
         name: str,
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> bool:
         """Returns True if a name is held; see `namestore.NameStore.contains`."""
         return bool(await self._resolve(name, stale, max_staleness, min_revision, timeout))
@@ -430,13 +432,16 @@ class NameStore:
         self,
         name: str,
         stale: bool,
-        max_staleness: float | None,
+        max_staleness: Seconds | None,
         min_revision: int | None,
-        timeout: float | None,
+        timeout: Seconds | None,
     ) -> Awaitable[LookupResult]:
         if max_staleness is not None or min_revision is not None:
-            max_staleness, min_revision = _checked_bounds(stale, max_staleness, min_revision)
-        request = Lookup(_checked_name(name), stale, max_staleness, min_revision)
+            request = Lookup(
+                _checked_name(name), True, *_checked_bounds(max_staleness, min_revision)
+            )
+        else:
+            request = Lookup(_checked_name(name), stale)
         return self._channel().call(methods.LOOKUP, request, self._seconds(timeout))
 
     async def lookup_many(
@@ -444,9 +449,9 @@ class NameStore:
         names: Iterable[str],
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> builtins.list[NameRecord | None]:
         """Looks many names up; see `namestore.NameStore.lookup_many`."""
         freshness = _freshness(stale, max_staleness, min_revision)
@@ -468,13 +473,13 @@ class NameStore:
         name: str,
         owner: str = "",
         *,
-        create_revision: int = 0,
+        create_revision: int | None = None,
         skip_hold_back: bool = False,
-        mod_revision: int = 0,
+        mod_revision: int | None = None,
         reconciling: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Releases a name; see `namestore.NameStore.release`."""
         request = registry.ReleaseRequest(
@@ -498,11 +503,11 @@ class NameStore:
         payload: bytes | None = None,
         new_owner: str | None = None,
         database: str | None = None,
-        create_revision: int = 0,
-        mod_revision: int = 0,
+        create_revision: int | None = None,
+        mod_revision: int | None = None,
         repair: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameRecord:
         """Changes fields of a record; see `namestore.NameStore.update`."""
         request = registry.UpdateRequest(
@@ -524,10 +529,10 @@ class NameStore:
         name: str,
         owner: str = "",
         *,
-        create_revision: int = 0,
+        create_revision: int | None = None,
         repair: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameRecord:
         """Makes a reservation permanent; see `namestore.NameStore.confirm`."""
         request = registry.ConfirmRequest(
@@ -546,11 +551,11 @@ class NameStore:
         to_name: str,
         owner: str = "",
         *,
-        create_revision: int = 0,
+        create_revision: int | None = None,
         override: bool = False,
         skip_hold_back: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> RegisterResult:
         """Renames a name; see `namestore.NameStore.rename`."""
         identity = _checked_request_id(request_id)
@@ -572,13 +577,14 @@ class NameStore:
         owner: str = "",
         payload: bytes = b"",
         *,
-        ttl: float | timedelta = 0,
+        ttl: Seconds | None = None,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> ReservedBlock:
         """`async with`: reserves a name for a block; see `namestore.NameStore.reserve`."""
+        time: Ttl = "default" if ttl is None else ttl
         register = partial(
-            self.register, name, owner, payload, ttl=ttl, request_id=request_id, timeout=timeout
+            self.register, name, owner, payload, ttl=time, request_id=request_id, timeout=timeout
         )
         return ReservedBlock(self, register, owner, timeout)
 
@@ -587,9 +593,9 @@ class NameStore:
         name: str,
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameHistory:
         """Returns the owners of a name; see `namestore.NameStore.history`."""
         freshness = _freshness(stale, max_staleness, min_revision)
@@ -604,7 +610,7 @@ class NameStore:
         namespace: str = "",
         purge: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Erases an owner; see `namestore.NameStore.erase`."""
         request = registry.EraseRequest(
@@ -624,9 +630,9 @@ class NameStore:
         *,
         owner: str | None = None,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> AsyncItems[NameRecord]:
         """Iterates the records whose names start with `prefix`; see `namestore.NameStore.list`."""
         prefix, seconds = _checked_text(prefix, "prefix"), self._seconds(timeout)
@@ -646,24 +652,25 @@ class NameStore:
 
         return AsyncItems(RecordList(read), self)
 
-    async def export(self, prefix: str = "", *, timeout: float | None = None) -> AsyncExport:
+    def export(self, prefix: str = "", *, timeout: Seconds | None = None) -> AsyncExport:
         """Iterates the records as of one revision; see `namestore.NameStore.export`."""
-        prefix = _checked_text(prefix, "prefix")
-        source = await RecordExport.begin(self._channel(), prefix, self._seconds(timeout))
+        request = registry.ExportRequest(prefix=_checked_text(prefix, "prefix"))
+        source = RecordExport(self._channel(), request, self._seconds(timeout))
         return AsyncExport(source, self)
 
     def watch(
         self,
         prefix: str = "",
         *,
-        from_revision: int = 0,
+        from_revision: int | None = None,
         squash: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> AsyncFeed:
         """Iterates the changes of names; see `namestore.NameStore.watch`."""
         revision = _checked_revision(from_revision, "from_revision")
-        feed = ChangeFeed(self._channel(), _checked_text(prefix, "prefix"), revision, squash)
-        return AsyncFeed(feed, self, self._seconds(timeout))
+        first = 0 if revision is None else max(revision, 1)
+        prefix, seconds = _checked_text(prefix, "prefix"), self._seconds(timeout)
+        return AsyncFeed(ChangeFeed(self._channel(), prefix, first, squash, seconds), self)
 
     # -- namespaces ---------------------------------------------------------------------------
 
@@ -672,16 +679,16 @@ class NameStore:
         namespace: str,
         policy: Policy,
         *,
-        expected_version: int = 0,
-        check_only: bool = False,
+        expected_version: int | None = None,
+        dry_run: bool = False,
         keep_look_alikes: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> PutResult:
         """Sets the policy of a namespace; see `namestore.NameStore.put_namespace`."""
         if not isinstance(policy, Policy):
             raise InvalidRequest(
-                f"policy is {type(policy).__name__}; give a namestore.policy.Policy", field="policy"
+                f"policy is {type(policy).__name__}; give a namestore.Policy", field="policy"
             )
         identity = _checked_request_id(request_id)
         request = namespaces.PutNamespaceRequest(
@@ -690,7 +697,7 @@ class NameStore:
             ),
             request_id=identity,
             expected_version=_checked_revision(expected_version, "expected_version"),
-            check_only=bool(check_only),
+            dry_run=bool(dry_run),
             keep_look_alikes=bool(keep_look_alikes),
         )
         seconds = self._seconds(timeout, PUT_NAMESPACE_SECONDS)
@@ -698,7 +705,7 @@ class NameStore:
         return put_result_from(response, identity)
 
     async def get_namespace(
-        self, namespace: str, *, timeout: float | None = None
+        self, namespace: str, *, timeout: Seconds | None = None
     ) -> NamespaceState:
         """Returns the policy of a namespace; see `namestore.NameStore.get_namespace`."""
         request = namespaces.GetNamespaceRequest(name=_checked_text(namespace, "namespace"))
@@ -707,7 +714,7 @@ class NameStore:
         return namespace_from(response.namespace)
 
     async def list_namespaces(
-        self, *, timeout: float | None = None
+        self, *, timeout: Seconds | None = None
     ) -> builtins.list[NamespaceState]:
         """Returns the namespaces with a policy; see `namestore.NameStore.list_namespaces`."""
         found: list[NamespaceState] = []
@@ -768,7 +775,7 @@ class NameStore:
     def _new_channel(self, endpoints: Endpoints) -> Channel:
         return Channel(endpoints, self._network, self._random, self._seen)
 
-    def _seconds(self, timeout: float | None, usual: float | None = None) -> float:
+    def _seconds(self, timeout: Seconds | None, usual: float | None = None) -> float:
         """Returns `timeout` in seconds, or a default if it is None."""
         if timeout is None:
             return self._timeout if usual is None else usual
@@ -782,7 +789,7 @@ class ClusterCalls:
         self._names = names
 
     async def status(
-        self, endpoint: str | None = None, *, timeout: float | None = None
+        self, endpoint: str | None = None, *, timeout: Seconds | None = None
     ) -> builtins.list[EndpointStatus]:
         """Returns the status of each node; see `namestore.ClusterCalls.status`."""
         addresses = self._names._addresses
@@ -807,11 +814,11 @@ class ClusterCalls:
         wanted = addresses if endpoint is None else (endpoint,)
         return list(await asyncio.gather(*map(ask, wanted)))
 
-    async def scores(self, *, timeout: float | None = None) -> builtins.list[Score]:
+    async def scores(self, *, timeout: Seconds | None = None) -> builtins.list[Score]:
         """Returns how this client rates each node; see `namestore.ClusterCalls.scores`."""
         return await self._names._channel().scores(self._names._seconds(timeout))
 
-    async def members(self, *, timeout: float | None = None) -> tuple[MemberState, ...]:
+    async def members(self, *, timeout: Seconds | None = None) -> tuple[MemberState, ...]:
         """Returns the members of the cluster; see `namestore.ClusterCalls.members`."""
         request = cluster.StatusRequest()
         response = await self._names._call(request, self._names._seconds(timeout))
@@ -824,7 +831,7 @@ class ClusterCalls:
         grpc_address: str,
         *,
         replica: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> tuple[MemberState, ...]:
         """Adds a node to the cluster; see `namestore.ClusterCalls.add_member`."""
         member = cluster.Member(
@@ -838,7 +845,11 @@ class ClusterCalls:
         return members_from(response.members)
 
     async def promote_member(
-        self, node_id: str, *, if_members: Iterable[MemberState] = (), timeout: float | None = None
+        self,
+        node_id: str,
+        *,
+        if_members: Iterable[MemberState] = (),
+        timeout: Seconds | None = None,
     ) -> tuple[MemberState, ...]:
         """Makes a replica a voter; see `namestore.ClusterCalls.promote_member`."""
         request = cluster.AddMemberRequest(
@@ -855,10 +866,10 @@ class ClusterCalls:
         self,
         node_id: str,
         *,
-        if_silent_for: float = 0.0,
+        if_silent_for: Seconds | None = None,
         if_members: Iterable[MemberState] = (),
         keep_seat: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> tuple[MemberState, ...]:
         """Removes a node from the cluster; see `namestore.ClusterCalls.remove_member`."""
         request = cluster.RemoveMemberRequest(
@@ -866,31 +877,36 @@ class ClusterCalls:
             if_members=_roles(if_members),
             keep_seat=bool(keep_seat),
         )
-        if type(if_silent_for) not in (int, float) or not 0 <= if_silent_for < 1e9:
-            raise InvalidRequest("if_silent_for must be a number of seconds", field="if_silent_for")
-        request.if_silent_for.FromMilliseconds(math.ceil(if_silent_for * 1000))
+        if if_silent_for is not None:
+            request.if_silent_for.FromMilliseconds(
+                ceil(seconds_of(if_silent_for, "if_silent_for") * 1000)
+            )
         seconds = self._names._seconds(timeout, REMOVE_MEMBER_SECONDS)
         response = await self._names._call(request, seconds)
         return members_from(response.members)
 
-    async def transfer_leadership(self, node_id: str = "", *, timeout: float | None = None) -> str:
+    async def transfer_leadership(
+        self, node_id: str = "", *, timeout: Seconds | None = None
+    ) -> str:
         """Makes another node the leader; see `namestore.ClusterCalls.transfer_leadership`."""
         request = cluster.TransferLeadershipRequest(node_id=_checked_text(node_id, "node_id"))
         seconds = self._names._seconds(timeout, TRANSFER_LEADERSHIP_SECONDS)
         response = await self._names._call(request, seconds)
         return str(response.leader_id)
 
-    async def open(self, *, revision: int = 0, timeout: float | None = None) -> None:
+    async def open(self, *, revision: int | None = None, timeout: Seconds | None = None) -> None:
         """Opens a restored cluster; see `namestore.ClusterCalls.open`."""
         await self._names._call(
             cluster.OpenClusterRequest(revision=_checked_revision(revision, "revision")),
             self._names._seconds(timeout),
         )
 
-    async def backup(self, *, timeout: float | None = None) -> AsyncBackup:
+    def backup(self, *, timeout: Seconds | None = None) -> AsyncBackup:
         """Iterates the chunks of a backup; see `namestore.ClusterCalls.backup`."""
-        source = await BackupStream.begin(self._names._channel(), self._names._seconds(timeout))
-        return AsyncBackup(source, self)
+        source = BackupStream(
+            self._names._channel(), cluster.BackupRequest(), self._names._seconds(timeout)
+        )
+        return AsyncBackup(source, self._names)
 
 
 class ClaimCalls:
@@ -909,7 +925,7 @@ class ClaimCalls:
         old_name: str | None = None,
         follows: Iterable[str] = (),
         from_database: str = "",
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameRecord | None:
         """Claims the names of a row; see `namestore.ClaimCalls.claim`."""
         request = registry.ClaimRequest(
@@ -918,7 +934,7 @@ class ClaimCalls:
             owner=_checked_text(owner),
             names=[_checked_name(name) for name in several(names)],
             old_name=_checked_text(old_name or "", "old_name", InvalidName),
-            follows=[_checked_text(each, "follows") for each in several(follows)],
+            follows=[_checked_text(each, "follows") for each in several(follows, "follows")],
             from_database=_checked_text(from_database, "from_database"),
         )
         response = await self._names._call(request, self._names._seconds(timeout))
@@ -932,18 +948,22 @@ class ClaimCalls:
         *,
         committed: Iterable[str] = (),
         rolled_back: Iterable[str] = (),
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> builtins.list[str]:
         """Ends claims; see `namestore.ClaimCalls.settle`."""
         request = registry.SettleRequest(
             database=_checked_text(database, "database"),
-            committed=[_checked_text(each, "committed") for each in several(committed)],
-            rolled_back=[_checked_text(each, "rolled_back") for each in several(rolled_back)],
+            committed=[
+                _checked_text(each, "committed") for each in several(committed, "committed")
+            ],
+            rolled_back=[
+                _checked_text(each, "rolled_back") for each in several(rolled_back, "rolled_back")
+            ],
         )
         return list((await self._names._call(request, self._names._seconds(timeout))).settled)
 
     async def list(
-        self, database: str = "", *, names: Iterable[str] = (), timeout: float | None = None
+        self, database: str = "", *, names: Iterable[str] = (), timeout: Seconds | None = None
     ) -> builtins.list[OpenClaim]:
         """Returns the claims that are not settled; see `namestore.ClaimCalls.list`."""
         found: list[OpenClaim] = []
@@ -1007,7 +1027,7 @@ class ReservedBlock:
         names: NameStore,
         register: Callable[[], Awaitable[RegisterResult]],
         owner: str,
-        timeout: float | None,
+        timeout: Seconds | None,
     ) -> None:
         self._names = names
         self._register = register
@@ -1081,7 +1101,7 @@ def refused(result: NotGranted) -> NameTaken | InvalidName:
             result.message.removesuffix("."),  # like the message for a name without a policy
             field="name",
             name=result.name,
-            policy_reason=result.policy_reason or "",
+            policy_reason=str(result.policy_reason or ""),
         )
     return NameTaken(
         f"{shown(result.name)} was refused ({refusal}). {result.message}",
@@ -1099,7 +1119,7 @@ def _batch_request(
     names: Sequence[str | tuple[str, str] | NewName],
     owner: str,
     payload: bytes,
-    ttl: float | timedelta | None,
+    ttl: Ttl | None,
     request_id: bytes,
 ) -> registry.RegisterManyRequest:
     """Builds the request for a part of a batch. If only the names differ, it has the short form.
@@ -1122,16 +1142,12 @@ def _batch_request(
     for name, (_, its_owner, its_payload, its_ttl), its_id in zip(
         texts, wanted, member_ids(request_id, len(names)), strict=True
     ):
-        duration = None
-        if its_ttl is not None:
-            duration = Duration()
-            duration.FromMilliseconds(_milliseconds(its_ttl))
         request.requests.add(
             name=name,
             owner=_checked_text(its_owner),
             payload=_checked_payload(its_payload),
             request_id=its_id,
-            ttl=duration,
+            **ttl_fields(_ttl_ms(its_ttl)),
         )
     return request
 
@@ -1152,8 +1168,8 @@ def _filled_in(
     wanted: str | tuple[str, str] | NewName,
     owner: str,
     payload: bytes,
-    ttl: float | timedelta | None,
-) -> tuple[str, str, bytes, float | timedelta | None]:
+    ttl: Ttl | None,
+) -> tuple[str, str, bytes, Ttl | None]:
     """Returns name, owner, payload and ttl. The batch's values are the defaults."""
     match wanted:
         case NewName():
@@ -1225,8 +1241,8 @@ def _unsendable(name: object) -> CheckResult | None:
     except InvalidName as error:
         if not isinstance(name, str):
             raise
-        refusal = Refusal.INVALID_BY_POLICY
-        return CheckResult(name, None, refusal, sentence(error.message), policy_reason="BAD_FORM")
+        refusal, reason = Refusal.INVALID_BY_POLICY, PolicyReason.BAD_FORM
+        return CheckResult(name, None, refusal, sentence(error.message), policy_reason=reason)
     return None
 
 
@@ -1272,12 +1288,8 @@ def _checked_request_id(given: object) -> bytes:
 
 
 def checked_timeout(timeout: object) -> float:
-    """Returns the timeout in seconds. Raises `InvalidRequest` unless it is a positive number."""
-    if not isinstance(timeout, (int, float)) or not timeout > 0:
-        raise InvalidRequest(
-            f"timeout is {timeout!r}; it must be a number of seconds above 0", field="timeout"
-        )
-    return float(min(timeout, _TIMEOUT_SECONDS_MAX))
+    """Returns the timeout in seconds. Raises `InvalidRequest` unless it is a positive duration."""
+    return min(seconds_of(timeout, "timeout", can_be_zero=False), _TIMEOUT_SECONDS_MAX)
 
 
 def _check_attempts(attempts: object) -> None:
@@ -1287,65 +1299,33 @@ def _check_attempts(attempts: object) -> None:
         )
 
 
-def _checked_revision(revision: object, field: str = "create_revision") -> int:
+def _checked_revision(revision: object, field: str = "create_revision") -> int | None:
+    if revision is None:
+        return None
     if not isinstance(revision, int) or not 0 <= revision <= _REVISION_MAX:
-        raise InvalidRequest(
-            f"{field} is {revision!r}; it must be 0 or a revision, which is at most "
-            f"{_REVISION_MAX}",
-            field=field,
-        )
+        raise InvalidRequest(f"{field} is {revision!r}; it must be a revision or None", field=field)
     return int(revision)  # protobuf does not accept a bool
 
 
-def several(names: Iterable[ItemT]) -> list[ItemT]:
-    """Returns the names as a list. The caller's iterator runs here, and may use the client."""
-    if isinstance(names, (str, bytes)):
-        raise InvalidRequest("names is a single string; give a list of names", field="names")
-    try:
-        return list(names)
-    except TypeError:
-        raise InvalidRequest(
-            f"names is {type(names).__name__}; give a list of names", field="names"
-        ) from None
+def _ttl_ms(ttl: Ttl | None) -> int:
+    """Converts a ttl to the form of `Register.ttl_ms`, rounded up."""
+    if ttl is None:
+        return PERMANENT
+    return 0 if ttl == "default" else ceil(seconds_of(ttl, "ttl", can_be_zero=False) * 1000)
 
 
-def _milliseconds(ttl: float | timedelta) -> int:
-    """Converts a ttl to milliseconds, rounded up."""
-    seconds: object = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
-    if not isinstance(seconds, (int, float)) or not 0 <= seconds <= _TTL_SECONDS_MAX:
-        raise InvalidRequest(
-            f"ttl is {ttl!r}; it must be 0 to {_TTL_SECONDS_MAX:,} seconds", field="ttl"
-        )
-    return ceil(seconds * 1000)
-
-
-def _checked_bounds(
-    stale: bool, max_staleness: object, min_revision: object
-) -> tuple[float | None, int | None]:
-    """Returns `max_staleness` and `min_revision` of a read."""
-    if not stale and (max_staleness is not None or min_revision is not None):
-        field = "min_revision" if max_staleness is None else "max_staleness"
-        raise InvalidRequest(f"{field} applies only to stale reads; add stale=True", field=field)
-    revision = None if min_revision is None else _checked_revision(min_revision, "min_revision")
-    if max_staleness is None:
-        return None, revision
-    if not isinstance(max_staleness, (int, float)) or not max_staleness >= 0:
-        raise InvalidRequest(
-            f"max_staleness is {max_staleness!r}; it must be 0 or more seconds",
-            field="max_staleness",
-        )
-    return float(min(max_staleness, _TTL_SECONDS_MAX)), revision
+def _checked_bounds(max_staleness: object, min_revision: object) -> tuple[float | None, int | None]:
+    """Returns `max_staleness` in seconds, and `min_revision`."""
+    seconds = None if max_staleness is None else seconds_of(max_staleness, "max_staleness")
+    return seconds, _checked_revision(min_revision, "min_revision")
 
 
 def _freshness(stale: bool, max_staleness: object, min_revision: object) -> dict[str, Any]:
     """Returns the fields of a request that say how old its answer may be."""
-    seconds, revision = _checked_bounds(stale, max_staleness, min_revision)
-    limit = None
-    if seconds is not None:
-        limit = Duration()
-        limit.FromNanoseconds(int(seconds * 1e9))
+    seconds, revision = _checked_bounds(max_staleness, min_revision)
+    is_stale = stale or seconds is not None or revision is not None
     return {
-        "consistency": registry.STALE if stale else registry.LINEARIZABLE,
-        "max_staleness": limit,
+        "consistency": registry.STALE if is_stale else registry.LINEARIZABLE,
+        "max_staleness": None if seconds is None else timedelta(seconds=seconds),
         "min_revision": revision,
     }

@@ -41,6 +41,7 @@ from namestore.client.values import (
     value,
 )
 from namestore.errors import AccessDenied, Overloaded
+from namestore.rpc.columns import ttl_fields
 from namestore.rpc.errors import error_from_call_error
 from namestore.rpc.methods import SESSION, Method
 from namestore.v1 import registry_pb2 as pb
@@ -78,7 +79,7 @@ class Register:
     """A registration. The answer is a `RegisterResult`.
 
     Attributes:
-        ttl_ms: Milliseconds, or `PERMANENT`.
+        ttl_ms: Milliseconds, `PERMANENT`, or 0 for the policy's default.
     """
 
     name: str
@@ -97,10 +98,7 @@ class Register:
         """Returns the registration with all its fields, for an item of a session."""
         fields = asdict(self)
         ttl_ms = fields.pop("ttl_ms")
-        request = pb.RegisterRequest(**fields)
-        if ttl_ms != PERMANENT:
-            request.ttl.FromMilliseconds(ttl_ms)
-        return request
+        return pb.RegisterRequest(**fields, **ttl_fields(ttl_ms))
 
 
 @value

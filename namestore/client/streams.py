@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import datetime
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar, cast
 
 from google.protobuf.message import Message
 
@@ -34,7 +34,7 @@ from namestore.errors import (
     Unauthenticated,
     Unavailable,
 )
-from namestore.rpc.methods import BACKUP, EXPORT, WATCH, Method
+from namestore.rpc.methods import METHODS, WATCH, Method
 from namestore.v1 import cluster_pb2 as cluster
 from namestore.v1 import registry_pb2 as pb
 
@@ -152,7 +152,13 @@ class Source(ABC, Generic[ItemT]):
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self.ready: deque[ItemT] = deque()
         self._loop = loop
-        self._is_waited_for = False
+        self._is_waited_for = self._has_begun = False
+
+    async def begin(self) -> None:
+        """Connects to a node, unless it has done so before."""
+        if not self._has_begun:
+            await self._begin()
+            self._has_begun = True
 
     async def fill(self) -> bool:
         """Fetches more items into `ready`, on the client's loop. Returns False at the end."""
@@ -167,6 +173,7 @@ class Source(ABC, Generic[ItemT]):
             )
         self._is_waited_for = True
         try:
+            await self.begin()
             return await self._fetch()
         finally:
             self._is_waited_for = False
@@ -180,6 +187,9 @@ class Source(ABC, Generic[ItemT]):
 
     def close(self) -> None:
         """Ends the source, on the client's loop."""
+
+    async def _begin(self) -> None:
+        """Makes the call that starts the stream."""
 
     @abstractmethod
     async def _fetch(self) -> bool: ...
@@ -213,22 +223,42 @@ class Download(Source[ItemT]):
     revision.
     """
 
-    def __init__(self, incoming: Incoming, first: Any) -> None:
-        super().__init__(asyncio.get_running_loop())
-        self._incoming = incoming
+    def __init__(self, channel: Channel, request: Message, timeout: float) -> None:
+        super().__init__(channel.loop)
+        self._channel, self._request, self._timeout = channel, request, timeout
+        self._incoming: Incoming | None = None
+        self._first: Any = None
         self._error: NamestoreError | None = None
-        self._accept(first)
+
+    @property
+    def first(self) -> Any:
+        """The first page, which describes the download."""
+        if self._first is None:
+            raise ClientMisuse("this stream has not started; use it in an async with block")
+        return self._first
 
     def close(self) -> None:
         """See `Source`."""
-        self._incoming.close()
+        if self._incoming is not None:
+            self._incoming.close()
+        else:
+            self._error = Unavailable("the download was closed; start another one")
+
+    async def _begin(self) -> None:
+        self._incoming, self._first = await self._channel.call(
+            METHODS[type(self._request)], self._request, self._timeout, Incoming.begin
+        )
+        if self._error is None:
+            self._accept(self._first)
+        else:  # closed while connecting
+            self.close()
 
     async def _fetch(self) -> bool:
         if self._error is not None:
             raise self._error
         try:
             while not self.ready:
-                page = await self._incoming.take(_PAGE_SECONDS)
+                page = await cast("Incoming", self._incoming).take(_PAGE_SECONDS)
                 if page is None:
                     self._check_complete()
                     return False
@@ -258,25 +288,14 @@ class RecordExport(Download[NameRecord]):
     Invariant: if it ends without an exception, it was complete and from one revision.
     """
 
-    def __init__(self, incoming: Incoming, first: pb.ExportResponse) -> None:
-        self.revision = first.revision
-        self.time = time_from(first.time)
-        self._count = 0
-        self._is_complete = False
-        super().__init__(incoming, first)
-
-    @classmethod
-    async def begin(cls, channel: Channel, prefix: str, timeout: float) -> RecordExport:
-        """Starts an export at any node."""
-        request = pb.ExportRequest(prefix=prefix)
-        export = cls(*await channel.call(EXPORT, request, timeout, Incoming.begin))
-        channel.seen.note(export.revision)
-        return export
+    _count = 0
+    _is_complete = False
 
     def _accept(self, page: pb.ExportResponse) -> None:
-        if page.revision != self.revision:
+        self._channel.seen.note(page.revision)
+        if page.revision != self.first.revision:
             raise InvariantViolation(
-                f"an export at revision {self.revision} contains a page from revision "
+                f"an export at revision {self.first.revision} contains a page from revision "
                 f"{page.revision}"
             )
         self._count += len(page.records)
@@ -295,16 +314,6 @@ class RecordExport(Download[NameRecord]):
 class BackupStream(Download[bytes]):
     """The chunks of a backup, in order."""
 
-    def __init__(self, incoming: Incoming, first: cluster.BackupChunk) -> None:
-        self.cluster_id = first.cluster_id
-        super().__init__(incoming, first)
-
-    @classmethod
-    async def begin(cls, channel: Channel, timeout: float) -> BackupStream:
-        """Starts a backup at any node."""
-        request = cluster.BackupRequest()
-        return cls(*await channel.call(BACKUP, request, timeout, Incoming.begin))
-
     def _accept(self, page: cluster.BackupChunk) -> None:
         self.ready.append(page.data)
 
@@ -322,6 +331,7 @@ class ChangeFeed(Source[NameEvent]):
         prefix: The prefix of the names to watch.
         from_revision: The first revision to deliver. 0: only new changes.
         squash: Skip missed changes that a later change of the name replaced.
+        timeout: Seconds for the start.
 
     Attributes:
         next_revision: The first revision that was not delivered yet. 0: unknown.
@@ -329,20 +339,22 @@ class ChangeFeed(Source[NameEvent]):
         resumes: How often the feed continued after a failure.
     """
 
-    def __init__(self, channel: Channel, prefix: str, from_revision: int, squash: bool) -> None:
+    def __init__(
+        self, channel: Channel, prefix: str, from_revision: int, squash: bool, timeout: float
+    ) -> None:
         super().__init__(channel.loop)
         self.next_revision = from_revision
         self.squash = squash
         self.resumes = 0
         self._channel = channel
-        self._prefix = prefix
+        self._prefix, self._timeout = prefix, timeout
         self._incoming: Incoming | None = None
         self._is_closed = False
 
-    async def begin(self, timeout: float) -> None:
+    async def _begin(self) -> None:
         """Connects to a node. The feed includes all changes made after it returns."""
         if self._incoming is None and not self._is_closed:
-            await self._open(timeout)
+            await self._open(self._timeout)
 
     def take(self) -> NameEvent:
         """See `Source`."""
@@ -361,7 +373,7 @@ class ChangeFeed(Source[NameEvent]):
         """Returns the request for the rest of the feed."""
         return pb.WatchRequest(
             prefix=self._prefix,
-            from_revision=self.next_revision,
+            from_revision=self.next_revision or None,
             squash=self.squash,
             progress_ms=PROGRESS_MS,
             events_max=_EVENTS_MAX,
@@ -439,7 +451,9 @@ class ChangeFeed(Source[NameEvent]):
 
 
 class AsyncItems(Generic[ItemT]):
-    """Iterates a source with `async for`. Cancelling a wait for the next item loses none.
+    """Iterates a source with `async for`. It starts when it is entered or iterated.
+
+    Cancelling a wait for the next item loses none.
 
     Args:
         source: The source of the items. It is closed when this iterator is garbage-collected.
@@ -472,6 +486,7 @@ class AsyncItems(Generic[ItemT]):
         _close_soon(self.source, self._loop)
 
     async def __aenter__(self) -> Self:
+        await self.source.begin()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -491,12 +506,12 @@ class AsyncExport(AsyncItems[NameRecord]):
     @property
     def revision(self) -> int:
         """The revision of all records."""
-        return self.source.revision
+        return int(self.source.first.revision)
 
     @property
     def time(self) -> datetime:
         """The time of that revision."""
-        return self.source.time
+        return time_from(self.source.first.time)
 
 
 class AsyncBackup(AsyncItems[bytes]):
@@ -507,18 +522,13 @@ class AsyncBackup(AsyncItems[bytes]):
     @property
     def cluster_id(self) -> str:
         """The id of the cluster that the backup is of."""
-        return self.source.cluster_id
+        return str(self.source.first.cluster_id)
 
 
 class AsyncFeed(AsyncItems[NameEvent]):
-    """`namestore.Feed` for asyncio. It starts when it is entered or iterated."""
+    """`namestore.Feed` for asyncio."""
 
     source: ChangeFeed
-
-    def __init__(self, source: ChangeFeed, client: object, timeout: float) -> None:
-        super().__init__(source, client)
-        self._timeout = timeout
-        self._has_begun = False
 
     @property
     def revision(self) -> int:
@@ -537,16 +547,3 @@ class AsyncFeed(AsyncItems[NameEvent]):
     def resumes(self) -> int:
         """How often the feed continued at another node."""
         return self.source.resumes
-
-    async def __anext__(self) -> NameEvent:
-        if not self._has_begun:
-            await self._begin()
-        return await super().__anext__()
-
-    async def __aenter__(self) -> Self:
-        await self._begin()
-        return self
-
-    async def _begin(self) -> None:
-        await self.source.begin(self._timeout)
-        self._has_begun = True

@@ -5,12 +5,12 @@ from __future__ import annotations
 import builtins
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from types import TracebackType
 from typing import Any, Generic, ParamSpec, Self, TypeVar
 
 from namestore.client import async_client
-from namestore.client.async_client import ReservedBlock, several
+from namestore.client.async_client import ReservedBlock
 from namestore.client.connection import Path, Tls, Token
 from namestore.client.portal import portal, warn_inside_event_loop
 from namestore.client.score import DEFAULT_WEIGHTS, Score, Weights
@@ -29,6 +29,9 @@ from namestore.client.values import (
     OpenClaim,
     PutResult,
     RegisterResult,
+    Seconds,
+    Ttl,
+    several,
 )
 from namestore.core.policy import Policy
 
@@ -52,7 +55,10 @@ class NameStore:
     Arguments that many methods share:
 
     - `owner`: The owner of the name. Later changes need the same owner.
-    - `timeout`: Seconds for the whole call, including retries. None: the client's timeout.
+    - `timeout`: The time for the whole call, including retries. None: the client's timeout, unless
+      the method states another default. Every duration is seconds or a `timedelta`.
+    - `create_revision`, `mod_revision`: Fences. The call raises `StaleFence` unless that field of
+      the record is equal to the number, which is at least 1. None: no fence.
     - `request_id`: The id of an earlier call whose outcome is unknown. None: a new request.
     - `repair`: Apply the write even while the cluster is closed; see `cluster.open`. Ignored if the
       caller lacks the right `operate`. Applications must not set it.
@@ -63,7 +69,7 @@ class NameStore:
 
     Args:
         endpoints: "host:port,host:port", or a sequence of host:port. Any nodes of one cluster.
-        timeout: Default timeout of calls, in seconds.
+        timeout: Default timeout of calls.
         tls: True: use TLS and trust the system's authorities. A path: trust the authorities in this
             PEM file. An `ssl.SSLContext`: use it; other libraries should not, because the client
             changes its ALPN protocols and certificate. None: no encryption.
@@ -85,7 +91,7 @@ class NameStore:
         self,
         endpoints: str | Sequence[str],
         *,
-        timeout: float = 5.0,
+        timeout: Seconds = 5.0,
         tls: Tls = None,
         certificate: tuple[Path, Path] | None = None,
         token: Token = None,
@@ -117,10 +123,10 @@ class NameStore:
         owner: str = "",
         payload: bytes = b"",
         *,
-        ttl: float | timedelta | None = None,
+        ttl: Ttl | None = None,
         override: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> RegisterResult:
         """Registers a name if it is free. The result is falsy if the name is refused.
 
@@ -128,8 +134,9 @@ class NameStore:
             name: A namespace, a colon and a label, such as "user:alice".
             owner: The owner of the name.
             payload: Data to store with the name, at most 1 KiB.
-            ttl: Reserve the name for this time, in seconds; it is free again afterwards, unless you
-                call `confirm`. None: permanent. 0: the time in the namespace's policy.
+            ttl: Reserve the name for this time, which the policy can shorten. It is free again
+                afterwards, unless you call `confirm`. "default": the time in the namespace's
+                policy, or 10 minutes. None: permanent.
             override: Pass reserved words, look-alikes, hold-backs and limits. A name that is held
                 or invalid is still refused.
             request_id: See the class.
@@ -154,14 +161,14 @@ class NameStore:
         owner: str = "",
         payload: bytes = b"",
         *,
-        ttl: float | timedelta | None = None,
+        ttl: Ttl | None = None,
         all_or_nothing: bool = False,
         override: bool = False,
         database: str = "",
         reconciling: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> builtins.list[RegisterResult]:
         """Registers many names. Returns one result for each, in order.
 
@@ -183,7 +190,8 @@ class NameStore:
             request_id: See the class.
             timeout: See the class.
 
-        Retry: the same names in the same order, with the `request_id` of the `OutcomeUnknown`.
+        Retry: the same names in the same order, with the `request_id` of the call, which an
+        `OutcomeUnknown` has too. The `request_id` of a result is another one.
         """
         return _run(
             self._names.register_many,
@@ -206,9 +214,9 @@ class NameStore:
         owner: str = "",
         payload: bytes = b"",
         *,
-        ttl: float | timedelta | None = None,
+        ttl: Ttl | None = None,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> RegisterResult:
         """Registers the first of several names that can be granted, in one atomic step.
 
@@ -250,7 +258,7 @@ class NameStore:
         short: bool = False,
         attempts: int = ATTEMPTS,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameRecord:
         """Registers a slug for a post. Returns the record, whose name is the permalink.
 
@@ -294,9 +302,9 @@ class NameStore:
         owner: str = "",
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> CheckResult:
         """Says whether `register` would grant a name now. The result is falsy if it would not.
 
@@ -328,9 +336,9 @@ class NameStore:
         owner: str = "",
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> builtins.list[CheckResult]:
         """Like `check`, for many names. Returns one result for each, in order.
 
@@ -348,7 +356,7 @@ class NameStore:
         )
 
     def suggest(
-        self, name: str, count: int = 3, *, owner: str = "", timeout: float | None = None
+        self, name: str, count: int = 3, *, owner: str = "", timeout: Seconds | None = None
     ) -> builtins.list[str]:
         """Returns available alternatives to a name, such as "user:alice2", in one round trip.
 
@@ -369,9 +377,9 @@ class NameStore:
         name: str,
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameRecord | None:
         """Returns the record of a name, or None if the name is not held.
 
@@ -381,11 +389,11 @@ class NameStore:
             name: As for `register`.
             stale: Let one node answer without asking the others. The answer may be out of date, but
                 it includes everything that this client has written or read before.
-            max_staleness: With `stale`: the answer includes all writes of any client that completed
-                this many seconds before the call. None: no limit.
-            min_revision: With `stale`: the answer has at least this revision, such as that of
-                another process's write. None: the highest revision that this client has seen. 0:
-                any, so that a node can always answer, even without a majority.
+            max_staleness: Implies `stale`. The answer includes all writes of any client that
+                completed this long before the call. None: no limit.
+            min_revision: Implies `stale`. The answer has at least this revision, such as that of
+                another process's write. With 0, a node can always answer, even without a majority.
+                None: the highest revision that this client has seen.
             timeout: See the class.
 
         Raises:
@@ -406,9 +414,9 @@ class NameStore:
         name: str,
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> LookupResult:
         """Like `lookup`, but also follows a rename if the namespace's policy allows it.
 
@@ -429,9 +437,9 @@ class NameStore:
         name: str,
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> bool:
         """Returns True if the name is held. See `lookup` for the arguments."""
         return (
@@ -453,9 +461,9 @@ class NameStore:
         names: Iterable[str],
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> builtins.list[NameRecord | None]:
         """Returns the record of each name, or None, in order.
 
@@ -475,19 +483,17 @@ class NameStore:
         name: str,
         owner: str = "",
         *,
-        create_revision: int = 0,
+        create_revision: int | None = None,
         skip_hold_back: bool = False,
-        mod_revision: int = 0,
+        mod_revision: int | None = None,
         reconciling: bool = False,
         repair: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Releases a name, so that others can register it. Returns the revision of the change.
 
-        With `create_revision`, it fails if the name was registered again after that revision. With
-        `skip_hold_back`, any owner can register it at once. With `mod_revision`, it fails if the
-        record has changed in any way since.
+        The policy can hold it back for its owner. With `skip_hold_back`, it is free at once.
 
         Raises:
             NameNotFound, NotOwner, StaleFence: The name was not released.
@@ -515,20 +521,16 @@ class NameStore:
         payload: bytes | None = None,
         new_owner: str | None = None,
         database: str | None = None,
-        create_revision: int = 0,
-        mod_revision: int = 0,
+        create_revision: int | None = None,
+        mod_revision: int | None = None,
         repair: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameRecord:
         """Changes the payload, the owner or the database of a name. Returns the new record.
 
         None keeps a value. A `database` is the only one with the row, so it clears `moving_from`.
-        It needs the right `claim` for that database.
-
-        With `create_revision`, it fails if the name was registered again after that revision. A new
-        owner does not change the `create_revision`. With `mod_revision`, it fails if the record has
-        changed in any way since.
+        It needs the right `claim` for that database. A new owner keeps the `create_revision`.
 
         Raises:
             NameNotFound, NotOwner, StaleFence: The name was not changed.
@@ -555,14 +557,12 @@ class NameStore:
         name: str,
         owner: str = "",
         *,
-        create_revision: int = 0,
+        create_revision: int | None = None,
         repair: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameRecord:
         """Makes a reservation, which is a name with `ttl`, permanent. Returns its record.
-
-        With `create_revision`, it fails if the name was registered again after that revision.
 
         Raises:
             NameNotFound, NotOwner, StaleFence: The reservation has ended.
@@ -585,17 +585,16 @@ class NameStore:
         to_name: str,
         owner: str = "",
         *,
-        create_revision: int = 0,
+        create_revision: int | None = None,
         override: bool = False,
         skip_hold_back: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> RegisterResult:
         """Renames a name in one step. The result is falsy if `to_name` is refused.
 
-        With `create_revision`, it fails if `from_name` was registered again after that revision.
-        `override` applies to `to_name`, as in `register`. With `skip_hold_back`, `from_name` is
-        neither held back nor redirected.
+        `create_revision` is that of `from_name`. `override` applies to `to_name`, as in `register`.
+        With `skip_hold_back`, `from_name` is neither held back nor redirected.
 
         Raises:
             NameNotFound, NotOwner, StaleFence: This owner does not hold `from_name`.
@@ -620,9 +619,9 @@ class NameStore:
         owner: str = "",
         payload: bytes = b"",
         *,
-        ttl: float | timedelta = 0,
+        ttl: Seconds | None = None,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Reserving:
         """Reserves a name for the duration of a `with` block.
 
@@ -638,8 +637,8 @@ class NameStore:
             name: As for `register`.
             owner: The owner of the name.
             payload: Data to store with the name, at most 1 KiB.
-            ttl: Seconds, or a timedelta; more than the block can take. 0: the time in the
-                namespace's policy, or 10 minutes. The policy can limit it.
+            ttl: More than the block can take; the policy can shorten it. None: the time in the
+                namespace's policy, or 10 minutes.
             request_id: See the class.
             timeout: Seconds for each of the two calls.
 
@@ -666,9 +665,9 @@ class NameStore:
         name: str,
         *,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameHistory:
         """Returns who held a name and when, as far back as the registry keeps history."""
         return _run(
@@ -687,7 +686,7 @@ class NameStore:
         namespace: str = "",
         purge: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Releases an owner's names, and removes its data from history, feeds and answers.
 
@@ -700,7 +699,7 @@ class NameStore:
             purge: Makes all nodes remove the data from their files now, instead of within a day.
                 Returns once the node that answers has done so. Needs the right `operate`.
             request_id: See the class.
-            timeout: Seconds; default 600, because the node reads the whole history.
+            timeout: Default 600 seconds, because the node reads the whole history.
 
         Returns:
             The number of names that were released, without those of earlier attempts.
@@ -729,9 +728,9 @@ class NameStore:
         *,
         owner: str | None = None,
         stale: bool = False,
-        max_staleness: float | None = None,
+        max_staleness: Seconds | None = None,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Iterator[NameRecord]:
         """Iterates over the records whose names start with `prefix`, in byte order.
 
@@ -741,20 +740,12 @@ class NameStore:
         With `owner`, it returns only that owner's records. This is fast in namespaces whose policy
         has `index_owners`, as all presets do. In others, the node reads all names.
         """
+        bounds: dict[str, Any] = {"max_staleness": max_staleness, "min_revision": min_revision}
+        return Items(
+            _stream(self._names.list, prefix, owner=owner, stale=stale, timeout=timeout, **bounds)
+        )
 
-        async def begin() -> AsyncItems[NameRecord]:
-            return self._names.list(
-                prefix,
-                owner=owner,
-                stale=stale,
-                max_staleness=max_staleness,
-                min_revision=min_revision,
-                timeout=timeout,
-            )
-
-        return Items(_run(begin))
-
-    def export(self, prefix: str = "", *, timeout: float | None = None) -> Export:
+    def export(self, prefix: str = "", *, timeout: Seconds | None = None) -> Export:
         """Iterates over the records whose names start with `prefix`, at one revision.
 
             with names.export("user:") as export:
@@ -766,15 +757,15 @@ class NameStore:
         Raises:
             Unavailable: The export could not start, or ended early. Start another one.
         """
-        return Export(_run(self._names.export, prefix, timeout=timeout))
+        return Export(_stream(self._names.export, prefix, timeout=timeout))
 
     def watch(
         self,
         prefix: str = "",
         *,
-        from_revision: int = 0,
+        from_revision: int | None = None,
         squash: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Feed:
         """Iterates over the changes of names as they happen.
 
@@ -787,7 +778,7 @@ class NameStore:
 
         Args:
             prefix: Watch only names with this prefix, in canonical form.
-            from_revision: Start with the changes since this revision. 0: only new changes.
+            from_revision: Start with the changes of this revision. None: only new changes.
             squash: Until `feed.caught_up`, skip changes that a later change of the name replaced.
             timeout: Seconds to start the feed. It does not limit the wait for events.
 
@@ -796,13 +787,15 @@ class NameStore:
                 Start over with `export`. This can also happen later, if you read too slowly.
             Unavailable: No node was found for the start.
         """
-
-        async def begin() -> AsyncFeed:
-            return await self._names.watch(
-                prefix, from_revision=from_revision, squash=squash, timeout=timeout
-            ).__aenter__()
-
-        return Feed(_run(begin))
+        return Feed(
+            _stream(
+                self._names.watch,
+                prefix,
+                from_revision=from_revision,
+                squash=squash,
+                timeout=timeout,
+            )
+        )
 
     # -- namespaces ---------------------------------------------------------------------------
 
@@ -811,11 +804,11 @@ class NameStore:
         namespace: str,
         policy: Policy,
         *,
-        expected_version: int = 0,
-        check_only: bool = False,
+        expected_version: int | None = None,
+        dry_run: bool = False,
         keep_look_alikes: bool = False,
         request_id: bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> PutResult:
         """Sets the policy of a namespace. The result is falsy if existing names conflict with it.
 
@@ -827,14 +820,15 @@ class NameStore:
         Args:
             namespace: The namespace, without a colon.
             policy: Replaces the whole earlier policy.
-            expected_version: The `policy_version` that it replaces. 0: there is none yet.
-            check_only: Check the existing names, and change nothing.
+            expected_version: The `policy_version` that it must replace, which is 0 before the first
+                policy. None: any.
+            dry_run: Check the existing names, and change nothing.
             keep_look_alikes: Accept existing names that look alike. New ones are refused.
             request_id: See the class.
-            timeout: Seconds for the whole call; default 60.
+            timeout: Default 600 seconds, because the node reads all names of the namespace.
 
         Raises:
-            StaleFence: Another version is in force.
+            StaleFence: `expected_version` is not in force.
             ChangeUnderWay: Another policy is pending.
 
         Retry: with the `request_id` of the `OutcomeUnknown`.
@@ -844,17 +838,17 @@ class NameStore:
             namespace,
             policy,
             expected_version=expected_version,
-            check_only=check_only,
+            dry_run=dry_run,
             keep_look_alikes=keep_look_alikes,
             request_id=request_id,
             timeout=timeout,
         )
 
-    def get_namespace(self, namespace: str, *, timeout: float | None = None) -> NamespaceState:
+    def get_namespace(self, namespace: str, *, timeout: Seconds | None = None) -> NamespaceState:
         """Returns the policy of a namespace. Without a policy, its version is 0."""
         return _run(self._names.get_namespace, namespace, timeout=timeout)
 
-    def list_namespaces(self, *, timeout: float | None = None) -> builtins.list[NamespaceState]:
+    def list_namespaces(self, *, timeout: Seconds | None = None) -> builtins.list[NamespaceState]:
         """Returns the namespaces that have a policy, in byte order.
 
         The client reads them page by page, and `timeout` applies to each page.
@@ -897,7 +891,7 @@ class ClusterCalls:
         self._calls = calls
 
     def status(
-        self, endpoint: str | None = None, *, timeout: float | None = None
+        self, endpoint: str | None = None, *, timeout: Seconds | None = None
     ) -> builtins.list[EndpointStatus]:
         """Returns the status of the node at each endpoint, or at one of them.
 
@@ -905,7 +899,7 @@ class ClusterCalls:
         """
         return _run(self._calls.status, endpoint, timeout=timeout)
 
-    def scores(self, *, timeout: float | None = None) -> builtins.list[Score]:
+    def scores(self, *, timeout: Seconds | None = None) -> builtins.list[Score]:
         """Probes the nodes, and returns how this client rates each one that answers.
 
         The scores include what the client has measured before. It does not raise for nodes that do
@@ -913,7 +907,7 @@ class ClusterCalls:
         """
         return _run(self._calls.scores, timeout=timeout)
 
-    def members(self, *, timeout: float | None = None) -> tuple[MemberState, ...]:
+    def members(self, *, timeout: Seconds | None = None) -> tuple[MemberState, ...]:
         """Returns the members of the cluster, as one of its nodes knows them."""
         return _run(self._calls.members, timeout=timeout)
 
@@ -924,7 +918,7 @@ class ClusterCalls:
         grpc_address: str,
         *,
         replica: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> tuple[MemberState, ...]:
         """Adds a node to the cluster. Returns the members once the node has all names and serves.
 
@@ -936,7 +930,7 @@ class ClusterCalls:
             raft_address: Its host:port for the other nodes.
             grpc_address: Its host:port for clients.
             replica: Add it as a read replica, which serves every call but does not vote.
-            timeout: Seconds; default 600, because the node has to receive all names.
+            timeout: Default 600 seconds, because the node has to receive all names.
 
         Raises:
             ChangeUnderWay: Another change is in progress; nothing was done.
@@ -955,14 +949,18 @@ class ClusterCalls:
         )
 
     def promote_member(
-        self, node_id: str, *, if_members: Iterable[MemberState] = (), timeout: float | None = None
+        self,
+        node_id: str,
+        *,
+        if_members: Iterable[MemberState] = (),
+        timeout: Seconds | None = None,
     ) -> tuple[MemberState, ...]:
         """Makes a replica a voter, once it has caught up. Returns the members.
 
         Args:
             node_id: The id of the replica.
             if_members: See `remove_member`.
-            timeout: Seconds; default 600.
+            timeout: Default 600 seconds.
 
         Raises:
             ChangeUnderWay: Another change is in progress; nothing was done.
@@ -977,10 +975,10 @@ class ClusterCalls:
         self,
         node_id: str,
         *,
-        if_silent_for: float = 0.0,
+        if_silent_for: Seconds | None = None,
         if_members: Iterable[MemberState] = (),
         keep_seat: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> tuple[MemberState, ...]:
         """Removes a node from the cluster. Returns the remaining members. The node stops.
 
@@ -988,11 +986,11 @@ class ClusterCalls:
 
         Args:
             node_id: The id of the node.
-            if_silent_for: Only if it has not answered the present leader for so many seconds.
+            if_silent_for: Only if it has not answered the present leader for this long.
             if_members: Only if these are still the members, with the same roles. Empty: any.
             keep_seat: The seat of a voter becomes vacant until it votes again, or the monitor has
                 replaced it. Without this, the call also removes the node's vacant seat.
-            timeout: See `NameStore`.
+            timeout: Default 60 seconds.
 
         Raises:
             InvalidRequest: A condition does not hold; nothing was done.
@@ -1011,12 +1009,12 @@ class ClusterCalls:
             timeout=timeout,
         )
 
-    def transfer_leadership(self, node_id: str = "", *, timeout: float | None = None) -> str:
+    def transfer_leadership(self, node_id: str = "", *, timeout: Seconds | None = None) -> str:
         """Makes another node the leader. Returns the new leader's id.
 
         Args:
             node_id: The id of the new leader. Empty: the most up-to-date node.
-            timeout: See `NameStore`.
+            timeout: Default 15 seconds.
 
         Raises:
             ChangeUnderWay: Another transfer is in progress.
@@ -1026,7 +1024,7 @@ class ClusterCalls:
         """
         return _run(self._calls.transfer_leadership, node_id, timeout=timeout)
 
-    def open(self, *, revision: int = 0, timeout: float | None = None) -> None:
+    def open(self, *, revision: int | None = None, timeout: Seconds | None = None) -> None:
         """Lets a restored or recovered cluster accept writes. Has no effect on an open cluster.
 
         Such a cluster is closed at first, because it may lack names that were granted: writes raise
@@ -1034,9 +1032,9 @@ class ClusterCalls:
         `repair=True`. Otherwise the cluster grants them a second time.
 
         Args:
-            revision: A fence: the revision of a status that showed the closure. 0: the revision
+            revision: A fence: the revision of a status that showed the closure. None: the revision
                 when the call arrives.
-            timeout: Seconds.
+            timeout: See `NameStore`.
 
         Raises:
             StaleFence: The cluster was closed again after `revision`, and stays closed.
@@ -1045,7 +1043,7 @@ class ClusterCalls:
         """
         _run(self._calls.open, revision=revision, timeout=timeout)
 
-    def backup(self, *, timeout: float | None = None) -> Backup:
+    def backup(self, *, timeout: Seconds | None = None) -> Backup:
         """Iterates over the chunks of a backup of the whole registry at one revision.
 
             with names.cluster.backup() as chunks:
@@ -1057,7 +1055,7 @@ class ClusterCalls:
         Raises:
             Unavailable: The backup could not start, or ended early. Start another one.
         """
-        return Backup(_run(self._calls.backup, timeout=timeout))
+        return Backup(_stream(self._calls.backup, timeout=timeout))
 
 
 class ClaimCalls:
@@ -1079,7 +1077,7 @@ class ClaimCalls:
         old_name: str | None = None,
         follows: Iterable[str] = (),
         from_database: str = "",
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> NameRecord | None:
         """Makes the new and the old name of a row pending, until `settle`.
 
@@ -1112,7 +1110,7 @@ class ClaimCalls:
             owner,
             names=several(names),
             old_name=old_name,
-            follows=several(follows),
+            follows=several(follows, "follows"),
             from_database=from_database,
             timeout=timeout,
         )
@@ -1123,7 +1121,7 @@ class ClaimCalls:
         *,
         committed: Iterable[str] = (),
         rolled_back: Iterable[str] = (),
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> builtins.list[str]:
         """Ends 1 to 1000 claims. Returns the ids of those that were not settled before.
 
@@ -1143,13 +1141,13 @@ class ClaimCalls:
         return _run(
             self._calls.settle,
             database,
-            committed=several(committed),
-            rolled_back=several(rolled_back),
+            committed=several(committed, "committed"),
+            rolled_back=several(rolled_back, "rolled_back"),
             timeout=timeout,
         )
 
     def list(
-        self, database: str = "", *, names: Iterable[str] = (), timeout: float | None = None
+        self, database: str = "", *, names: Iterable[str] = (), timeout: Seconds | None = None
     ) -> builtins.list[OpenClaim]:
         """Returns the claims of a database that are not settled, oldest first.
 
@@ -1264,6 +1262,19 @@ class Feed(Items[NameEvent]):
     def resumes(self) -> int:
         """How often the feed continued at another node."""
         return self._items.resumes
+
+
+def _stream(
+    function: Callable[ParametersT, AsyncItems[ItemT]],
+    *args: ParametersT.args,
+    **kwargs: ParametersT.kwargs,
+) -> AsyncItems[ItemT]:
+    """Creates a stream on the background loop, and starts it."""
+
+    async def begin() -> AsyncItems[ItemT]:
+        return await function(*args, **kwargs).__aenter__()
+
+    return _run(begin)
 
 
 def _run(

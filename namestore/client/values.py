@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from enum import Enum
+from enum import Enum, StrEnum
 from functools import lru_cache
 from itertools import repeat
-from typing import Any, ClassVar, Literal, TypeAlias, TypeVar, dataclass_transform
+from typing import Any, ClassVar, Literal, TypeAlias, TypeVar, cast, dataclass_transform
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from namestore.core.policy import Policy
-from namestore.errors import NamestoreError
+from namestore.core.policy import Policy, PolicyReason
+from namestore.errors import InvalidRequest, NamestoreError
 from namestore.rpc.policies import fill_policy, policy_of
 from namestore.rpc.refusals import NOT_TRIED
 from namestore.rpc.refusals import Refusal as Refusal
@@ -68,6 +68,30 @@ def _known(names: Any, number: int, other: EnumT) -> EnumT:
         return other
 
 
+# -- arguments ----------------------------------------------------------------------------------
+
+Seconds: TypeAlias = float | timedelta
+Ttl: TypeAlias = float | timedelta | Literal["default"]
+
+
+def seconds_of(duration: object, field: str, *, can_be_zero: bool = True) -> float:
+    """Converts a duration to seconds, at most 30 years. Raises `InvalidRequest`."""
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if isinstance(seconds, (int, float)) and (seconds > 0 or (can_be_zero and seconds == 0)):
+        return float(min(seconds, 1e9))
+    least = "0 or more" if can_be_zero else "more than 0"
+    raise InvalidRequest(
+        f"{field} is {duration!r}; give {least} seconds, as a number or a timedelta", field=field
+    )
+
+
+def several(items: Iterable[_T], field: str = "names") -> list[_T]:
+    """Returns the items as a list, and refuses one string. The caller's iterator runs here."""
+    if isinstance(items, (str, bytes)) or not isinstance(cast("object", items), Iterable):
+        raise InvalidRequest(f"{field} is one {type(items).__name__}; give a list", field=field)
+    return list(items)
+
+
 # -- names --------------------------------------------------------------------------------------
 
 
@@ -77,13 +101,12 @@ class NewName:
 
     Attributes:
         owner: None: the argument of `register_many`. The same applies to `payload` and `ttl`.
-        ttl: Seconds, or a timedelta.
     """
 
     name: str
     owner: str | None = None
     payload: bytes | None = None
-    ttl: float | timedelta | None = None
+    ttl: Ttl | None = None
 
 
 @value
@@ -144,7 +167,8 @@ class Granted:
         name: As requested.
         record: The new record.
         revision: The registry's revision when the request was decided.
-        request_id: Repeat the call with it to get the same result.
+        request_id: Repeat the call with it to get the same result. A result of `register_many` has
+            the id of its own name instead, which does not repeat the batch.
         registered: The same as the truth value, as is `renamed`.
     """
 
@@ -182,7 +206,7 @@ class NotGranted:
         record: The record that prevents the request. If there is none, because the name is reserved
             for example, it is a `NoRecord`, which is false.
         revision: The registry's revision when the request was decided.
-        request_id: Repeat the call with it to get the same result.
+        request_id: See `Granted`.
         until: HELD_BACK: when the name becomes free, by the cluster's clock.
         in_way: The name or reserved word that prevents the request, if `record` does not show it.
         message: One sentence that an application can show to its user. It never reveals the holder.
@@ -199,7 +223,7 @@ class NotGranted:
     until: datetime | None = None
     in_way: str | None = None
     message: str = ""
-    policy_reason: str | None = None
+    policy_reason: PolicyReason | None = None
 
     registered: ClassVar[Literal[False]] = False
     renamed: ClassVar[Literal[False]] = False
@@ -239,7 +263,7 @@ class CheckResult:
     message: str | None = None
     in_way: str | None = None
     until: datetime | None = None
-    policy_reason: str | None = None
+    policy_reason: PolicyReason | None = None
 
     @property
     def available(self) -> bool:
@@ -271,14 +295,29 @@ class LookupResult:
         return self.record is not None
 
 
+class EventKind(StrEnum):
+    """What a `NameEvent` reports. `OTHER`: unknown to this version."""
+
+    REGISTERED = "REGISTERED"
+    RELEASED = "RELEASED"
+    UPDATED = "UPDATED"
+    CONFIRMED = "CONFIRMED"
+    EXPIRED = "EXPIRED"
+    RENAMED = "RENAMED"
+    RENAMED_AWAY = "RENAMED_AWAY"
+    HANDED_OVER = "HANDED_OVER"
+    ERASED = "ERASED"
+    POLICY_PENDING = "POLICY_PENDING"
+    POLICY_ACTIVE = "POLICY_ACTIVE"
+    POLICY_ABANDONED = "POLICY_ABANDONED"
+    OTHER = "OTHER"
+
+
 @value
 class NameEvent:
     """One change of the registry.
 
     Attributes:
-        kind: `REGISTERED`, `RELEASED`, `UPDATED`, `CONFIRMED`, `EXPIRED`, `RENAMED`,
-            `RENAMED_AWAY`, `HANDED_OVER` or `ERASED`; for policies `POLICY_PENDING`,
-            `POLICY_ACTIVE` or `POLICY_ABANDONED`. `OTHER`: unknown to this version.
         record: The record after the change or, if the name became free, before it. None: the event
             is about a policy, or is `ERASED`.
         time: In UTC, by the cluster's clock.
@@ -292,7 +331,7 @@ class NameEvent:
     """
 
     revision: int
-    kind: str
+    kind: EventKind
     record: NameRecord | None
     time: datetime
     other_name: str | None = None
@@ -302,7 +341,7 @@ class NameEvent:
     create_revision: int | None = None
 
 
-class Ending(Enum):
+class Ending(StrEnum):
     """Why an owner no longer holds a name. `OTHER`: unknown to this version."""
 
     RELEASED = "RELEASED"
@@ -458,8 +497,12 @@ def not_granted_from(
         time_from(message.until) if message.HasField("until") else None,
         message.in_way or None,
         message.message,
-        message.policy_reason or None,
+        _reason(message.policy_reason),
     )
+
+
+def _reason(text: str) -> PolicyReason | None:
+    return PolicyReason.__members__.get(text, PolicyReason.OTHER) if text else None
 
 
 def check_result_from(name: str, message: registry_pb2.CheckResponse.Result) -> CheckResult:
@@ -471,7 +514,7 @@ def check_result_from(name: str, message: registry_pb2.CheckResponse.Result) -> 
         message.message or None,
         message.in_way or None,
         time_from(message.until) if message.HasField("until") else None,
-        message.policy_reason or None,
+        _reason(message.policy_reason),
     )
 
 
@@ -487,13 +530,9 @@ def lookup_result_from(name: str, message: registry_pb2.LookupResponse) -> Looku
 
 def event_from(message: registry_pb2.Event) -> NameEvent:
     """Converts an event of a feed."""
-    try:
-        kind = registry_pb2.Event.Kind.Name(message.kind)
-    except ValueError:
-        kind = "OTHER"
     return NameEvent(
         revision=message.revision,
-        kind=kind,
+        kind=_known(registry_pb2.Event.Kind, message.kind, EventKind.OTHER),
         record=record_from(message.record) if message.HasField("record") else None,
         time=time_from(message.time),
         other_name=message.other_name or None,
@@ -531,7 +570,7 @@ def _holding(message: registry_pb2.HistoryResponse.Holding) -> Holding:
 # -- namespaces ---------------------------------------------------------------------------------
 
 
-class ConflictKind(Enum):
+class ConflictKind(StrEnum):
     """How a name and a policy conflict. `OTHER`: unknown to this version."""
 
     INVALID = "INVALID"

@@ -40,6 +40,7 @@ from namestore.claims import (
 )
 from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, slug_candidates
 from namestore.client.sync_client import NameStore
+from namestore.client.values import several
 from namestore.contrib.rows import check_written, scope_prefix, shared_owner_warning, spelled
 from namestore.core.names import NAMESPACE
 from namestore.errors import ConfigError, InvalidName, NameTaken
@@ -801,7 +802,7 @@ class Database:
 
         def rows(fields: Sequence[_Field]) -> Iterator[_Row]:
             with self._engine.connect() as connection:
-                yield from _rows(connection, fields, skip_schemas)
+                yield from _rows(connection, fields, several(skip_schemas, "skip_schemas"))
 
         own = [self._claims.database]
         compare = partial(reconcile, fix=fix, release=release, databases=own, shared=shared)
@@ -843,7 +844,9 @@ class AsyncDatabase:
 
         async def read(fields: Sequence[_Field]) -> list[_Row]:
             async with self._engine.connect() as connection:
-                return await connection.run_sync(_rows, fields, skip_schemas)
+                return await connection.run_sync(
+                    _rows, fields, several(skip_schemas, "skip_schemas")
+                )
 
         def rows(fields: Sequence[_Field]) -> Iterator[_Row]:
             yield from asyncio.run_coroutine_threadsafe(read(fields), loop).result()

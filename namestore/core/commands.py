@@ -458,7 +458,7 @@ class PutNamespace(Command, frozen=True, tag=8):
         namespace: The namespace.
         policy: The encoded policy; see `namestore.core.policy`.
         expected_version: The version of the active policy, which this one replaces; 0 if there is
-            none.
+            none. None: any.
         by: The caller that sent the request; empty if unknown.
         keep_look_alikes: Whether existing names may look alike.
     """
@@ -466,7 +466,7 @@ class PutNamespace(Command, frozen=True, tag=8):
     request_id: RequestId
     namespace: Name
     policy: Annotated[bytes, Meta(min_length=1)]
-    expected_version: RevisionOrNone
+    expected_version: RevisionOrNone | None
     by: str = ""
     keep_look_alikes: bool = False
 

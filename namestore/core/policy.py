@@ -10,12 +10,14 @@ Invariant: every `Policy` is valid, because its constructor checks it.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, fields, replace
+from datetime import timedelta
 from difflib import get_close_matches
 from enum import IntEnum, StrEnum
+from math import ceil
 from types import MappingProxyType
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 from namestore.core.names import LABEL_BYTES_MAX, shown
 from namestore.errors import InvalidRequest
@@ -45,6 +47,7 @@ EMAIL_FIELDS = (
     "email_any_dots_domains",
     "email_domain_aliases",
 )
+_WORD_LISTS = ("reserved", *EMAIL_FIELDS)
 _FLAGS_FOR_NEW_NAMES = ("require_letter", "safe_start", "living_letters_only")
 _FLAGS = (
     *_FLAGS_FOR_NEW_NAMES,
@@ -59,12 +62,34 @@ EXCLUSION_GROUP = re.compile(r"[a-z0-9-]{1,32}")
 
 
 class Profile(StrEnum):
-    """The rule for the canonical form of labels. The values are stored: never reuse one."""
+    """The rule for the canonical form of labels."""
 
+    # The values are stored: never reuse one.
     EXACT = "exact"
     SLUG = "slug"
     USERNAME = "username"
     EMAIL = "email"
+
+
+if TYPE_CHECKING:
+    _Profile = Profile | Literal["exact", "slug", "username", "email"]
+else:
+    _Profile = Profile  # msgspec cannot decode the union
+
+
+class PolicyReason(StrEnum):
+    """Why a policy does not allow a name. `OTHER`: unknown to this version."""
+
+    EMPTY = "EMPTY"
+    TOO_SHORT = "TOO_SHORT"
+    TOO_LONG = "TOO_LONG"
+    FORBIDDEN_CHARACTER = "FORBIDDEN_CHARACTER"
+    BAD_FORM = "BAD_FORM"
+    MIXED_SCRIPTS = "MIXED_SCRIPTS"
+    NOTHING_VISIBLE = "NOTHING_VISIBLE"
+    NOT_STABLE = "NOT_STABLE"
+    RESERVED_WORD = "RESERVED_WORD"
+    OTHER = "OTHER"
 
 
 class KeyKind(IntEnum):
@@ -102,6 +127,7 @@ class HoldBack:
     def __post_init__(self) -> None:
         """Raises `InvalidRequest` if a value is out of range."""
         where = "policy.hold_back"
+        _convert(self, _seconds, "minimum_s", "maximum_s")
         _check_number(f"{where}.percent", self.percent, 0, HOLD_BACK_PERCENT_MAX)
         _check_number(f"{where}.maximum_s", self.maximum_s, 0, SECONDS_MAX)
         _check_number(f"{where}.minimum_s", self.minimum_s, 0, SECONDS_MAX)
@@ -112,9 +138,9 @@ class HoldBack:
             )
 
     @classmethod
-    def fixed(cls, seconds: int) -> HoldBack:
+    def fixed(cls, period: int | timedelta) -> HoldBack:
         """Creates a rule with the same period for every name; 0 disables hold-backs."""
-        return cls(0, seconds, seconds)
+        return cls(0, _seconds("", period), _seconds("", period))
 
     @classmethod
     def forever(cls) -> HoldBack:
@@ -133,8 +159,9 @@ class HoldBack:
 class Policy:
     """The rules of a namespace. `Policy()` is equivalent to having no policy.
 
-    JSON and TOML show the fields in this order, so place a new field next to related ones. Stored
-    policies lack fields that have their default, so never change a default.
+    It also takes the plain values of a policy file, such as `profile="username"`, `reserved=["a"]`
+    and `hold_back="forever"`, and a `timedelta` for seconds. Lists become sorted tuples without
+    duplicates. To change a preset: `dataclasses.replace(PRESETS["username"], length_max=20)`.
 
     Attributes:
         profile: The rule for the canonical form of labels.
@@ -158,8 +185,8 @@ class Policy:
         squeeze: Whether labels conflict that differ only in case and in `-`, `_` and `.`. Not
             available with the profile `email`.
         look_alikes: Whether labels conflict that look alike (UTS #39).
-        reserved: Patterns of labels that cannot be registered, without duplicates; `*` stands for
-            any characters, `?` for one. The order has no meaning; `policy_from` sorts them.
+        reserved: Patterns of labels that cannot be registered; `*` stands for any characters, `?`
+            for one.
         reserved_shipped: Whether namestore's own list of reserved words applies, too. Not available
             with the profile `email`.
         hold_back: How long released names are held back.
@@ -171,7 +198,7 @@ class Policy:
         names_per_owner_max: The maximum number of names per owner; 0 means unlimited.
         index_owners: Whether an index leads from each owner to its names. Without it, listing or
             erasing the names of an owner reads the whole namespace.
-        reservation_default_s: The duration of reservations that request none, in seconds.
+        reservation_default_s: The duration of reservations with the `ttl` "default", in seconds.
         reservation_longest_s: The longest duration of reservations, in seconds;
             reservation_default_s <= reservation_longest_s.
         exclusion_group: A name held in one namespace cannot be registered in others whose policies
@@ -186,7 +213,8 @@ class Policy:
         email_domain_aliases: Alternative names of domains, such as `googlemail.com=gmail.com`.
     """
 
-    profile: Profile = Profile.EXACT
+    # JSON and TOML show the fields in this order. Stored policies omit defaults: never change one.
+    profile: _Profile = Profile.EXACT
     characters: str = ""
     require_letter: bool = False
     safe_start: bool = False
@@ -196,7 +224,7 @@ class Policy:
     length_max: int = LABEL_BYTES_MAX
     squeeze: bool = False
     look_alikes: bool = False
-    reserved: tuple[str, ...] = ()
+    reserved: Sequence[str] = ()
     reserved_shipped: bool = False
     hold_back: HoldBack = field(default_factory=HoldBack)
     held_back_per_owner_max: int = 0
@@ -206,19 +234,18 @@ class Policy:
     index_owners: bool = False
     reservation_default_s: int = 600
     reservation_longest_s: int = 7 * 24 * 3600
-    email_tag_domains: tuple[str, ...] = ()
-    email_dotless_domains: tuple[str, ...] = ()
-    email_any_dots_domains: tuple[str, ...] = ()
-    email_domain_aliases: tuple[str, ...] = ()
+    email_tag_domains: Sequence[str] = ()
+    email_dotless_domains: Sequence[str] = ()
+    email_any_dots_domains: Sequence[str] = ()
+    email_domain_aliases: Sequence[str] = ()
     exclusion_group: str = ""
 
     def __post_init__(self) -> None:
-        """Raises `InvalidRequest` for the first invalid field."""
-        if type(self.profile) is not Profile:
-            known = ", ".join(Profile)
-            _refuse("policy.profile", f"{self.profile!r} is not a profile; use one of {known}")
-        if type(self.hold_back) is not HoldBack:
-            _refuse("policy.hold_back", f"{self.hold_back!r} is not a HoldBack")
+        """Converts plain values. Raises `InvalidRequest` for the first invalid field."""
+        _convert(self, _profile, "profile")
+        _convert(self, _hold_back, "hold_back")
+        _convert(self, _words, *_WORD_LISTS)
+        _convert(self, _seconds, "reservation_default_s", "reservation_longest_s")
         if self.characters != "":
             _check_word("policy.characters", self.characters, CHARACTERS_CHARS_MAX)
         for name in _FLAGS:
@@ -268,20 +295,25 @@ class Policy:
                 )
 
 
+def _convert(rule: object, convert: Callable[[str, Any], object], *names: str) -> None:
+    for name in names:
+        object.__setattr__(rule, name, convert(f"policy.{name}", getattr(rule, name)))
+
+
+def _seconds(_: str, value: Any) -> Any:
+    return ceil(value.total_seconds()) if isinstance(value, timedelta) else value
+
+
 def _check_number(where: str, value: Any, smallest: int, largest: int) -> None:
     if type(value) is not int or not smallest <= value <= largest:
         _refuse(where, f"{value!r} is not a whole number from {smallest} to {largest}")
 
 
 def _check_words(where: str, words: Any, count_max: int, chars_max: int) -> None:
-    if type(words) is not tuple:
-        _refuse(where, f"{type(words).__name__} is not a tuple of strings")
     if len(words) > count_max:
         _refuse(where, f"has {len(words)} entries; at most {count_max} are allowed")
     for word in words:
         _check_word(where, word, chars_max)
-    if len(set(words)) != len(words):
-        _refuse(where, f"contains {shown(_first_repeated(words))} twice; remove one")
 
 
 def _check_word(where: str, word: Any, chars_max: int) -> None:
@@ -289,15 +321,6 @@ def _check_word(where: str, word: Any, chars_max: int) -> None:
         _refuse(where, f"{word!r} is not a string of 1 to {chars_max} characters")
     if any("\ud800" <= char <= "\udfff" for char in word):
         _refuse(where, f"{shown(word)} contains a surrogate, which UTF-8 cannot encode")
-
-
-def _first_repeated(words: Sequence[str]) -> str:
-    seen: set[str] = set()
-    for word in words:
-        if word in seen:
-            break
-        seen.add(word)
-    return word
 
 
 def _refuse(where: str, finding: str) -> NoReturn:
@@ -336,6 +359,103 @@ def _checking(policy: Policy) -> tuple[object, ...]:
     )
 
 
+# -- JSON and TOML ------------------------------------------------------------------------------
+
+# Missing keys have their defaults. Unknown keys are refused: a misspelt rule would otherwise stay
+# unnoticed until the day it is needed. `hold_back` is "none", "forever", a number of seconds, or a
+# table of percent, minimum_s and maximum_s.
+
+_HOLD_BACK_WORDS = {"none": HoldBack(), "forever": HoldBack.forever()}
+
+_POLICY_KEYS = [field.name for field in fields(Policy)]
+_HOLD_BACK_KEYS = [field.name for field in fields(HoldBack)]
+
+
+def policy_from(values: Mapping[str, Any]) -> Policy:
+    """Creates a policy from plain values, such as those of a TOML file.
+
+    The keys are the fields of `Policy`. With the key `preset`, the missing fields have the values
+    of that entry of `PRESETS`.
+
+    Raises:
+        InvalidRequest: A key is unknown or a value is invalid; `metadata["field"]` names it.
+    """
+    _check_keys("policy", values, [*_POLICY_KEYS, "preset"])
+    found = dict(values)
+    if "preset" in found:
+        found = policy_to(preset(found.pop("preset"))) | found
+    return Policy(**found)
+
+
+def policy_to(policy: Policy) -> dict[str, Any]:
+    """Returns all fields of a policy as plain values, for `policy_from`."""
+    values: dict[str, Any] = {name: getattr(policy, name) for name in _POLICY_KEYS}
+    values["profile"] = str(policy.profile)
+    for name in _WORD_LISTS:
+        values[name] = list(values[name])
+    hold_back = policy.hold_back
+    if hold_back == HoldBack.fixed(hold_back.maximum_s):
+        words = (word for word, rule in _HOLD_BACK_WORDS.items() if rule == hold_back)
+        values["hold_back"] = next(words, hold_back.maximum_s)
+    else:
+        values["hold_back"] = {name: getattr(hold_back, name) for name in _HOLD_BACK_KEYS}
+    return values
+
+
+def read_words(text: str) -> tuple[str, ...]:
+    """Reads reserved words, one per line, sorted and without duplicates. `#` begins a comment."""
+    lines = (line.partition("#")[0].strip() for line in text.splitlines())
+    return tuple(sorted({line for line in lines if line}))
+
+
+def preset(name: Any) -> Policy:
+    """Returns the entry of `PRESETS` with this name. Raises `InvalidRequest`."""
+    if not isinstance(name, str) or name not in PRESETS:
+        _refuse("policy.preset", f"{name!a} is not a preset; use one of {', '.join(PRESETS)}")
+    return PRESETS[name]
+
+
+def _profile(where: str, value: Any) -> Profile:
+    try:
+        return Profile(value)
+    except ValueError:
+        _refuse(where, f"{value!a} is not a profile; use one of {', '.join(Profile)}")
+
+
+def _hold_back(where: str, value: Any) -> HoldBack:
+    if isinstance(value, HoldBack):
+        return value
+    if isinstance(value, str) and value in _HOLD_BACK_WORDS:
+        return _HOLD_BACK_WORDS[value]
+    if type(value) in (int, timedelta):
+        return HoldBack.fixed(value)
+    if not isinstance(value, Mapping):
+        _refuse(
+            where,
+            f'{value!a} must be "none" (released names are free at once), "forever", a number of '
+            "seconds or a table",
+        )
+    _check_keys(where, value, _HOLD_BACK_KEYS)
+    missing = [name for name in _HOLD_BACK_KEYS if name not in value]
+    if missing:
+        _refuse(where, f"has no {missing[0]}; give {', '.join(_HOLD_BACK_KEYS)}")
+    return HoldBack(**value)
+
+
+def _words(where: str, value: Any) -> tuple[str, ...]:
+    if not isinstance(value, list | tuple | Set) or not all(type(word) is str for word in value):
+        _refuse(where, "is not a list of strings")
+    return tuple(sorted(set(value)))
+
+
+def _check_keys(where: str, values: Mapping[str, Any], known: list[str]) -> None:
+    for key in values:
+        if key not in known:
+            close = get_close_matches(str(key), known, 1)
+            hint = f"did you mean {close[0]}?" if close else f"valid settings: {', '.join(known)}"
+            _refuse(f"{where}.{key}", f"is not a setting; {hint}")
+
+
 # -- presets ------------------------------------------------------------------------------------
 
 _DAY_S = 24 * 3600
@@ -372,107 +492,3 @@ PRESETS: Mapping[str, Policy] = MappingProxyType(
         "email": Policy(profile=Profile.EMAIL, index_owners=True),
     }
 )
-
-
-# -- JSON and TOML ------------------------------------------------------------------------------
-
-# Missing keys have their defaults. Unknown keys are refused: a misspelt rule would otherwise stay
-# unnoticed until the day it is needed. `hold_back` is "none", "forever", a number of seconds, or a
-# table of percent, minimum_s and maximum_s.
-
-_HOLD_BACK_WORDS = {"none": HoldBack(), "forever": HoldBack.forever()}
-
-_WORD_LISTS = ("reserved", *EMAIL_FIELDS)
-_POLICY_KEYS = [field.name for field in fields(Policy)]
-_HOLD_BACK_KEYS = [field.name for field in fields(HoldBack)]
-
-
-def policy_from(values: Mapping[str, Any]) -> Policy:
-    """Creates a policy from plain values. Sorts lists of words and removes duplicates.
-
-    The keys are the fields of `Policy`. With the key `preset`, the missing fields have the values
-    of that entry of `PRESETS`.
-
-    Raises:
-        InvalidRequest: A key is unknown or a value is invalid; `metadata["field"]` names it.
-    """
-    _check_keys("policy", values, [*_POLICY_KEYS, "preset"])
-    found = dict(values)
-    if "preset" in found:
-        found = policy_to(preset(found.pop("preset"))) | found
-    if "profile" in found:
-        found["profile"] = _profile(found["profile"])
-    if "hold_back" in found:
-        found["hold_back"] = _hold_back(found["hold_back"])
-    for name in _WORD_LISTS:
-        if name in found:
-            found[name] = _words(f"policy.{name}", found[name])
-    return Policy(**found)
-
-
-def policy_to(policy: Policy) -> dict[str, Any]:
-    """Returns all fields of a policy as plain values, for `policy_from`."""
-    values: dict[str, Any] = {name: getattr(policy, name) for name in _POLICY_KEYS}
-    values["profile"] = policy.profile.value
-    for name in _WORD_LISTS:
-        values[name] = list(values[name])
-    hold_back = policy.hold_back
-    if hold_back == HoldBack.fixed(hold_back.maximum_s):
-        words = (word for word, rule in _HOLD_BACK_WORDS.items() if rule == hold_back)
-        values["hold_back"] = next(words, hold_back.maximum_s)
-    else:
-        values["hold_back"] = {name: getattr(hold_back, name) for name in _HOLD_BACK_KEYS}
-    return values
-
-
-def read_words(text: str) -> tuple[str, ...]:
-    """Reads reserved words, one per line, sorted and without duplicates. `#` begins a comment."""
-    lines = (line.partition("#")[0].strip() for line in text.splitlines())
-    return tuple(sorted({line for line in lines if line}))
-
-
-def preset(name: Any) -> Policy:
-    """Returns the entry of `PRESETS` with this name. Raises `InvalidRequest`."""
-    if not isinstance(name, str) or name not in PRESETS:
-        _refuse("policy.preset", f"{name!a} is not a preset; use one of {', '.join(PRESETS)}")
-    return PRESETS[name]
-
-
-def _profile(value: Any) -> Profile:
-    try:
-        return Profile(value)
-    except ValueError:
-        _refuse("policy.profile", f"{value!a} is not a profile; use one of {', '.join(Profile)}")
-
-
-def _hold_back(value: Any) -> HoldBack:
-    where = "policy.hold_back"
-    if isinstance(value, str) and value in _HOLD_BACK_WORDS:
-        return _HOLD_BACK_WORDS[value]
-    if type(value) is int:
-        return HoldBack.fixed(value)
-    if not isinstance(value, Mapping):
-        _refuse(
-            where,
-            f'{value!a} must be "none" (released names are free at once), "forever", a number of '
-            "seconds or a table",
-        )
-    _check_keys(where, value, _HOLD_BACK_KEYS)
-    missing = [name for name in _HOLD_BACK_KEYS if name not in value]
-    if missing:
-        _refuse(where, f"has no {missing[0]}; give {', '.join(_HOLD_BACK_KEYS)}")
-    return HoldBack(**value)
-
-
-def _words(where: str, value: Any) -> tuple[str, ...]:
-    if not isinstance(value, list | tuple) or not all(type(word) is str for word in value):
-        _refuse(where, "is not a list of strings")
-    return tuple(sorted(set(value)))
-
-
-def _check_keys(where: str, values: Mapping[str, Any], known: list[str]) -> None:
-    for key in values:
-        if key not in known:
-            close = get_close_matches(str(key), known, 1)
-            hint = f"did you mean {close[0]}?" if close else f"valid settings: {', '.join(known)}"
-            _refuse(f"{where}.{key}", f"is not a setting; {hint}")

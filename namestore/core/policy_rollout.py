@@ -42,7 +42,7 @@ WALK_MAX = 2 * BATCH_REQUESTS_MAX
 def put_namespace(txn: Transaction, command: PutNamespace) -> Outcome:
     """Activates a policy, or begins its rollout if existing names must be checked."""
     namespace, space = command.namespace, txn.namespace(command.namespace)
-    if space.version != command.expected_version:
+    if command.expected_version not in (None, space.version):
         return Outcome(Verdict.STALE_FENCE, txn.revision)
     if space.pending_version and space.pending != command.policy:
         return Outcome(Verdict.POLICY_BUSY, txn.revision)

@@ -20,7 +20,7 @@ from typing import Self
 from namestore import NameStore
 from namestore.certificates import AUTHORITY_FILE, make_authority
 from namestore.client.credentials import Credentials
-from namestore.client.values import NodeRole, NodeStatus
+from namestore.client.values import NodeRole, NodeStatus, Seconds, seconds_of, several
 from namestore.config import load, unusable_node_id
 from namestore.errors import ConfigError, NamestoreError
 from namestore.localcluster.files import (
@@ -94,7 +94,7 @@ class LocalCluster:
             raise ConfigError(
                 f"no local cluster in {path}: `namestore-local-cluster up` creates one"
             )
-        self._command = command
+        self._command = several(command, "command")
         self._processes: dict[str, NodeProcess] = {}
         self.reload()
 
@@ -137,6 +137,7 @@ class LocalCluster:
             NoDatabase: The tables of a new cluster cannot be created.
             PortTaken: Another program listens on a port of a new cluster.
         """
+        regions = several(regions, "regions")
         if not (path / CONFIG).exists():
             _create_files(path, len(regions) or nodes, regions, base_port, tls, settings, database)
         cluster = cls(path, command=command)
@@ -256,7 +257,7 @@ class LocalCluster:
         """Returns the nodes whose process is running, including paused ones."""
         return [node_id for node_id in self.node_ids if self.process(node_id).pid is not None]
 
-    def connect(self, *node_ids: str, timeout: float = 5.0) -> NameStore:
+    def connect(self, *node_ids: str, timeout: Seconds = 5.0) -> NameStore:
         """Returns a client for these nodes (default: all) with the rights of an operator."""
         access = {} if self.credentials is None else self.credentials.arguments()
         endpoints = [self.endpoint(node_id) for node_id in node_ids or self.node_ids]
@@ -303,7 +304,7 @@ class LocalCluster:
         self.start(node_id)
         self.wait_until_answering(node_id, 60.0)
 
-    def add_replica(self, node_id: str, region: str = "local", timeout: float = 60.0) -> None:
+    def add_replica(self, node_id: str, region: str = "local", timeout: Seconds = 60.0) -> None:
         """Creates a node, and waits until it is a read replica. Safe to repeat."""
         self.create_node(node_id, region)
         node = self.config.node(node_id)
@@ -370,7 +371,7 @@ class LocalCluster:
             self.end(node_ids)
             raise
 
-    def bring_up(self, timeout: float = 60.0) -> list[str]:
+    def bring_up(self, timeout: Seconds = 60.0) -> list[str]:
         """Starts the stopped nodes, and waits until all members serve. Returns the started nodes.
 
         After an error or interrupt, it stops the nodes that it started.
@@ -393,7 +394,7 @@ class LocalCluster:
             self._wait_for_nodes(self.node_ids, members_serve, "all members are ready", timeout)
         return stopped
 
-    def stop(self, node_id: str, timeout: float | None = None) -> bool:
+    def stop(self, node_id: str, timeout: Seconds | None = None) -> bool:
         """Stops a node gracefully (SIGTERM) and waits for it. Returns False if it was not running.
 
         Args:
@@ -405,6 +406,7 @@ class LocalCluster:
         """
         if timeout is None:
             timeout = self.config.limits.drain_timeout_ms / 1000 + 5
+        timeout = seconds_of(timeout, "timeout")
         stopped = self._terminate(node_id)
         if not self.process(node_id).wait_gone(timeout):
             raise LocalClusterError(f"{node_id} is still running {timeout:g} s after SIGTERM")
@@ -433,7 +435,7 @@ class LocalCluster:
         """Resumes a paused node (SIGCONT)."""
         self.process(node_id).signal(signal.SIGCONT)
 
-    def end(self, node_ids: Iterable[str] | None = None, timeout: float = 8.0) -> list[str]:
+    def end(self, node_ids: Iterable[str] | None = None, timeout: Seconds = 8.0) -> list[str]:
         """Stops nodes (SIGTERM), and kills those that still run after `timeout` seconds.
 
         An interrupt kills the remaining nodes and is raised.
@@ -445,9 +447,10 @@ class LocalCluster:
         Returns:
             The nodes that were killed.
         """
-        ending = self.node_ids if node_ids is None else tuple(node_ids)
+        ending = self.node_ids if node_ids is None else several(node_ids, "node_ids")
         for node_id in ending:
             self._terminate(node_id)
+        timeout = seconds_of(timeout, "timeout")
         deadline = time.monotonic() + timeout
         try:
             for node_id in ending:
@@ -459,12 +462,13 @@ class LocalCluster:
 
     # -- waiting --------------------------------------------------------------------------------
 
-    def wait_until(self, condition: Callable[[], bool], what: str, timeout: float = 30.0) -> None:
+    def wait_until(self, condition: Callable[[], bool], what: str, timeout: Seconds = 30.0) -> None:
         """Waits until `condition()` is true.
 
         Raises:
             LocalClusterError: The condition was not true in time. The message contains `what`.
         """
+        timeout = seconds_of(timeout, "timeout")
         deadline = time.monotonic() + timeout
         while not condition():
             if time.monotonic() >= deadline:
@@ -475,7 +479,7 @@ class LocalCluster:
                 )
             time.sleep(_POLL_SECONDS)
 
-    def wait_until_serving(self, *node_ids: str, timeout: float = 30.0) -> None:
+    def wait_until_serving(self, *node_ids: str, timeout: Seconds = 30.0) -> None:
         """Waits until these nodes (default: all) serve.
 
         Raises:
@@ -489,7 +493,7 @@ class LocalCluster:
             timeout,
         )
 
-    def wait_until_answering(self, node_id: str, timeout: float = 30.0) -> None:
+    def wait_until_answering(self, node_id: str, timeout: Seconds = 30.0) -> None:
         """Waits until a node answers, serving or not.
 
         Raises:
@@ -499,7 +503,7 @@ class LocalCluster:
             [node_id], lambda statuses: node_id in statuses, f"{node_id} answers", timeout
         )
 
-    def wait_for_leader(self, other_than: str | None = None, timeout: float = 30.0) -> str:
+    def wait_for_leader(self, other_than: str | None = None, timeout: Seconds = 30.0) -> str:
         """Waits until exactly one node other than `other_than` leads and serves; returns its id."""
         found: list[str] = []
 
@@ -514,7 +518,7 @@ class LocalCluster:
         self.wait_until(elected, "one node is the leader", timeout)
         return found[0]
 
-    def wait_until_equal(self, timeout: float = 30.0) -> None:
+    def wait_until_equal(self, timeout: Seconds = 30.0) -> None:
         """Waits until all running nodes have the same names."""
 
         def equal() -> bool:
@@ -540,7 +544,7 @@ class LocalCluster:
         node_ids: Iterable[str],
         condition: Callable[[dict[str, NodeStatus]], bool],
         what: str,
-        timeout: float,
+        timeout: Seconds,
     ) -> None:
         """Like `wait_until`, but fails at once if one of the nodes ends."""
 

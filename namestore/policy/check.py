@@ -11,9 +11,8 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from namestore.core.names import shown
-from namestore.core.policy import KeyKind, Policy
+from namestore.core.policy import KeyKind, Policy, PolicyReason
 from namestore.policy.judge import Judge, Judged, Refusal
-from namestore.policy.profiles import Reason
 from namestore.policy.reserved import fold
 
 
@@ -108,7 +107,7 @@ def _first_in_the_way(first_by_key: dict[str, str], name: str, judged: Judged) -
 
 
 def _refused(name: str, refusal: Refusal) -> Finding:
-    reserved = refusal.reason is Reason.RESERVED_WORD
+    reserved = refusal.reason is PolicyReason.RESERVED_WORD
     conflict = Conflict.RESERVED if reserved else Conflict.INVALID
     return Finding(conflict, name, refusal.word, refusal.message)
 

@@ -15,13 +15,12 @@ from typing import NamedTuple
 
 from namestore import needs_server  # noqa: F401
 from namestore.core.names import LABEL_BYTES_MAX, shown
-from namestore.core.policy import KeyKind, Policy, Profile
+from namestore.core.policy import KeyKind, Policy, PolicyReason, Profile
 from namestore.errors import InvalidName
 from namestore.policy.characters import Characters
 from namestore.policy.confusables import ORIGINAL_BYTES_MAX, skeleton, small_looks
 from namestore.policy.letters import has_letter, unused_letters
 from namestore.policy.profiles import (
-    Reason,
     canonical_exact,
     canonical_free_slug,
     canonical_slug,
@@ -108,7 +107,7 @@ class Refusal(NamedTuple):
         word: The matching reserved word, as the policy writes it. Empty: none.
     """
 
-    reason: Reason
+    reason: PolicyReason
     message: str
     word: str = ""
 
@@ -129,7 +128,7 @@ class Judge:
         shipped = shipped_words() if policy.reserved_shipped else ()
         self._reserved = Reserved((*policy.reserved, *shipped), policy.squeeze)
         self._address = email_form(policy)
-        self._form = _FORMS.get(policy.profile, self._address)
+        self._form = _FORMS.get(Profile(policy.profile), self._address)
         self._characters = Characters(policy.characters) if policy.characters else None
         if policy.characters and policy.profile is Profile.SLUG:
             self._form = canonical_free_slug
@@ -144,7 +143,7 @@ class Judge:
         registered under an earlier policy stay accessible.
 
         Raises:
-            InvalidName: The label has no canonical form; `metadata["reason"]` is a `Reason`.
+            InvalidName: The label has no canonical form; `metadata["reason"]` is a `PolicyReason`.
         """
         if not self.policy.scoped:
             return self._canonical(label)
@@ -156,13 +155,13 @@ class Judge:
     def prefix(self, text: str) -> str:
         """Returns how the canonical forms begin whose labels begin with `text`, which is in NFC."""
         if not self.policy.scoped:
-            return fold_prefix(self.policy.profile, text)
+            return fold_prefix(Profile(self.policy.profile), text)
         scope, slash, rest = text.partition("/")
-        return scope + slash + fold_prefix(self.policy.profile, rest)
+        return scope + slash + fold_prefix(Profile(self.policy.profile), rest)
 
     def _canonical(self, label: str) -> str:
         if not label:
-            raise invalid(Reason.EMPTY, "the label is empty; write at least one character")
+            raise invalid(PolicyReason.EMPTY, "the label is empty; write at least one character")
         if len(label) > _CHARS_THAT_FIT:
             _check_bytes(label, ORIGINAL_BYTES_MAX)
         canonical = self._form(label)
@@ -188,7 +187,7 @@ class Judge:
             judged = self._judge(rest, scope, exists, override)
             return judged if isinstance(judged, Refusal) else _in_scope(label, scope, judged)
         except InvalidName as error:
-            return Refusal(Reason(error.metadata["reason"]), error.message)
+            return Refusal(PolicyReason(error.metadata["reason"]), error.message)
 
     def _judge(self, label: str, scope: str, exists: bool, override: bool) -> Judged | Refusal:
         """Judges a label without its scope. Raises `InvalidName` if its form is invalid."""
@@ -212,7 +211,7 @@ class Judge:
             if policy.reserved_shipped and (breaker := path_breaker(canonical)):
                 finding = f"contains '{breaker}', which has a special meaning in a URL"
                 message = f"{shown(label)} {finding}; choose another"
-                return Refusal(Reason.RESERVED_WORD, message, breaker)
+                return Refusal(PolicyReason.RESERVED_WORD, message, breaker)
             # Only for speed. ASCII text in lower case has a letter.
             if (
                 not is_ascii
@@ -228,7 +227,7 @@ class Judge:
         looks = skeleton(squeezed or canonical)
         if not looks:
             return Refusal(
-                Reason.NOTHING_VISIBLE,
+                PolicyReason.NOTHING_VISIBLE,
                 f"{shown(label)} has no visible character; write one that can be seen",
             )
         if label == canonical and is_ascii and not policy.squeeze:
@@ -255,9 +254,11 @@ class Judge:
             rule = "it is a phonetic or obsolete character; use ordinary letters"
             raise invalid_character(canonical, position, rule)
         if self.policy.require_letter and not has_letter(canonical):
-            raise invalid(Reason.BAD_FORM, f"{shown(label)} must contain a letter")
+            raise invalid(PolicyReason.BAD_FORM, f"{shown(label)} must contain a letter")
         if self.policy.safe_start and canonical[0] in "-.":
-            raise invalid(Reason.BAD_FORM, f"{shown(label)} must not begin with '{canonical[0]}'")
+            raise invalid(
+                PolicyReason.BAD_FORM, f"{shown(label)} must not begin with '{canonical[0]}'"
+            )
 
     def _check_length(self, label: str, canonical: str) -> None:
         """Wide characters count twice towards the minimum, because each is a syllable or a word."""
@@ -266,7 +267,7 @@ class Judge:
         if length > largest or length + wide < smallest:
             counted = "1 character" if length == 1 else f"{length} characters"
             raise invalid(
-                Reason.TOO_SHORT if length < smallest else Reason.TOO_LONG,
+                PolicyReason.TOO_SHORT if length < smallest else PolicyReason.TOO_LONG,
                 f"{shown(label)} has {counted}; {smallest} to {largest} are allowed",
             )
 
@@ -276,7 +277,7 @@ def _split_scope(label: str) -> tuple[str, str]:
     scope, slash, rest = label.partition("/")
     if not (scope and slash):
         message = f"{shown(label)} has no scope; write <scope>/<label>, such as ann/hello"
-        raise invalid(Reason.BAD_FORM, message)
+        raise invalid(PolicyReason.BAD_FORM, message)
     return canonical_exact(scope) + slash, rest
 
 
@@ -302,7 +303,7 @@ def _check_bytes(text: str, bytes_max: int) -> None:
     size = len(text.encode(errors="surrogatepass"))
     if size > bytes_max:
         raise invalid(
-            Reason.TOO_LONG,
+            PolicyReason.TOO_LONG,
             f"{shown(text)} has {size} bytes of UTF-8; at most {bytes_max} are allowed",
         )
 
@@ -319,4 +320,4 @@ def _refuse_reserved(label: str, hit: Hit) -> Refusal:
         finding = f"must not begin with {shown(word[:-1])}"
     else:
         finding = f"matches the reserved word {shown(word)}"
-    return Refusal(Reason.RESERVED_WORD, f"{shown(label)} {finding}; choose another", word)
+    return Refusal(PolicyReason.RESERVED_WORD, f"{shown(label)} {finding}; choose another", word)

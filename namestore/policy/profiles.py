@@ -1,7 +1,7 @@
 """Canonical forms of labels for the profiles `exact`, `slug`, `username` and `email`.
 
 Every canonical form is a fixed point: canonicalizing it again does not change it. Labels for which
-a library does not guarantee this are refused. A refusal is an `InvalidName` with a `Reason` for
+a library does not guarantee this are refused. A refusal is an `InvalidName` with a reason for
 programs in its metadata, and a message of one sentence for users. Other modules check lengths,
 reserved words and look-alikes.
 """
@@ -11,7 +11,6 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Callable, Iterable
-from enum import StrEnum
 from functools import cache, lru_cache
 
 import idna
@@ -19,7 +18,7 @@ import precis_i18n
 from precis_i18n.profile import Profile as PrecisProfile
 
 from namestore.core.names import LABEL_BYTES_MAX, canonical_label, shown, visible
-from namestore.core.policy import EVERY_DOMAIN, Policy, Profile
+from namestore.core.policy import EVERY_DOMAIN, Policy, PolicyReason, Profile
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.policy.confusables import (
     ANY_SCRIPT,
@@ -65,21 +64,7 @@ _PLAIN_DOMAIN = re.compile(rf"(?=.{{4,253}}\Z)(?:{_DOMAIN_LABEL}\.)+{_TOP_LABEL}
 EmailForm = Callable[[str], str]
 
 
-class Reason(StrEnum):
-    """Why a label is invalid. Programs see the values: never reuse them."""
-
-    EMPTY = "EMPTY"
-    TOO_SHORT = "TOO_SHORT"
-    TOO_LONG = "TOO_LONG"
-    FORBIDDEN_CHARACTER = "FORBIDDEN_CHARACTER"
-    BAD_FORM = "BAD_FORM"
-    MIXED_SCRIPTS = "MIXED_SCRIPTS"
-    NOTHING_VISIBLE = "NOTHING_VISIBLE"
-    NOT_STABLE = "NOT_STABLE"
-    RESERVED_WORD = "RESERVED_WORD"
-
-
-def invalid(reason: Reason, message: str) -> InvalidName:
+def invalid(reason: PolicyReason, message: str) -> InvalidName:
     """Returns the exception to raise for a label, with the reason in `metadata["reason"]`."""
     return InvalidName(message, field="name", reason=reason.value)
 
@@ -100,7 +85,9 @@ def canonical_exact(label: str) -> str:
     except InvalidName as error:
         # `canonical_label` refuses only long labels and forbidden code points.
         size = len(label.encode(errors="surrogatepass"))
-        reason = Reason.TOO_LONG if size > LABEL_BYTES_MAX else Reason.FORBIDDEN_CHARACTER
+        reason = (
+            PolicyReason.TOO_LONG if size > LABEL_BYTES_MAX else PolicyReason.FORBIDDEN_CHARACTER
+        )
         raise invalid(reason, error.message) from error
 
 
@@ -121,7 +108,7 @@ def canonical_slug(label: str) -> str:
         finding = f"two hyphens in a row at position {label.index('--') + 1}"
     else:
         finding = f"a hyphen {'first' if label.startswith('-') else 'last'}"
-    raise invalid(Reason.BAD_FORM, f"{shown(label)} has {finding}; {_SLUG_RULE} between them")
+    raise invalid(PolicyReason.BAD_FORM, f"{shown(label)} has {finding}; {_SLUG_RULE} between them")
 
 
 def canonical_free_slug(label: str) -> str:
@@ -136,10 +123,10 @@ def canonical_free_slug(label: str) -> str:
     canonical = _lower(canonical_exact(label))
     if not canonical.isascii():
         if _lower(canonical_exact(canonical)) != canonical:
-            raise invalid(Reason.NOT_STABLE, f"{shown(label)} has no stable lower-case form")
+            raise invalid(PolicyReason.NOT_STABLE, f"{shown(label)} has no stable lower-case form")
         _check_marks(canonical)
     if not any(map(str.isalnum, canonical)):
-        raise invalid(Reason.BAD_FORM, f"{shown(label)} must contain a letter or a digit")
+        raise invalid(PolicyReason.BAD_FORM, f"{shown(label)} must contain a letter or a digit")
     return canonical
 
 
@@ -237,7 +224,7 @@ def _enforce(label: str) -> str:
             raise _misdirected(error.object) from error
         raise _translated(error, error.object) from error
     if not canonical:
-        raise invalid(Reason.EMPTY, "the label is empty; write at least one character")
+        raise invalid(PolicyReason.EMPTY, "the label is empty; write at least one character")
     _check_characters(canonical)
     return canonical
 
@@ -259,7 +246,7 @@ def _check_marks(text: str) -> None:
     odd = find_odd_mark(text)
     if odd is not None:
         raise invalid(
-            Reason.FORBIDDEN_CHARACTER,
+            PolicyReason.FORBIDDEN_CHARACTER,
             f"{shown(text)} contains {_described(odd.mark)}, which {odd.finding}; leave it out",
         )
 
@@ -269,7 +256,7 @@ def _translated(error: UnicodeEncodeError, text: str) -> InvalidName:
     kind = error.reason.partition("/")[2]
     if kind == "not_idempotent":
         finding = "has no stable canonical form under RFC 8265; write it in lower-case letters"
-        return invalid(Reason.NOT_STABLE, f"{shown(text)} {finding}")
+        return invalid(PolicyReason.NOT_STABLE, f"{shown(text)} {finding}")
     rule = _PRECIS_RULES.get(kind, f"RFC 8264 does not allow it here ({kind.replace('_', ' ')})")
     if "\u3131" <= text[error.start] <= "\u318e":
         rule = "a username can contain Korean letters only in whole syllables"
@@ -289,11 +276,13 @@ def _misdirected(text: str) -> InvalidName:
     else:
         last = [char for char, each in zip(text, classes, strict=True) if each != "NSM"][-1]
         finding = f"ends with {_described(last)}; {kind} must end with a letter or a digit"
-    return invalid(Reason.BAD_FORM, f"{shown(text)} {finding}")
+    return invalid(PolicyReason.BAD_FORM, f"{shown(text)} {finding}")
 
 
 def _mixed_digits(text: str) -> InvalidName:
-    return invalid(Reason.MIXED_SCRIPTS, f"{shown(text)} mixes digits of two scripts; use only one")
+    return invalid(
+        PolicyReason.MIXED_SCRIPTS, f"{shown(text)} mixes digits of two scripts; use only one"
+    )
 
 
 def _mixture(canonical: str) -> InvalidName:
@@ -302,12 +291,12 @@ def _mixture(canonical: str) -> InvalidName:
     for position, char in enumerate(canonical):
         if mixes_scripts(first + char):
             return invalid(
-                Reason.MIXED_SCRIPTS,
+                PolicyReason.MIXED_SCRIPTS,
                 f"{shown(canonical)} mixes {script_name(first)} with {script_name(char)}: "
                 f"{_described(char)} at position {position + 1}; write it in one script",
             )
     return invalid(
-        Reason.MIXED_SCRIPTS,
+        PolicyReason.MIXED_SCRIPTS,
         f"{shown(canonical)} mixes scripts that are not used together; write it in one script",
     )
 
@@ -357,7 +346,7 @@ def email_form(policy: Policy) -> EmailForm:
     def canonical_email(label: str) -> str:
         local, at, domain = label.rpartition("@")
         if not at:
-            raise invalid(Reason.BAD_FORM, f"{shown(label)} has no @; {_LOCAL_RULE}")
+            raise invalid(PolicyReason.BAD_FORM, f"{shown(label)} has no @; {_LOCAL_RULE}")
         domain = canonical_domain(domain)
         domain = aliases.get(domain, domain)
         local = _canonical_local(local)
@@ -370,12 +359,12 @@ def email_form(policy: Policy) -> EmailForm:
             local = local.replace(".", "")
         canonical = f"{local}@{domain}"
         if not local:
-            raise invalid(Reason.BAD_FORM, f"{shown(label)} has only a tag before the @")
+            raise invalid(PolicyReason.BAD_FORM, f"{shown(label)} has only a tag before the @")
         if not free:
             _check_dots(local)  # without its tag, the local part may end with a dot
         if len(canonical.encode()) > ADDRESS_BYTES_MAX:
             raise invalid(
-                Reason.TOO_LONG,
+                PolicyReason.TOO_LONG,
                 f"{shown(label)} has more than {ADDRESS_BYTES_MAX} bytes, which is the maximum "
                 "for an address",
             )
@@ -409,14 +398,14 @@ def canonical_domain(domain: str) -> str:
             raise idna.IDNAError("it has no stable canonical form")
     except (idna.IDNAError, UnicodeError) as error:
         finding = f"{shown(domain)} is not a valid domain: {visible(str(error))}"
-        raise invalid(Reason.BAD_FORM, finding) from error
+        raise invalid(PolicyReason.BAD_FORM, finding) from error
     _check_marks(readable)
     return readable
 
 
 def _canonical_local(local: str) -> str:
     if not local:
-        raise invalid(Reason.BAD_FORM, f"there is nothing before the @; {_LOCAL_RULE}")
+        raise invalid(PolicyReason.BAD_FORM, f"there is nothing before the @; {_LOCAL_RULE}")
     if stranger := _LOCAL_STRANGER.search(local):
         raise invalid_character(local, stranger.start(), _LOCAL_RULE)
     canonical = canonical_username(local) if not local.isascii() else local.lower()
@@ -425,7 +414,7 @@ def _canonical_local(local: str) -> str:
         raise invalid_character(canonical, stranger.start(), _LOCAL_RULE)
     if len(canonical.encode()) > LOCAL_BYTES_MAX:
         raise invalid(
-            Reason.TOO_LONG,
+            PolicyReason.TOO_LONG,
             f"{shown(local)} has more than {LOCAL_BYTES_MAX} bytes, which is the maximum before "
             "the @",
         )
@@ -435,7 +424,7 @@ def _canonical_local(local: str) -> str:
 def _check_dots(local: str) -> None:
     if not all(local.split(".")):
         finding = "has a leading, trailing or repeated dot before the @"
-        raise invalid(Reason.BAD_FORM, f"{shown(local)} {finding}")
+        raise invalid(PolicyReason.BAD_FORM, f"{shown(local)} {finding}")
 
 
 def _domains(field: str, domains: Iterable[str]) -> set[str]:
@@ -456,7 +445,7 @@ def _domain(field: str, domain: str) -> str:
 def invalid_character(text: str, position: int, rule: str) -> InvalidName:
     """Reports the character at `position` (from 0). `rule` is a clause about what is allowed."""
     return invalid(
-        Reason.FORBIDDEN_CHARACTER,
+        PolicyReason.FORBIDDEN_CHARACTER,
         f"{shown(text)} contains {_described(text[position])} at position {position + 1}; {rule}",
     )
 

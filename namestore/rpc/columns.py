@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
@@ -14,3 +14,10 @@ def without(column: Sequence[T], places: Collection[int]) -> Sequence[T]:
         return column
     left_out = set(places)
     return [value for place, value in enumerate(column) if place not in left_out]
+
+
+def ttl_fields(ttl_ms: int) -> dict[str, Any]:
+    """Returns the fields of a RegisterRequest for a value of the column `ttls_ms`."""
+    if ttl_ms <= 0:
+        return {"default_ttl": ttl_ms == 0}
+    return {"ttl": {"seconds": ttl_ms // 1000, "nanos": ttl_ms % 1000 * 1_000_000}}

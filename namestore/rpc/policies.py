@@ -72,7 +72,7 @@ def policy_of(message: pb.Policy) -> Policy:
 
 def fill_policy(message: pb.Policy, policy: Policy) -> None:
     """Fills an empty message with a policy. Sets every field."""
-    message.profile = _PROFILE_NUMBERS[policy.profile]
+    message.profile = _PROFILE_NUMBERS[Profile(policy.profile)]
     message.hold_back.percent = policy.hold_back.percent
     message.hold_back.minimum_s = policy.hold_back.minimum_s
     message.hold_back.maximum_s = policy.hold_back.maximum_s
@@ -102,4 +102,4 @@ def _words(field: str, words: Sequence[str], count_max: int) -> tuple[str, ...]:
             f"policy.{field}: has {len(words)} entries; at most {count_max} are allowed",
             field=f"policy.{field}",
         )
-    return tuple(sorted(set(words)))
+    return tuple(set(words))

@@ -8,14 +8,14 @@ Invariant: a message names neither the holder nor any other registered name.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from enum import Enum
+from enum import StrEnum
 from typing import Self
 
 # The message for a name without a refusal of its own, in an all-or-nothing request that failed.
 NOT_TRIED = "This name was not registered, because another name in the request was refused."
 
 
-class Refusal(Enum):
+class Refusal(StrEnum):
     """Why a name was not granted. `OTHER`: a reason that this version does not know.
 
     The value of each member is its name, as in `registry.proto`.
@@ -40,7 +40,7 @@ class Refusal(Enum):
 
     def __new__(cls, name: str, message: str = "", another_name_helps: bool = True) -> Self:
         """Creates a member from its row. Afterwards, `Refusal(name)` returns that member."""
-        member = object.__new__(cls)
+        member = str.__new__(cls, name)
         member._value_, member.message = name, message
         member.another_name_helps = another_name_helps
         return member

@@ -18,7 +18,6 @@ from hashlib import blake2b
 from math import inf
 from typing import Any, NamedTuple
 
-from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 from msgspec.structs import replace
@@ -62,7 +61,7 @@ from namestore.core.names import (
 from namestore.core.policy import Policy
 from namestore.core.values import encode_policy
 from namestore.errors import InvalidName, InvalidRequest, NotImplementedYet
-from namestore.rpc.columns import without
+from namestore.rpc.columns import ttl_fields, without
 from namestore.rpc.methods import METHODS
 from namestore.rpc.policies import policy_of
 from namestore.rpc.request_ids import draw_request_id
@@ -151,8 +150,8 @@ def _register(
             checked_request_id(request_id, at + "request_id")
         names.append(name)
         request_ids.append(request_id)
-        has_ttl = request.HasField("ttl")
-        ttls_ms.append(ttl_ms(request.ttl, path.format(place) + "ttl") if has_ttl else PERMANENT)
+        has_ttl = request.default_ttl or request.HasField("ttl")
+        ttls_ms.append(ttl_ms(request, path.format(place) + "ttl") if has_ttl else PERMANENT)
     if mode is Mode.ALL_OR_NOTHING:
         check_distinct(names, path + "name")
     if mode is not Mode.INDEPENDENT:
@@ -278,7 +277,7 @@ def release_command(request: pb.ReleaseRequest) -> Release:
         **_holding(request, "name"),
         skip_hold_back=request.skip_hold_back,
         reconciling=request.reconciling,
-        mod_revision=checked_revision(request.mod_revision, "mod_revision"),
+        mod_revision=_fence(request, "mod_revision"),
     )
 
 
@@ -297,7 +296,7 @@ def update_command(request: pb.UpdateRequest) -> Update:
     database = request.database if request.HasField("database") else None
     return Update(
         **_holding(request, "name"),
-        mod_revision=checked_revision(request.mod_revision, "mod_revision"),
+        mod_revision=_fence(request, "mod_revision"),
         payload=None if payload is None else checked_payload(payload, "payload"),
         new_owner=None if new_owner is None else checked_owner(new_owner, "new_owner"),
         database=database and _checked_label(database, "database"),
@@ -337,7 +336,7 @@ def _holding(request: Any, name_field: str) -> dict[str, Any]:
         "request_id": _request_id_of(request),
         "name": checked_name(getattr(request, name_field), name_field),
         "owner": checked_owner(request.owner, "owner"),
-        "create_revision": checked_revision(request.create_revision),
+        "create_revision": _fence(request, "create_revision"),
     }
 
 
@@ -353,7 +352,7 @@ def put_command(request: namespaces_pb2.PutNamespaceRequest) -> PutNamespace:
         request_id=_request_id_of(request),
         namespace=checked_namespace(request.namespace.name, "namespace.name"),
         policy=encode_policy(asked_policy(request.namespace.policy)),
-        expected_version=request.expected_version,
+        expected_version=request.expected_version if request.HasField("expected_version") else None,
         keep_look_alikes=request.keep_look_alikes,
     )
 
@@ -601,7 +600,7 @@ def watch_feed(request: pb.WatchRequest) -> Feed:
         progress_ms = min(max(progress_ms, PROGRESS_MS_MIN), PROGRESS_MS_MAX)
     return Feed(
         checked_prefix(request.prefix),
-        request.from_revision,
+        max(request.from_revision, 1) if request.HasField("from_revision") else 0,
         request.squash,
         progress_ms / 1000,
         min(max(request.events_max, 1), EVENTS_MAX),
@@ -676,9 +675,8 @@ def register_calls(
             owner=registers.owners[place],
             request_id=registers.request_ids[place],
             payload=registers.payloads[place] if registers.payloads else b"",
+            **ttl_fields(registers.ttls_ms[place] if registers.ttls_ms else PERMANENT),
         )
-        if registers.ttls_ms and registers.ttls_ms[place] != PERMANENT:
-            wanted.ttl.FromMilliseconds(registers.ttls_ms[place])
         calls.append(SingleCall(registers.ids[place], registers.timeout_ms, "register", wanted))
     return calls
 
@@ -845,23 +843,35 @@ def _request_id_of(request: Any, bytes_max: int = REQUEST_ID_BYTES_MAX) -> bytes
     return checked_request_id(request.request_id, "request_id", bytes_max) or draw_request_id()
 
 
-def checked_revision(revision: int, field: str = "create_revision") -> int:
+def checked_revision(revision: int, field: str) -> int:
     """Returns a valid revision, or 0. Raises `InvalidRequest`."""
     if revision >= 2**63:
         raise InvalidRequest(f"{field} must be less than 2^63", field=field)
     return revision
 
 
-def ttl_ms(ttl: Duration, field: str) -> int:
+def _fence(request: Any, field: str) -> int:
+    """Returns the fence for a command, where 0 stands for none. Raises `InvalidRequest`."""
+    revision: int = getattr(request, field)
+    if not revision and request.HasField(field):
+        raise InvalidRequest(f"{field} is 0, but revisions begin at 1; omit it", field=field)
+    return checked_revision(revision, field)
+
+
+def ttl_ms(request: pb.RegisterRequest, field: str) -> int:
     """Returns the duration of a reservation in milliseconds, rounded up. 0: the policy's default.
 
     Raises:
-        InvalidRequest: The duration is negative, or outside protobuf's range.
+        InvalidRequest: The duration is not positive, or outside protobuf's range.
     """
-    if not 0 <= ttl.seconds <= _DURATION_SECONDS_MAX or not 0 <= ttl.nanos <= _DURATION_NANOS_MAX:
+    ttl = request.ttl
+    is_in_range = (
+        0 <= ttl.seconds <= _DURATION_SECONDS_MAX and 0 <= ttl.nanos <= _DURATION_NANOS_MAX
+    )
+    if not is_in_range or (request.HasField("ttl") if request.default_ttl else not ttl.ByteSize()):
         raise InvalidRequest(
-            f"{field} must be 0 to {_DURATION_SECONDS_MAX:,} seconds; use 0 for the policy's "
-            "default, or omit it for a permanent registration",
+            f"{field} must be more than 0 and at most {_DURATION_SECONDS_MAX:,} seconds; omit it "
+            "for a permanent registration, and with default_ttl",
             field=field,
         )
     # The limit exceeds every policy's maximum.

@@ -17,6 +17,7 @@ from operator import attrgetter
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from namestore.core.commands import Settle
+from namestore.core.policy import PolicyReason
 from namestore.core.values import (
     Event,
     Holding,
@@ -43,7 +44,6 @@ from namestore.errors import (
 )
 from namestore.policy.check import Conflict, Finding
 from namestore.policy.judge import Refusal
-from namestore.policy.profiles import Reason
 from namestore.rpc import refusals
 from namestore.rpc.columns import without
 from namestore.rpc.errors import call_error
@@ -276,7 +276,7 @@ def _fill_refusal(response: Refusable, result: Result) -> bool:
         refusal = result.refusal
         response.revision = result.revision
         response.message = refusals.sentence(refusal.message)
-        if refusal.reason is Reason.RESERVED_WORD:
+        if refusal.reason is PolicyReason.RESERVED_WORD:
             response.refusal = pb.RESERVED_WORD
             response.in_way = refusal.word
         else:

@@ -577,18 +577,20 @@ class OpenClusterRequest(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """A fence: the `revision` of a status that showed the closure. If the cluster was closed again
-    since then, the call fails with STALE_FENCE. 0: the revision when the call arrives.
+    since then, the call fails with STALE_FENCE. Absent: the revision when the call arrives.
     """
     def __init__(
         self,
         *,
-        revision: _builtins.int = ...,
+        revision: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_revision", b"_revision", "revision", b"revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_revision", b"_revision", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__revision: _TypeAlias = _typing.Literal["revision"]  # noqa: Y015
+    _WhichOneofArgType__revision: _TypeAlias = _typing.Literal["_revision", b"_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__revision) -> _WhichOneofReturnType__revision | None: ...
 
 Global___OpenClusterRequest: _TypeAlias = OpenClusterRequest  # noqa: Y015
 

@@ -290,13 +290,13 @@ class PutNamespaceRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     EXPECTED_VERSION_FIELD_NUMBER: _builtins.int
-    CHECK_ONLY_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
     KEEP_LOOK_ALIKES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.bytes
     """See RegisterRequest."""
     expected_version: _builtins.int
-    """The `policy_version` to replace. 0: there is none yet."""
-    check_only: _builtins.bool
+    """The `policy_version` to replace, which is 0 before the first policy. Absent: any."""
+    dry_run: _builtins.bool
     """Only check existing names and change nothing; `accepted` shows the result."""
     keep_look_alikes: _builtins.bool
     """For staff: existing names may look alike. New names must not look like any of them. Needs the
@@ -311,15 +311,17 @@ class PutNamespaceRequest(_message.Message):
         *,
         namespace: Global___Namespace | None = ...,
         request_id: _builtins.bytes = ...,
-        expected_version: _builtins.int = ...,
-        check_only: _builtins.bool = ...,
+        expected_version: _builtins.int | None = ...,
+        dry_run: _builtins.bool = ...,
         keep_look_alikes: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version", "namespace", b"namespace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["check_only", b"check_only", "expected_version", b"expected_version", "keep_look_alikes", b"keep_look_alikes", "namespace", b"namespace", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "dry_run", b"dry_run", "expected_version", b"expected_version", "keep_look_alikes", b"keep_look_alikes", "namespace", b"namespace", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__expected_version: _TypeAlias = _typing.Literal["expected_version"]  # noqa: Y015
+    _WhichOneofArgType__expected_version: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__expected_version) -> _WhichOneofReturnType__expected_version | None: ...
 
 Global___PutNamespaceRequest: _TypeAlias = PutNamespaceRequest  # noqa: Y015
 

@@ -312,6 +312,7 @@ class RegisterRequest(_message.Message):
     OWNER_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     TTL_FIELD_NUMBER: _builtins.int
+    DEFAULT_TTL_FIELD_NUMBER: _builtins.int
     PAYLOAD_FIELD_NUMBER: _builtins.int
     OVERRIDE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
@@ -324,6 +325,8 @@ class RegisterRequest(_message.Message):
     """Identifies the request, so that retries are recognized: at most 64 bytes; 16 random ones are
     enough. Empty: the server generates one, and a retry is a new request.
     """
+    default_ttl: _builtins.bool
+    """Instead of `ttl`: reserves for the policy's default time or, without a policy, 10 minutes."""
     payload: _builtins.bytes
     """At most 1 KiB."""
     override: _builtins.bool
@@ -333,10 +336,9 @@ class RegisterRequest(_message.Message):
     """
     @_builtins.property
     def ttl(self) -> _duration_pb2.Duration:
-        """Makes a reservation, which ends after this time unless it is confirmed. Absent: permanent.
-        Zero: the policy's default or, without a policy, 10 minutes. Longer times are reduced to the
-        policy's maximum or, without a policy, 7 days; see `record.expire_time`. Rounded up to
-        milliseconds.
+        """Makes a reservation, which ends after this time unless it is confirmed; more than 0. Longer
+        times than the policy's maximum or, without a policy, 7 days are reduced; see
+        `record.expire_time`. Rounded up to milliseconds. Absent: permanent.
         """
 
     def __init__(
@@ -346,12 +348,13 @@ class RegisterRequest(_message.Message):
         owner: _builtins.str = ...,
         request_id: _builtins.bytes = ...,
         ttl: _duration_pb2.Duration | None = ...,
+        default_ttl: _builtins.bool = ...,
         payload: _builtins.bytes = ...,
         override: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "override", b"override", "owner", b"owner", "payload", b"payload", "request_id", b"request_id", "ttl", b"ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["default_ttl", b"default_ttl", "name", b"name", "override", b"override", "owner", b"owner", "payload", b"payload", "request_id", b"request_id", "ttl", b"ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -853,7 +856,7 @@ class ReleaseRequest(_message.Message):
     """The current owner."""
     request_id: _builtins.bytes
     create_revision: _builtins.int
-    """Optional fence: release only the holding with this `create_revision`. 0: any."""
+    """A fence: the record's `create_revision` must be equal to it. At least 1. Absent: no fence."""
     repair: _builtins.bool
     """As in RegisterManyRequest."""
     skip_hold_back: _builtins.bool
@@ -861,7 +864,7 @@ class ReleaseRequest(_message.Message):
     records it.
     """
     mod_revision: _builtins.int
-    """Optional fence: release only if the record still has this `mod_revision`. 0: any."""
+    """A fence: the record's `mod_revision` must be equal to it. At least 1. Absent: no fence."""
     reconciling: _builtins.bool
     """For reconciling, which may have missed the name's row: the name is held back for at least 30
     days, whatever the policy. Needs the right `list`. Excludes `skip_hold_back`.
@@ -872,17 +875,24 @@ class ReleaseRequest(_message.Message):
         name: _builtins.str = ...,
         owner: _builtins.str = ...,
         request_id: _builtins.bytes = ...,
-        create_revision: _builtins.int = ...,
+        create_revision: _builtins.int | None = ...,
         repair: _builtins.bool = ...,
         skip_hold_back: _builtins.bool = ...,
-        mod_revision: _builtins.int = ...,
+        mod_revision: _builtins.int | None = ...,
         reconciling: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision", "_mod_revision", b"_mod_revision", "create_revision", b"create_revision", "mod_revision", b"mod_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "mod_revision", b"mod_revision", "name", b"name", "owner", b"owner", "reconciling", b"reconciling", "repair", b"repair", "request_id", b"request_id", "skip_hold_back", b"skip_hold_back"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision", "_mod_revision", b"_mod_revision", "create_revision", b"create_revision", "mod_revision", b"mod_revision", "name", b"name", "owner", b"owner", "reconciling", b"reconciling", "repair", b"repair", "request_id", b"request_id", "skip_hold_back", b"skip_hold_back"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__create_revision: _TypeAlias = _typing.Literal["create_revision"]  # noqa: Y015
+    _WhichOneofArgType__create_revision: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision"]  # noqa: Y015
+    _WhichOneofReturnType__mod_revision: _TypeAlias = _typing.Literal["mod_revision"]  # noqa: Y015
+    _WhichOneofArgType__mod_revision: _TypeAlias = _typing.Literal["_mod_revision", b"_mod_revision"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__create_revision) -> _WhichOneofReturnType__create_revision | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__mod_revision) -> _WhichOneofReturnType__mod_revision | None: ...
 
 Global___ReleaseRequest: _TypeAlias = ReleaseRequest  # noqa: Y015
 
@@ -930,11 +940,11 @@ class UpdateRequest(_message.Message):
     new_owner: _builtins.str
     """Absent: unchanged."""
     create_revision: _builtins.int
-    """Optional fence, as in ReleaseRequest."""
+    """A fence, as in ReleaseRequest."""
     repair: _builtins.bool
     """As in RegisterManyRequest."""
     mod_revision: _builtins.int
-    """Optional fence, as in ReleaseRequest."""
+    """A fence, as in ReleaseRequest."""
     database: _builtins.str
     """For reconciling: the only database that has the row, so `moving_from` becomes empty. Needs the
     right `claim` for it. Empty: unknown. Absent: unchanged.
@@ -947,23 +957,31 @@ class UpdateRequest(_message.Message):
         request_id: _builtins.bytes = ...,
         payload: _builtins.bytes | None = ...,
         new_owner: _builtins.str | None = ...,
-        create_revision: _builtins.int = ...,
+        create_revision: _builtins.int | None = ...,
         repair: _builtins.bool = ...,
-        mod_revision: _builtins.int = ...,
+        mod_revision: _builtins.int | None = ...,
         database: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_database", b"_database", "_new_owner", b"_new_owner", "_payload", b"_payload", "database", b"database", "new_owner", b"new_owner", "payload", b"payload"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision", "_database", b"_database", "_mod_revision", b"_mod_revision", "_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "database", b"database", "mod_revision", b"mod_revision", "new_owner", b"new_owner", "payload", b"payload"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_database", b"_database", "_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "database", b"database", "mod_revision", b"mod_revision", "name", b"name", "new_owner", b"new_owner", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision", "_database", b"_database", "_mod_revision", b"_mod_revision", "_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "database", b"database", "mod_revision", b"mod_revision", "name", b"name", "new_owner", b"new_owner", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__create_revision: _TypeAlias = _typing.Literal["create_revision"]  # noqa: Y015
+    _WhichOneofArgType__create_revision: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision"]  # noqa: Y015
     _WhichOneofReturnType__database: _TypeAlias = _typing.Literal["database"]  # noqa: Y015
     _WhichOneofArgType__database: _TypeAlias = _typing.Literal["_database", b"_database"]  # noqa: Y015
+    _WhichOneofReturnType__mod_revision: _TypeAlias = _typing.Literal["mod_revision"]  # noqa: Y015
+    _WhichOneofArgType__mod_revision: _TypeAlias = _typing.Literal["_mod_revision", b"_mod_revision"]  # noqa: Y015
     _WhichOneofReturnType__new_owner: _TypeAlias = _typing.Literal["new_owner"]  # noqa: Y015
     _WhichOneofArgType__new_owner: _TypeAlias = _typing.Literal["_new_owner", b"_new_owner"]  # noqa: Y015
     _WhichOneofReturnType__payload: _TypeAlias = _typing.Literal["payload"]  # noqa: Y015
     _WhichOneofArgType__payload: _TypeAlias = _typing.Literal["_payload", b"_payload"]  # noqa: Y015
     @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__create_revision) -> _WhichOneofReturnType__create_revision | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__database) -> _WhichOneofReturnType__database | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__mod_revision) -> _WhichOneofReturnType__mod_revision | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__new_owner) -> _WhichOneofReturnType__new_owner | None: ...
     @_typing.overload
@@ -1009,7 +1027,7 @@ class ConfirmRequest(_message.Message):
     owner: _builtins.str
     request_id: _builtins.bytes
     create_revision: _builtins.int
-    """Optional fence, as in ReleaseRequest."""
+    """A fence, as in ReleaseRequest."""
     repair: _builtins.bool
     """As in RegisterManyRequest."""
     def __init__(
@@ -1018,14 +1036,16 @@ class ConfirmRequest(_message.Message):
         name: _builtins.str = ...,
         owner: _builtins.str = ...,
         request_id: _builtins.bytes = ...,
-        create_revision: _builtins.int = ...,
+        create_revision: _builtins.int | None = ...,
         repair: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision", "create_revision", b"create_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "name", b"name", "owner", b"owner", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision", "create_revision", b"create_revision", "name", b"name", "owner", b"owner", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__create_revision: _TypeAlias = _typing.Literal["create_revision"]  # noqa: Y015
+    _WhichOneofArgType__create_revision: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__create_revision) -> _WhichOneofReturnType__create_revision | None: ...
 
 Global___ConfirmRequest: _TypeAlias = ConfirmRequest  # noqa: Y015
 
@@ -1070,7 +1090,7 @@ class RenameRequest(_message.Message):
     owner: _builtins.str
     request_id: _builtins.bytes
     create_revision: _builtins.int
-    """Optional fence on the holding of `from_name`, as in ReleaseRequest."""
+    """A fence on the holding of `from_name`, as in ReleaseRequest."""
     override: _builtins.bool
     """For `to_name`, as in RegisterRequest."""
     skip_hold_back: _builtins.bool
@@ -1082,15 +1102,17 @@ class RenameRequest(_message.Message):
         to_name: _builtins.str = ...,
         owner: _builtins.str = ...,
         request_id: _builtins.bytes = ...,
-        create_revision: _builtins.int = ...,
+        create_revision: _builtins.int | None = ...,
         override: _builtins.bool = ...,
         skip_hold_back: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision", "create_revision", b"create_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "from_name", b"from_name", "override", b"override", "owner", b"owner", "request_id", b"request_id", "skip_hold_back", b"skip_hold_back", "to_name", b"to_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision", "create_revision", b"create_revision", "from_name", b"from_name", "override", b"override", "owner", b"owner", "request_id", b"request_id", "skip_hold_back", b"skip_hold_back", "to_name", b"to_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__create_revision: _TypeAlias = _typing.Literal["create_revision"]  # noqa: Y015
+    _WhichOneofArgType__create_revision: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__create_revision) -> _WhichOneofReturnType__create_revision | None: ...
 
 Global___RenameRequest: _TypeAlias = RenameRequest  # noqa: Y015
 
@@ -1616,7 +1638,7 @@ class WatchRequest(_message.Message):
     are sent if the prefix covers its whole namespace, and ERASED if it covers a part of it.
     """
     from_revision: _builtins.int
-    """The first revision to send; may be in the future. 0: only new changes. The feed then omits
+    """The first revision to send; may be in the future. Absent: only new changes. The feed then omits
     changes that were answered before the call, and includes all that begin after the response
     headers.
     """
@@ -1638,16 +1660,18 @@ class WatchRequest(_message.Message):
         self,
         *,
         prefix: _builtins.str = ...,
-        from_revision: _builtins.int = ...,
+        from_revision: _builtins.int | None = ...,
         squash: _builtins.bool = ...,
         progress_ms: _builtins.int = ...,
         events_max: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_from_revision", b"_from_revision", "from_revision", b"from_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["events_max", b"events_max", "from_revision", b"from_revision", "prefix", b"prefix", "progress_ms", b"progress_ms", "squash", b"squash"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_from_revision", b"_from_revision", "events_max", b"events_max", "from_revision", b"from_revision", "prefix", b"prefix", "progress_ms", b"progress_ms", "squash", b"squash"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__from_revision: _TypeAlias = _typing.Literal["from_revision"]  # noqa: Y015
+    _WhichOneofArgType__from_revision: _TypeAlias = _typing.Literal["_from_revision", b"_from_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__from_revision) -> _WhichOneofReturnType__from_revision | None: ...
 
 Global___WatchRequest: _TypeAlias = WatchRequest  # noqa: Y015
 
@@ -2026,7 +2050,7 @@ class SessionRequest(_message.Message):
 
         @_builtins.property
         def ttls_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-            """In milliseconds; empty if all names are permanent. -1: permanent. 0: the policy's default."""
+            """In milliseconds; empty if all names are permanent. -1: permanent. 0: `default_ttl`."""
 
         def __init__(
             self,

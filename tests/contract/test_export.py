@@ -87,12 +87,12 @@ async def test_the_asyncio_client_exports(tmp_path: Path) -> None:
     """Leaving early frees the thread and the node's snapshot."""
     async with await embedded.open_async(tmp_path) as names:
         await names.register_many(NAMES, "ann", b"p" * 900, timeout=60)
-        async with await names.export("user:") as export:
+        async with names.export("user:") as export:
             await names.release(NAMES[-1], "ann")
             taken = [record.name async for record in export]
         assert (taken, export.revision) == (NAMES, len(NAMES))
         for _ in range(exports.EXPORTS_MAX + 1):
-            async with await names.export() as export:
+            async with names.export() as export:
                 async for record in export:
                     assert record.name == NAMES[0]
                     break
@@ -102,11 +102,11 @@ async def test_a_cancelled_export_closes_its_stream(node: ServedNode) -> None:
     async with aio.NameStore(node.endpoint, timeout=60) as names:
         await names.register("user:a")
         for _ in range(exports.EXPORTS_MAX + 1):
-            beginning = asyncio.ensure_future(names.export())
+            beginning = asyncio.ensure_future(anext(names.export()))
             await asyncio.sleep(0)
             beginning.cancel()
             await asyncio.gather(beginning, return_exceptions=True)
-        async with await names.export() as export:
+        async with names.export() as export:
             assert [record.name async for record in export] == ["user:a"]
 
 

@@ -147,14 +147,16 @@ async def test_a_refused_policy_lists_the_conflicting_names(names: aio.NameStore
     assert (await names.get_namespace("user")).policy is None
     for name in ("user:Alice", "user:a b"):
         await names.release(name, "me")
-    tried = await names.put_namespace("user", USERS, check_only=True)
+    tried = await names.put_namespace("user", USERS, dry_run=True)
     assert tried
     assert await names.list_namespaces() == []
     put = await names.put_namespace("user", USERS)
     with pytest.raises(errors.StaleFence):
-        await names.put_namespace("user", Policy())
+        await names.put_namespace("user", Policy(), expected_version=0)
     version = put.namespace.policy_version
-    assert await names.put_namespace("user", Policy(), expected_version=version)
+    assert await names.put_namespace("user", Policy(length_min=2), expected_version=version)
+    replaced = await names.put_namespace("user", Policy())
+    assert replaced == await names.put_namespace("user", Policy(), request_id=replaced.request_id)
     (state,) = await names.list_namespaces()
     assert (state.name, state.policy) == ("user", Policy())
 

@@ -755,7 +755,7 @@ class RegistryModel:
     def _put(self, command: PutNamespace) -> Answer:
         namespace, policy = command.namespace, decode_policy(command.policy)
         space = self.spaces.get(namespace, Space())
-        if space.version != command.expected_version:
+        if command.expected_version not in (None, space.version):
             return self._say("STALE_FENCE")
         if space.pending_version and space.pending != policy:
             return self._say("POLICY_BUSY")

@@ -260,7 +260,7 @@ def _settle(outcomes: list[tuple[int, bool]], database: str, reach: Reach = EVER
 
 def _put(namespace: str, policy: Policy, right: bool, keep: bool = False) -> Make:
     def make(request_id: bytes, model: RegistryModel) -> Command:
-        version = model.space(namespace).version + (not right)
+        version = None if right and keep else model.space(namespace).version + (not right)
         return PutNamespace(
             request_id, namespace, encode_policy(policy), version, _caller(model), keep
         )

@@ -17,11 +17,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from namestore.core.names import LABEL_BYTES_MAX
-from namestore.core.policy import PRESETS, Policy, Profile
+from namestore.core.policy import PRESETS, Policy, PolicyReason, Profile
 from namestore.errors import InvalidRequest
 from namestore.policy.confusables import SKELETON_BYTES_MAX, prototypes, skeleton
 from namestore.policy.judge import Judge, Judged, Refusal
-from namestore.policy.profiles import Reason
 from namestore.policy.reserved import fold, squeeze
 
 POLICIES = [
@@ -77,7 +76,7 @@ def _check_fixed_point(judge: Judge, name: str) -> None:
     judged = judge.judge(name)
     if isinstance(judged, Refusal):
         assert judged.message.isprintable()
-        assert (judged.reason is Reason.RESERVED_WORD) == bool(judged.word)
+        assert (judged.reason is PolicyReason.RESERVED_WORD) == bool(judged.word)
         return
     canonical = judged.canonical
     assert judge.canonical(canonical) == canonical

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from google.protobuf.message import Message
 
 from namestore.client.async_client import NameStore, ReservedBlock
-from namestore.client.batcher import PERMANENT, Lookup, Register
+from namestore.client.batcher import Lookup, Register
 from namestore.client.connection import NoAnswer
 from namestore.client.streams import ChangeFeed, Incoming
 from namestore.client.values import NameEvent, NameRecord, RegisterResult, record_from
@@ -33,6 +33,7 @@ from namestore.errors import (
     Unreachable,
 )
 from namestore.rpc import methods
+from namestore.rpc.columns import ttl_fields
 from namestore.rpc.methods import EXPORT, LOOKUP, REGISTER, Method
 from namestore.rpc.policies import fill_policy
 from namestore.rpc.request_ids import draw_request_id
@@ -40,7 +41,7 @@ from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.properties.registry_model import RegistryModel
 from tests.simulation.callers import Caller, Client
-from tests.simulation.names_model import Asked, milliseconds
+from tests.simulation.names_model import Asked, milliseconds, ttl_of
 from tests.simulation.plan import Lives, Plan
 from tests.simulation.watch import Violation
 from tests.simulation.wire import lookup_response, register_response
@@ -145,8 +146,7 @@ async def called(names: NameStore, method: Method, request: Any, seconds: float)
     if method is EXPORT:
         return await _exported(names, request, seconds)
     if method is REGISTER:
-        ttl_ms = milliseconds(request.ttl) if request.HasField("ttl") else PERMANENT
-        asked = request.name, request.owner, request.payload, request.request_id, ttl_ms
+        asked = request.name, request.owner, request.payload, request.request_id, ttl_of(request)
         wanted = Register(*asked, request.override)
         return register_response(await channel.call(REGISTER, wanted, seconds))
     if method is LOOKUP:
@@ -370,7 +370,9 @@ class Wishes:
             factor = rng.choice([1, 1, 3])
             # Some last longer than the difference between the clocks, so that an early end is
             # visible.
-            request.ttl.FromMilliseconds(ttl_ms * (12 if ttl_ms % 6 == 5 else factor))
+            request.MergeFrom(
+                pb.RegisterRequest(**ttl_fields(ttl_ms * (12 if ttl_ms % 6 == 5 else factor)))
+            )
         return request
 
     def _confirm(self) -> Wish:
@@ -378,13 +380,15 @@ class Wishes:
         identity = self._identity()
         return Wish(
             methods.METHODS[pb.ConfirmRequest],
-            pb.ConfirmRequest(name=name, owner=owner, request_id=identity, create_revision=fence),
+            pb.ConfirmRequest(
+                name=name, owner=owner, request_id=identity, create_revision=fence or None
+            ),
         )
 
     def _release(self) -> Wish:
         name, owner, fence = self._held()
         request = pb.ReleaseRequest(
-            name=name, owner=owner, request_id=self._identity(), create_revision=fence
+            name=name, owner=owner, request_id=self._identity(), create_revision=fence or None
         )
         request.reconciling = self._rng.random() < 0.1
         return Wish(methods.METHODS[pb.ReleaseRequest], request)
@@ -393,7 +397,7 @@ class Wishes:
         name, owner, fence = self._held()
         rng = self._rng
         request = pb.UpdateRequest(
-            name=name, owner=owner, request_id=self._identity(), create_revision=fence
+            name=name, owner=owner, request_id=self._identity(), create_revision=fence or None
         )
         if rng.random() < 0.6:
             request.payload = self._bytes()
@@ -415,7 +419,7 @@ class Wishes:
                 to_name=to_name,
                 owner=owner,
                 request_id=self._identity(),
-                create_revision=fence,
+                create_revision=fence or None,
             ),
         )
 
@@ -465,7 +469,7 @@ class Wishes:
 
     def _put(self, namespace: str, policy: Policy) -> Wish:
         request = ns.PutNamespaceRequest(
-            request_id=self._identity(), expected_version=self._versions[namespace]
+            request_id=self._identity(), expected_version=self._versions[namespace] or None
         )
         request.namespace.name = namespace
         if self._lives.staff:
@@ -670,8 +674,10 @@ class Follower(Caller):
         seconds = self.plan.lines.call_timeout
 
         async def open_feed() -> ChangeFeed:
-            feed = ChangeFeed(self._client.names._channel(), prefix, asked, followed.squash)
-            await feed.begin(seconds)
+            feed = ChangeFeed(
+                self._client.names._channel(), prefix, asked, followed.squash, seconds
+            )
+            await feed.begin()
             return feed
 
         def begun(result: Any) -> None:
@@ -862,7 +868,7 @@ class Recorded(NameStore):
         return int((await self._change(pb.ReleaseRequest, name, owner, **more)).revision)
 
     async def _change(
-        self, kind: Any, name: str, owner: str, create_revision: int = 0, **_: Any
+        self, kind: Any, name: str, owner: str, create_revision: int, **_: Any
     ) -> Any:
         method, identity = methods.METHODS[kind], draw_request_id()
         request = kind(name=name, owner=owner, request_id=identity, create_revision=create_revision)

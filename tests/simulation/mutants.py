@@ -661,7 +661,8 @@ class WatchSkipsOnResume(Planted):
 
 def _from_the_last(feed: Any) -> pb.WatchRequest:
     request = _request(feed)
-    request.from_revision = max(request.from_revision - 1, min(request.from_revision, 1))
+    if request.from_revision > 1:
+        request.from_revision -= 1
     feed.next_revision = request.from_revision
     return request
 

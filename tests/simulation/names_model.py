@@ -581,8 +581,14 @@ def wishes(request: Any) -> dict[bytes, object]:
             wish = ("rename", request.from_name, request.to_name, request.owner, fence, *flags)
         case ns.PutNamespaceRequest():
             space = request.namespace
-            expected, keeps = request.expected_version, request.keep_look_alikes
-            wish = ("policy", space.name, policy_of(space.policy), expected, keeps)
+            expected = request.expected_version if request.HasField("expected_version") else None
+            wish = (
+                "policy",
+                space.name,
+                policy_of(space.policy),
+                expected,
+                request.keep_look_alikes,
+            )
         case _:
             raise TypeError(f"no write: {request!r}")
     return {request.request_id: wish}
@@ -619,8 +625,12 @@ def wished(command: Command) -> object:
 
 
 def _wanted(request: pb.RegisterRequest) -> tuple[object, ...]:
-    ttl_ms = milliseconds(request.ttl) if request.HasField("ttl") else PERMANENT
-    return request.name, request.owner, request.payload, ttl_ms, request.override
+    return request.name, request.owner, request.payload, ttl_of(request), request.override
+
+
+def ttl_of(request: pb.RegisterRequest) -> int:
+    """Returns the `ttl_ms` of the command for a request."""
+    return milliseconds(request.ttl) or (0 if request.default_ttl else PERMANENT)
 
 
 def _as_wanted(wanted: Wanted) -> tuple[object, ...]:

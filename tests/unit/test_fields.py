@@ -19,10 +19,10 @@ from namestore.cli.name_files import read_rows, understand
 from namestore.cli.output import json_line
 from namestore.client.values import Holding, record_from, register_result_from
 from namestore.core.commands import PERMANENT, Change, Mode, Update, Wanted, register
+from namestore.core.policy import PolicyReason
 from namestore.core.values import Outcome, Record, Verdict
 from namestore.errors import NotImplementedYet
 from namestore.policy import judge
-from namestore.policy.profiles import Reason
 from namestore.rpc import requests, responses
 from namestore.rpc.refusals import NOT_TRIED, Refusal
 from namestore.server.http import problems
@@ -166,7 +166,7 @@ def test_every_refusal_has_a_message_that_hides_the_holder(name: str) -> None:
     """The node sends it, and the client and HTTP pass it on."""
     result: responses.Result
     if name in ("RESERVED_WORD", "INVALID_BY_POLICY"):  # decided before the log
-        reason = Reason.RESERVED_WORD if name == "RESERVED_WORD" else Reason.TOO_SHORT
+        reason = PolicyReason.RESERVED_WORD if name == "RESERVED_WORD" else PolicyReason.TOO_SHORT
         result = responses.RefusedByPolicy(judge.Refusal(reason, "the policy's words"), 1)
         expected = "The policy's words."
     else:

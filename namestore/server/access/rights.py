@@ -531,7 +531,7 @@ class GuardedNode:
         """Logs an administrative call, with the namespace or node that it concerns."""
         target: dict[str, object] = {}
         if call == "put_namespace":
-            target = {"namespace": shown(request.namespace.name), "check_only": request.check_only}
+            target = {"namespace": shown(request.namespace.name), "dry_run": request.dry_run}
         elif call == "erase":  # the log must not keep the owner
             target = {"request_id": request.request_id[:REQUEST_ID_BYTES_MAX].hex()}
         elif node_id := getattr(getattr(request, "member", request), "node_id", ""):

@@ -240,7 +240,7 @@ def _refused(message: Any, answer: Any) -> dict[str, Any] | None:
                 problems.NEVER,
                 mapping.fields_of(answer),
             )
-        case namespaces_pb2.PutNamespaceResponse() if not (answer.accepted or message.check_only):
+        case namespaces_pb2.PutNamespaceResponse() if not (answer.accepted or message.dry_run):
             return problems.problem(
                 HTTPStatus.CONFLICT,
                 f"{answer.conflict_count} existing names would break the policy",

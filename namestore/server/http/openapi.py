@@ -64,6 +64,7 @@ _OWNER = {
     "maxLength": limits.OWNER_BYTES_MAX,
     "description": f"At most {limits.OWNER_BYTES_MAX} bytes of UTF-8.",
 }
+_FENCE = {"description": "A fence: the record must have this revision, which is at least 1."}
 _BATCH = {"maxItems": limits.BATCH_REQUESTS_MAX}
 _CLAIM_IDS = {**_BATCH, "items": _LABEL}
 _LENGTH, _PERIOD = {"maximum": LABEL_BYTES_MAX}, {"maximum": policy.SECONDS_MAX}
@@ -81,6 +82,7 @@ LIMITS: dict[str, _Schema] = {
     "EraseRequest.owner": {**_OWNER, "minLength": 1},
     "payload": _bytes(PAYLOAD_BYTES_MAX),
     "request_id": _bytes(limits.REQUEST_ID_BYTES_MAX),
+    **dict.fromkeys(("create_revision", "mod_revision"), _FENCE),
     "requests": _BATCH,
     "names": {"maxItems": limits.CANDIDATES_MAX, "items": _NAME},
     "RegisterManyRequest.names": {**_BATCH, "items": _NAME},

@@ -262,10 +262,10 @@ class Node:
         with self.unmeasured("OpenCluster"):
             deadline = self._clock() + timeout
             revision = requests.checked_revision(request.revision, "revision")
-            if not revision:
+            if not request.HasField("revision"):
                 await self.catch_up(timeout)
-                revision = max(self._engine.meta.revision, 1)
-            command = encode_command(Open(revision))
+                revision = self._engine.meta.revision
+            command = encode_command(Open(max(revision, 1)))
             ((outcome,),) = await self.writes.decide([command], 1, deadline - self._clock())
             if outcome.verdict is Verdict.STALE_FENCE:
                 raise StaleFence(

@@ -34,11 +34,11 @@ from namestore.core.commands import (
 )
 from namestore.core.keys import count_by_namespace, namespace_of
 from namestore.core.names import shown
+from namestore.core.policy import PolicyReason
 from namestore.core.queries import namespace_state
 from namestore.core.values import NamespaceState, Outcome, Verdict, decode_policy
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.policy.judge import Judge, Refusal
-from namestore.policy.profiles import Reason
 from namestore.rpc.requests import check_distinct
 from namestore.rpc.responses import RefusedByPolicy, Result
 from namestore.storage.interfaces import StateView
@@ -141,7 +141,7 @@ def check_label(
     for _, key in keys:
         if len(key) > UNIQUE_KEY_CHARS_MAX:
             return Refusal(
-                Reason.TOO_LONG,
+                PolicyReason.TOO_LONG,
                 f"the label's key for comparisons has more than {UNIQUE_KEY_CHARS_MAX} characters; "
                 "write a shorter label",
             )
@@ -202,7 +202,7 @@ class Rules:
             spelling, keys = judged
             if spelling != canonical:
                 return Refusal(
-                    Reason.BAD_FORM,
+                    PolicyReason.BAD_FORM,
                     "a new policy is being applied, which spells this name "
                     f"{shown(spelling)}; use that spelling",
                 )

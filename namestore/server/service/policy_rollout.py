@@ -307,7 +307,7 @@ class Namespaces:
             check = await self._checked(command, deadline)
             if check.before is None:
                 _refuse_if_changed(check.space, command)
-                if check.count or request.check_only:
+                if check.count or request.dry_run:
                     return _answer(command.namespace, check)
             version = await self._propose(command, deadline)
             try:
@@ -375,11 +375,12 @@ class Namespaces:
 
     def _check(self, command: PutNamespace, view: StateView) -> _Check:
         """Checks a policy against a state. Runs in a thread."""
-        check = _Check(namespace_state(view, command.namespace))
+        space = namespace_state(view, command.namespace)
+        check = _Check(space)
         (before,) = decided_before(view, command)
         if before is not None:
             check.before = before
-        elif check.space.version == command.expected_version and not check.space.pending_version:
+        elif command.expected_version in (None, space.version) and not space.pending_version:
             self._check_names(command, check, view)
         return check
 
@@ -446,7 +447,7 @@ def _excluded(view: StateView, command: PutNamespace) -> Iterator[Finding]:
 
 def _refuse_if_changed(space: NamespaceState, command: PutNamespace) -> None:
     """Raises an error if another policy than the caller expects is in force or pending."""
-    if space.version != command.expected_version:
+    if command.expected_version not in (None, space.version):
         raise _stale(space.version)
     if space.pending_version and space.pending != command.policy:
         raise _busy()

@@ -17,11 +17,11 @@ from uuid import uuid4
 
 from namestore.core.commands import Register
 from namestore.core.limits import BATCH_REQUESTS_MAX
+from namestore.core.policy import PolicyReason
 from namestore.core.register import register
 from namestore.core.transaction import Transaction
 from namestore.errors import InvalidName, InvalidRequest, Overloaded
 from namestore.policy.check import Finding, check
-from namestore.policy.profiles import Reason
 from namestore.rpc.refusals import sentence
 from namestore.rpc.requests import asked_policy, check_names, freshness, register_command
 from namestore.rpc.responses import Result, register_response
@@ -95,7 +95,7 @@ class Previews:
     async def policy(self, trial: PolicyTrial, timeout: float) -> Sequence[Finding]:
         """Returns the labels that a policy would refuse, or that would exclude each other.
 
-        It does not check existing names; `PutNamespace` with `check_only` does.
+        It does not check existing names; `PutNamespace` with `dry_run` does.
 
         Raises:
             InvalidRequest: The policy is invalid, or there are too many labels.
@@ -127,7 +127,7 @@ def _check(view: StateView, *, names: Sequence[str], owner: str, time_ms: int) -
             response.results.add(
                 refusal=pb.INVALID_BY_POLICY,
                 message=sentence(error.message),
-                policy_reason=Reason.BAD_FORM.value,
+                policy_reason=PolicyReason.BAD_FORM.value,
             )
             continue
         answer = register_response(_decide(view, book, command, time_ms))

@@ -49,9 +49,6 @@ def test_namespace_set_replaces_the_current_policy(
     assert in_force.policy == Policy(profile=Profile.USERNAME)
     stale = run("namespace", "set", "user", "--policy", str(slug), "--expected-version", "0")
     assert stale.exit_code == 1
-    # A retry would expect another version, and be another request.
-    retried = run("namespace", "set", "user", "--policy", str(slug), "--request-id", "a")
-    assert (retried.exit_code, "--expected-version" in retried.stderr) == (2, True)
     assert store.names.get_namespace("user") == in_force
 
 

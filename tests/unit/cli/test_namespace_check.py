@@ -45,9 +45,17 @@ def test_a_policy_takes_reserved_words_from_a_file_beside_it(run: Run, policy: P
     assert check(run, "acme\nrooted\nok\n", policy) == [(1, "RESERVED"), (2, "RESERVED")]
 
 
-@pytest.mark.parametrize("text", ("profile = ", 'reserved_file = "absent"', "a = 1"))
+@pytest.mark.parametrize(
+    "text",
+    (
+        "profile = ",
+        'reserved_file = "absent"',
+        "a = 1",
+        'reserved = "ab"\nreserved_file = "/dev/null"',
+    ),
+)
 def test_invalid_arguments_are_usage_errors(run: Run, policy: Path, text: str) -> None:
-    """The policy is invalid TOML, names a missing file, or has an unknown field."""
+    """The policy is invalid TOML, names a missing file, or has an unknown or invalid field."""
     policy.write_text(text)
     arguments = ("namespace", "check", "user", "-", "--policy", str(policy))
     assert run(*arguments, stdin="a\n").exit_code == 2

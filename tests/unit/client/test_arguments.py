@@ -16,6 +16,7 @@ import namestore
 from namestore import NameStore, aio, embedded, errors
 from namestore.client import async_client, portal, values
 from namestore.rpc.methods import BY_NAME, METHODS
+from namestore.v1 import registry_pb2 as pb
 from tests.support.scripted_nodes import Scene
 
 
@@ -89,7 +90,7 @@ def test_blocking_inside_an_event_loop_warns_once(
         ("register", {"name": "user:a", "payload": b"x" * 5000}, "payload"),
         ("register", {"name": "user:a", "request_id": b""}, "request_id"),
         ("register", {"name": "user:a", "request_id": b"x" * 65}, "request_id"),
-        ("register", {"name": "user:a", "ttl": -1}, "ttl"),
+        ("register", {"name": "user:a", "ttl": 0}, "ttl"),
         ("register", {"name": "user:a", "ttl": "soon"}, "ttl"),
         ("register", {"name": "user:a", "timeout": 0}, "timeout"),
         ("register", {"name": "user:a", "timeout": float("nan")}, "timeout"),
@@ -110,7 +111,7 @@ def test_blocking_inside_an_event_loop_warns_once(
         ("suggest", {"name": "alice"}, "name"),
         ("suggest", {"name": "user:a", "count": 0}, "count"),
         ("lookup_many", {"names": "user:a"}, "names"),
-        ("lookup", {"name": "user:a", "max_staleness": 2}, "max_staleness"),
+        ("claims.settle", {"database": "eu", "committed": "c1"}, "committed"),
         ("lookup", {"name": "user:a", "stale": True, "max_staleness": "2s"}, "max_staleness"),
         ("check", {"name": "user:a", "stale": True, "max_staleness": -1}, "max_staleness"),
         ("history", {"name": "user:a", "stale": True, "min_revision": -1}, "min_revision"),
@@ -134,18 +135,19 @@ def test_an_invalid_argument_is_refused_with_its_field(
 
 def test_a_timeout_can_be_any_positive_number() -> None:
     scene = Scene()
-    for timeout in (10**400, float("inf"), True):
+    for timeout in (10**400, float("inf"), True, timedelta(seconds=2)):
         assert scene.run(scene.names.register("user:a", timeout=timeout))
 
 
 @pytest.mark.parametrize(
-    ("ttl", "milliseconds"), ((None, None), (0, 0), (1.5, 1500), (timedelta(seconds=2), 2000))
+    ("ttl", "milliseconds"),
+    ((None, None), ("default", 0), (1.5, 1500), (timedelta(seconds=2), 2000)),
 )
 def test_a_ttl_is_seconds_or_a_timedelta(ttl: Any, milliseconds: int | None) -> None:
     scene = Scene()
     scene.run(scene.names.register("user:a", ttl=ttl))
     (request,) = scene.asked("Register")
-    sent = request.ttl.ToMilliseconds() if request.HasField("ttl") else None
+    sent = request.ttl.ToMilliseconds() if request.default_ttl or request.HasField("ttl") else None
     assert sent == milliseconds
 
 
@@ -162,3 +164,24 @@ def test_a_batch_supplies_defaults_for_its_names() -> None:
         ("user:c", "ann", b"c", 3),
     ]
     assert (list(plain.names), plain.owner, plain.payload) == (["user:a", "user:b"], "ann", b"p")
+
+
+@pytest.mark.parametrize("bound", ({"max_staleness": timedelta(seconds=2)}, {"min_revision": 0}))
+def test_a_bound_makes_a_read_stale(bound: dict[str, Any]) -> None:
+    scene = Scene()
+    scene.run(scene.names.lookup("user:a", **bound))
+    scene.nodes["a:1"].script = [lambda _: pb.HistoryResponse()]
+    scene.run(scene.names.history("user:a", **bound))
+    (lookup,), (history,) = scene.asked("Lookup"), scene.asked("History")
+    assert lookup.consistency == history.consistency == pb.STALE
+
+
+def test_0_does_not_stand_for_a_missing_argument(namestore: NameStore) -> None:
+    """A record that the caller may not read has the revision 0, which must not remove a fence."""
+    namestore.register("user:a")
+    for fence in ("create_revision", "mod_revision"):
+        with pytest.raises(errors.InvalidRequest, match=fence):
+            namestore.release("user:a", **{fence: 0})
+    with namestore.watch(from_revision=0) as feed:
+        namestore.register("user:b")
+        assert (next(feed).revision, next(feed).kind) == (1, values.EventKind.REGISTERED)

@@ -387,7 +387,7 @@ def test_every_field_of_a_registration_arrives(scene: Scene, override: bool) -> 
     (request,) = scene.asked("Register")
     ttl = {"seconds": 1, "nanos": 500_000_000}
     assert request == pb.RegisterRequest(**wanted, ttl=ttl, override=override)
-    assert {*wanted, "ttl", "override"} == set(request.DESCRIPTOR.fields_by_name)
+    assert {*wanted, "ttl", "default_ttl", "override"} == set(request.DESCRIPTOR.fields_by_name)
 
 
 def test_status_reports_every_endpoint_without_raising(scene: Scene) -> None:

@@ -97,7 +97,7 @@ async def test_cancelling_a_wait_loses_no_event(scene: Scene) -> None:
 async def test_an_export_returns_all_pages(scene: Scene) -> None:
     """It begins at another node if the first one cannot."""
     script(scene, [errors.Overloaded("no")], [page(7, "a:1", "a:2"), page(7, "a:3", count=3), None])
-    async with await scene.names.export() as export:
+    async with scene.names.export() as export:
         assert export.revision == 7
         assert [record.name async for record in export] == ["a:1", "a:2", "a:3"]
 
@@ -119,7 +119,7 @@ async def test_an_incomplete_export_always_raises(
     scene: Scene, rest: list[Any], error: type[Exception]
 ) -> None:
     script(scene, [page(7, "a:1"), *rest])
-    export = await scene.names.export()
+    export = scene.names.export()
     assert (await anext(export)).name == "a:1"
     for _ in range(2):
         with pytest.raises(error):

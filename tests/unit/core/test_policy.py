@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 from dataclasses import fields
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -55,7 +56,7 @@ def test_a_hold_back_is_a_bounded_share_of_the_time_held(
 @pytest.mark.parametrize(
     ("field", "values"),
     (
-        ("profile", {"profile": "exact"}),
+        ("profile", {"profile": "Exact"}),
         ("profile", {"profile": None}),
         ("length_min", {"length_min": 0}),
         ("length_min", {"length_min": 5, "length_max": 4}),
@@ -69,20 +70,18 @@ def test_a_hold_back_is_a_bounded_share_of_the_time_held(
         ("redirect_after_rename", {"redirect_after_rename": 0}),
         ("squeeze", {"squeeze": True, "profile": Profile.EMAIL}),
         ("reserved_shipped", {"reserved_shipped": True, "profile": Profile.EMAIL}),
-        ("hold_back", {"hold_back": 30}),
+        ("hold_back", {"hold_back": "30"}),
         ("names_per_owner_max", {"names_per_owner_max": -1}),
         ("names_per_owner_max", {"names_per_owner_max": 1_000_001}),
         ("reservation_longest_s", {"reservation_longest_s": 0}),
         ("reservation_longest_s", {"reservation_longest_s": SECONDS_MAX + 1}),
         ("reservation_default_s", {"reservation_default_s": 0}),
         ("reservation_default_s", {"reservation_default_s": 61, "reservation_longest_s": 60}),
-        ("reserved", {"reserved": ["admin"]}),
         ("reserved", {"reserved": "admin"}),
         ("reserved", {"reserved": ("",)}),
         ("reserved", {"reserved": (1,)}),
         ("reserved", {"reserved": ("a" * (RESERVED_WORD_CHARS_MAX + 1),)}),
         ("reserved", {"reserved": ("ok", "\ud800")}),
-        ("reserved", {"reserved": ("b", "a", "c", "a")}),
         ("reserved", {"reserved": tuple(map(str, range(RESERVED_WORDS_MAX + 1)))}),
         (
             "reserved",
@@ -209,3 +208,10 @@ def test_an_invalid_setting_is_named_in_the_error(
         policy_from(values)
     assert refused.value.metadata["field"] == field
     assert said in refused.value.message
+
+
+def test_a_policy_takes_plain_values_and_timedeltas() -> None:
+    hour: Any = timedelta(hours=1)
+    plain = Policy("username", reserved=["b", "a", "b"], hold_back=hour, reservation_default_s=hour)
+    assert (plain.profile.name, plain.reserved) == ("USERNAME", ("a", "b"))
+    assert (plain.hold_back, plain.reservation_default_s) == (HoldBack.fixed(3600), 3600)

@@ -6,10 +6,9 @@ from typing import Any
 
 import pytest
 
-from namestore.core.policy import KeyKind, Policy, Profile
+from namestore.core.policy import KeyKind, Policy, PolicyReason, Profile
 from namestore.policy.confusables import ORIGINAL_BYTES_MAX, SKELETON_BYTES_MAX
 from namestore.policy.judge import Judge, Judged, Refusal
-from namestore.policy.profiles import Reason
 
 USERS = Judge(Policy(profile=Profile.USERNAME, look_alikes=True, reserved_shipped=True))
 
@@ -114,7 +113,7 @@ def test_look_alikes_share_a_key_and_are_different_names(labels: str) -> None:
 def test_reserved_words_are_refused_with_the_word(label: str, word: str) -> None:
     refusal = USERS.judge(label)
     assert isinstance(refusal, Refusal)
-    assert (refusal.reason, refusal.word) == (Reason.RESERVED_WORD, word)
+    assert (refusal.reason, refusal.word) == (PolicyReason.RESERVED_WORD, word)
     if word.startswith("*"):
         assert f"must not end with {word[1:]!r}" in refusal.message
     elif word.endswith("*"):
@@ -145,8 +144,8 @@ def test_lengths_are_those_of_the_canonical_form_in_code_points() -> None:
     assert isinstance(five.judge("e\u0301" * 5), Judged)
     largest = Policy(profile=Profile.USERNAME)
     assert isinstance(Judge(largest).judge("\u0437" * 256), Judged)
-    assert _refusal(largest, "\u0437" * 257).reason is Reason.TOO_LONG
-    assert _refusal(largest, "a" * 513).reason is Reason.TOO_LONG
+    assert _refusal(largest, "\u0437" * 257).reason is PolicyReason.TOO_LONG
+    assert _refusal(largest, "a" * 513).reason is PolicyReason.TOO_LONG
     assert isinstance(Judge(largest).judge("a" * 512), Judged)
 
 
@@ -156,11 +155,11 @@ def test_an_oversized_label_is_refused_before_it_is_normalized() -> None:
     assert len(wide.original.encode()) == ORIGINAL_BYTES_MAX
     assert wide.canonical == "a" * 512
     for label in ("\uff41" * 513, "a" * 2000, "\ud800" * 513):
-        assert _refusal(users.policy, label).reason is Reason.TOO_LONG
+        assert _refusal(users.policy, label).reason is PolicyReason.TOO_LONG
 
 
 def test_an_invisible_label_is_refused_if_look_alikes_are_checked() -> None:
-    assert _refusal(Policy(look_alikes=True), "\u200b\u2060").reason is Reason.NOTHING_VISIBLE
+    assert _refusal(Policy(look_alikes=True), "\u200b\u2060").reason is PolicyReason.NOTHING_VISIBLE
     assert isinstance(Judge(Policy()).judge("\u200b"), Judged)
 
 

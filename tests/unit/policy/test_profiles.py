@@ -17,11 +17,10 @@ import precis_i18n
 import pytest
 
 from namestore.core.names import normalized_name
-from namestore.core.policy import EMAIL_FIELDS, Policy, Profile
+from namestore.core.policy import EMAIL_FIELDS, Policy, PolicyReason, Profile
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.policy.confusables import find_odd_mark, mixes_numbers, mixes_scripts, skeleton
 from namestore.policy.profiles import (
-    Reason,
     canonical_domain,
     canonical_exact,
     canonical_slug,
@@ -63,26 +62,26 @@ def _username_vectors() -> Iterator[dict[str, Any]]:
 # -- what each form refuses ----------------------------------------------------------------------
 
 # Labels without spaces, between spaces; or a list of them.
-REFUSED: dict[tuple[Callable[[str], str], Reason], str | list[str]] = {
-    (canonical_exact, Reason.FORBIDDEN_CHARACTER): ["a\nb", "a\x7f", "\ud800", "\u0378"],
-    (canonical_exact, Reason.TOO_LONG): "\u00e9" * 257,
+REFUSED: dict[tuple[Callable[[str], str], PolicyReason], str | list[str]] = {
+    (canonical_exact, PolicyReason.FORBIDDEN_CHARACTER): ["a\nb", "a\x7f", "\ud800", "\u0378"],
+    (canonical_exact, PolicyReason.TOO_LONG): "\u00e9" * 257,
     # RFC 8265, 3.5, table 2, and what people try: spaces, and what is invisible.
-    (canonical_username, Reason.FORBIDDEN_CHARACTER): (
+    (canonical_username, PolicyReason.FORBIDDEN_CHARACTER): (
         "henry\u2163 \u265a a\u200bb a\u200db a\u202eb a\u00adb a\x00 \U0001f600 \u017f \ufb01 "
         "\u2474 \ud800 \u0378"
     ),
-    (canonical_username, Reason.BAD_FORM): "\u05d0* \u05d0a a\u05d0",
+    (canonical_username, PolicyReason.BAD_FORM): "\u05d0* \u05d0a a\u05d0",
     # No public mail system takes these, quotes, comments, literals and one-word domains included.
-    (PLAIN, Reason.BAD_FORM): (
+    (PLAIN, PolicyReason.BAD_FORM): (
         "ann @x.org a@ a@localhost a@[127.0.0.1] a@127.0.0.1 a@x.org. a@x..org a@-x.org a@x_y.org "
         f"a@xn--a.org a@{'b' * 64}.org a@{'b.' * 126}org a@\u2665.org .a@x.org a.@x.org a..b@x.org"
     ),
-    (PLAIN, Reason.FORBIDDEN_CHARACTER): (
+    (PLAIN, PolicyReason.FORBIDDEN_CHARACTER): (
         '"a"@x.org a(b)@x.org a@b@x.org a,b@x.org <a@x.org a\uff20b@x.org a\u200bb@x.org '
         "ann@gmai\u0307l.com ann@GMA\u0130L.com"
     ),
-    (PLAIN, Reason.MIXED_SCRIPTS): "p\u0430ypal@x.org",
-    (PLAIN, Reason.TOO_LONG): (
+    (PLAIN, PolicyReason.MIXED_SCRIPTS): "p\u0430ypal@x.org",
+    (PLAIN, PolicyReason.TOO_LONG): (
         f"{'a' * 65}@x.org {'a' * 64}@{'b' * 60}.{'c' * 60}.{'d' * 60}.example"
     ),
 }
@@ -96,11 +95,11 @@ SPACES = ["foo bar", " a", "a\u00a0b"]
         for (form, reason), labels in REFUSED.items()
         for label in (labels.split(" ") if isinstance(labels, str) else labels)
     ]
-    + [(canonical_username, label, Reason.FORBIDDEN_CHARACTER) for label in SPACES]
-    + [(PLAIN, label + "@x.org", Reason.FORBIDDEN_CHARACTER) for label in SPACES[:2]],
+    + [(canonical_username, label, PolicyReason.FORBIDDEN_CHARACTER) for label in SPACES]
+    + [(PLAIN, label + "@x.org", PolicyReason.FORBIDDEN_CHARACTER) for label in SPACES[:2]],
 )
 def test_an_invalid_label_is_refused_with_a_reason(
-    form: Callable[[str], str], label: str, reason: Reason
+    form: Callable[[str], str], label: str, reason: PolicyReason
 ) -> None:
     with pytest.raises(InvalidName) as refused:
         form(label)
@@ -129,21 +128,21 @@ def test_slug_lowercases_letters() -> None:
 @pytest.mark.parametrize(
     ("label", "reason", "said"),
     (
-        ("-a", Reason.BAD_FORM, "a hyphen first"),
-        ("a-", Reason.BAD_FORM, "a hyphen last"),
-        ("-", Reason.BAD_FORM, "a hyphen first"),
-        ("a--b", Reason.BAD_FORM, "two hyphens in a row at position 2"),
-        ("a b", Reason.FORBIDDEN_CHARACTER, "a space at position 2"),
-        ("a_b", Reason.FORBIDDEN_CHARACTER, "'_' at position 2"),
-        ("a\n", Reason.FORBIDDEN_CHARACTER, "U+000A"),
-        ("zo\u00e9", Reason.FORBIDDEN_CHARACTER, "LATIN SMALL LETTER E WITH ACUTE"),
-        ("\u212a", Reason.FORBIDDEN_CHARACTER, "KELVIN SIGN"),
-        ("\uff11", Reason.FORBIDDEN_CHARACTER, "FULLWIDTH DIGIT ONE"),
-        ("\u0130", Reason.FORBIDDEN_CHARACTER, "DOT ABOVE"),
+        ("-a", PolicyReason.BAD_FORM, "a hyphen first"),
+        ("a-", PolicyReason.BAD_FORM, "a hyphen last"),
+        ("-", PolicyReason.BAD_FORM, "a hyphen first"),
+        ("a--b", PolicyReason.BAD_FORM, "two hyphens in a row at position 2"),
+        ("a b", PolicyReason.FORBIDDEN_CHARACTER, "a space at position 2"),
+        ("a_b", PolicyReason.FORBIDDEN_CHARACTER, "'_' at position 2"),
+        ("a\n", PolicyReason.FORBIDDEN_CHARACTER, "U+000A"),
+        ("zo\u00e9", PolicyReason.FORBIDDEN_CHARACTER, "LATIN SMALL LETTER E WITH ACUTE"),
+        ("\u212a", PolicyReason.FORBIDDEN_CHARACTER, "KELVIN SIGN"),
+        ("\uff11", PolicyReason.FORBIDDEN_CHARACTER, "FULLWIDTH DIGIT ONE"),
+        ("\u0130", PolicyReason.FORBIDDEN_CHARACTER, "DOT ABOVE"),
     ),
 )
 def test_slug_refuses_other_characters_and_gives_their_position(
-    label: str, reason: Reason, said: str
+    label: str, reason: PolicyReason, said: str
 ) -> None:
     """It never drops accents or replaces spaces. Letters that lowercase to ASCII are refused
     too."""
@@ -266,7 +265,7 @@ def test_username_does_not_mix_other_scripts(label: str, said: str) -> None:
     """A letter of another script inside a word is how most impersonations are made."""
     with pytest.raises(InvalidName) as refused:
         canonical_username(label)
-    assert _reason(refused) == Reason.MIXED_SCRIPTS
+    assert _reason(refused) == PolicyReason.MIXED_SCRIPTS
     assert said in refused.value.message
 
 

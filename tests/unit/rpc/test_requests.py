@@ -67,6 +67,8 @@ def test_the_largest_request_is_accepted() -> None:
         (pb.RegisterRequest(name="user:a", request_id=b"r" * 65), InvalidRequest, "request_id"),
         (pb.RegisterRequest(name="user:a", ttl=Duration(seconds=-1)), InvalidRequest, "ttl"),
         (pb.RegisterRequest(name="user:a", ttl=Duration(nanos=-1)), InvalidRequest, "ttl"),
+        (pb.RegisterRequest(name="user:a", ttl=Duration()), InvalidRequest, "ttl"),
+        (pb.RegisterRequest(name="a:a", ttl={"nanos": 1}, default_ttl=True), InvalidRequest, "ttl"),
         (
             pb.RegisterRequest(name="user:a", ttl=Duration(seconds=400_000_000_000)),
             InvalidRequest,

@@ -154,10 +154,10 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
     ),
     "PUT /v1/namespaces/{name}": (
         ("post", {"policy": {"profile": "SLUG"}}, 200, {"accepted": True}),
-        ("user?check_only=true", {"policy": {"lengthMin": 2}}, 200, {"accepted": False}),
+        ("user?dry_run=true", {"policy": {"lengthMin": 2}}, 200, {"accepted": False}),
         ("user", {"policy": {"lengthMin": 2}}, 409, {"conflictCount": "2"}),
         ("user", {"policy": {"preset": "name"}}, 400, {"field": "policy.preset"}),
-        ("user?check_only=1", {"policy": {}}, 400, {"field": "check_only"}),
+        ("user?dry_run=1", {"policy": {}}, 400, {"field": "dry_run"}),
     ),
 }
 

@@ -108,7 +108,7 @@ async def test_only_one_policy_is_checked_at_a_time(
 
     monkeypatch.setattr("namestore.server.service.policy_rollout.records", records)
     space = ns.Namespace(name="user", policy=ns.Policy(profile=ns.Policy.SLUG))
-    ask = ns.PutNamespaceRequest(namespace=space, check_only=True)
+    ask = ns.PutNamespaceRequest(namespace=space, dry_run=True)
     first = asyncio.ensure_future(node.put_namespace(ask, WAIT))
     try:
         await asyncio.to_thread(busy.wait, WAIT)

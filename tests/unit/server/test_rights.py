@@ -280,7 +280,7 @@ def test_every_flag_of_a_write_has_a_test_of_its_right() -> None:
     for method in filter(lambda each: each.records_caller, BY_NAME.values()):
         message: Any = method.request_type.DESCRIPTOR
         flags = {field.name for field in message.fields if field.type == field.TYPE_BOOL}
-        for flag in flags - {"short_answer", "check_only", "repair"}:
+        for flag in flags - {"short_answer", "dry_run", "repair", "default_ttl"}:
             assert (message.name, flag) in tested
 
 
@@ -684,7 +684,7 @@ async def test_a_policy_shows_existing_names_only_to_callers_that_may_list(node:
     """Otherwise a dry run with a policy that refuses every name would list them."""
     await node.register(pb.RegisterRequest(name="user:secret"), 5)
     space = namespaces_pb2.Namespace(name="user", policy=namespaces_pb2.Policy(length_max=1))
-    request = namespaces_pb2.PutNamespaceRequest(namespace=space, check_only=True)
+    request = namespaces_pb2.PutNamespaceRequest(namespace=space, dry_run=True)
     for more, names in (("read", []), ("list:post:", []), ("list:user:", ["user:secret"])):
         answer = await guarded(node, "policy", more).put_namespace(request, 5)
         assert (answer.conflict_count, [each.name for each in answer.conflicts]) == (1, names)

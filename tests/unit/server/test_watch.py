@@ -308,7 +308,7 @@ async def test_watchers_are_counted_and_bounded() -> None:
 async def test_a_drain_does_not_wait_for_a_feed_that_begins(stage: Stage, squash: bool) -> None:
     await stage.register("user:a")
     stage.fake.switches.hold = True
-    watch = stage.watch(from_revision=int(squash), squash=squash)
+    watch = stage.watch(from_revision=1 if squash else None, squash=squash)
     beginning = asyncio.ensure_future(anext(watch))
     await asyncio.sleep(0)
     assert not beginning.done()

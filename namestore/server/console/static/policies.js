@@ -225,7 +225,7 @@ function applyPolicy(space, form) {
     button.disabled = true;
     try {
       const began = performance.now();
-      const { conflicts, conflictCount } = await put(policy, { check_only: true, timeout: 3600 });
+      const { conflicts, conflictCount } = await put(policy, { dry_run: true, timeout: 3600 });
       if (!form.isConnected) return;  // the user has left this page
       // The names are checked again. The policy may still be applied to them after the answer.
       const timeout = 10 + Math.ceil((performance.now() - began) / 500);
