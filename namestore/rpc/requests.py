@@ -70,7 +70,7 @@ from namestore.v1 import registry_pb2 as pb
 
 # Longer texts cannot become a name and are refused without normalization. NFC merges at most three
 # code points into one, which has at least two bytes.
-NAME_CHARS_MAX = 33 + 2 * LABEL_BYTES_MAX
+_NAME_CHARS_MAX = 33 + 2 * LABEL_BYTES_MAX
 # A character has at most four bytes in UTF-8.
 _OWNER_CHARS_MAX = OWNER_BYTES_MAX // 4
 _DURATION_SECONDS_MAX = 315_576_000_000
@@ -711,7 +711,7 @@ def _check_lengths(field: str, ids: Sequence[int], *columns: Sequence[object]) -
 _TOKEN_VERSION = b"\x01"
 _TOKEN_CHECK_BYTES = 8
 _TOKEN_CHARS_MAX = 1024
-_PREFIX_BYTES_MAX = 33 + LABEL_BYTES_MAX
+PREFIX_BYTES_MAX = 33 + LABEL_BYTES_MAX
 
 
 def write_token(last_name: str, prefix: str) -> str:
@@ -776,7 +776,7 @@ def _is_plain(name: str, owner: str, payload: bytes, request_id: bytes) -> bool:
 
 def checked_name(text: str, field: str) -> str:
     """Returns a name in NFC. Raises `InvalidName`."""
-    if len(text) > NAME_CHARS_MAX:
+    if len(text) > _NAME_CHARS_MAX:
         raise InvalidName(
             f"{field} has {len(text)} characters; "
             f"a label has 1 to {LABEL_BYTES_MAX} bytes of UTF-8",
@@ -798,9 +798,9 @@ def checked_namespace(text: str, field: str) -> str:
 
 def checked_prefix(prefix: str) -> str:
     """Returns a prefix of names in NFC. Raises `InvalidRequest`."""
-    if len(prefix) <= NAME_CHARS_MAX:
+    if len(prefix) <= _NAME_CHARS_MAX:
         prefix = unicodedata.normalize("NFC", prefix)
-        if len(prefix.encode()) <= _PREFIX_BYTES_MAX:
+        if len(prefix.encode()) <= PREFIX_BYTES_MAX:
             return prefix
     raise InvalidRequest("prefix is longer than any name", field="prefix")
 

@@ -22,7 +22,7 @@ from namestore import __version__
 from namestore.core import limits, policy
 from namestore.core.commands import PAYLOAD_BYTES_MAX
 from namestore.core.names import LABEL_BYTES_MAX, NAMESPACE
-from namestore.rpc.requests import NAME_CHARS_MAX
+from namestore.rpc.requests import PREFIX_BYTES_MAX
 from namestore.server.http import mapping, problems
 from namestore.server.http.calls import KEY_CHARS_MAX, KEY_HEADER, REVISION_HEADER
 from namestore.server.http.operations import CREATE_SLUG, OPERATIONS, WATCH, Operation
@@ -54,8 +54,7 @@ def _bytes(size: int) -> _Schema:
 
 
 _NAME = {
-    "pattern": rf"^{NAMESPACE.pattern}:[^\x00-\x1f\x7f-\x9f]+$",
-    "maxLength": NAME_CHARS_MAX,
+    "pattern": rf"^{NAMESPACE.pattern}:[^\x00-\x1f\x7f-\x9f]{{1,{LABEL_BYTES_MAX}}}$",
     "description": f"namespace:label. The label has at most {LABEL_BYTES_MAX} bytes of UTF-8.",
 }
 _NAMESPACE = {"pattern": f"^{NAMESPACE.pattern}$"}
@@ -87,7 +86,7 @@ LIMITS: dict[str, _Schema] = {
     "names": {"maxItems": limits.CANDIDATES_MAX, "items": _NAME},
     "RegisterManyRequest.names": {**_BATCH, "items": _NAME},
     "CheckRequest.names": {**_BATCH, "minItems": 1},  # an invalid name gets an answer
-    "prefix": {"maxLength": NAME_CHARS_MAX},
+    "prefix": {"maxLength": PREFIX_BYTES_MAX},
     "page_size": {"maximum": limits.PAGE_SIZE_MAX},
     # Policies.
     **dict.fromkeys(policy.EMAIL_FIELDS, _DOMAINS),
@@ -250,7 +249,7 @@ def _parameters(operation: Operation, request: Any, schemas: dict[str, _Schema])
             schema["enum"] = [each.lower() for each in schema["enum"]]
         add("query", name, schema)
     for name, own in operation.parameters.items():
-        add("query", name, own)
+        add("query", name, {**own, **LIMITS.get(name, {})})
     seconds = {"type": "number", "exclusiveMinimum": 0}
     add("query", "timeout", seconds, "Seconds that the call may take.")
     if operation.method.writes:

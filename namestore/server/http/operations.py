@@ -78,7 +78,7 @@ class Operation:
 
 
 _TEXT, _FLAG = {"type": "string"}, {"type": "boolean"}
-_PREFIXED = {"type": "string", "pattern": f"^{NAMESPACE.pattern}:"}
+_PREFIX = {"type": "string", "pattern": f"^{NAMESPACE.pattern}:"}
 SUGGESTIONS = 3
 # While Python reads JSON, it holds the interpreter lock for much of the time, and the node's other
 # threads wait. A thousand names fit, unless most have a large payload.
@@ -101,7 +101,7 @@ CREATE_SLUG = Operation(
     body="*",
     response_body="record",
     status=HTTPStatus.CREATED,
-    parameters={"prefix": _PREFIXED, "slug": _TEXT, "title": _TEXT, "short": _FLAG},
+    parameters={"prefix": _PREFIX, "slug": _TEXT, "title": _TEXT, "short": _FLAG},
     required=("prefix",),
     left_out=("name",),
     name="RegisterSlug",
@@ -121,7 +121,7 @@ SUGGEST = Operation(
     "Check",
     "Returns available names that are like a given one.",
     parameters={
-        "name": _PREFIXED,
+        "name": _TEXT,
         "count": {
             "type": "integer",
             "minimum": 1,
@@ -230,6 +230,7 @@ OPERATIONS = (
         "PutNamespace",
         "Sets the policy of a namespace, or only checks existing names against it.",
         body="namespace",
+        left_out=("policy_version", "pending_version", "pending_policy", "pending_through"),
         body_bytes_max=LONG_BODY_BYTES_MAX,
     ),
 )
