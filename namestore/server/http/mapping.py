@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64encode
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, lru_cache
 from typing import Any
 
@@ -67,21 +67,19 @@ def camel(key: str) -> str:
 def members_of(message: Message) -> dict[str, Any]:
     """Converts a message, with its `defaults`.
 
-    It is several times as fast as protobuf's conversion, and a feed can have thousands of events
-    per second.
+    It is faster than protobuf's conversion, and a feed can have thousands of events per second.
     """
     return {**defaults(message.DESCRIPTOR), **fields_of(message)}
 
 
 def fields_of(message: Message, without: str = "") -> dict[str, Any]:
-    """Converts only the fields that are set, except the one that `without` names."""
-    return {
-        field.json_name: (
-            [_value(field, each) for each in value] if is_list(field) else _value(field, value)
-        )
-        for field, value in message.ListFields()
-        if field.name != without
-    }
+    """Converts only the fields that are set, except the member that `without` names."""
+    members = {}
+    for field, value in message.ListFields():
+        name, convert, is_repeated = _member(field)
+        if name != without:
+            members[name] = [*map(convert, value)] if is_repeated else convert(value)
+    return members
 
 
 @cache
@@ -91,19 +89,18 @@ def defaults(message: Any) -> Mapping[str, Any]:
     return {name: value for name, value in empty.items() if not is_unspecified(str(value))}
 
 
-def _value(field: Any, value: Any) -> Any:
-    match field.type:
-        case FieldDescriptor.TYPE_UINT64:
-            return str(value)
-        case FieldDescriptor.TYPE_ENUM:
-            return field.enum_type.values_by_number[value].name
-        case FieldDescriptor.TYPE_BYTES:
-            return b64encode(value).decode()
-        case FieldDescriptor.TYPE_MESSAGE if isinstance(value, Timestamp):
-            return _time(value.seconds, value.nanos)
-        case FieldDescriptor.TYPE_MESSAGE:
-            return value.ToJsonString() if isinstance(value, Duration) else members_of(value)
-    return value
+@cache
+def _member(field: Any) -> tuple[str, Callable[[Any], Any], bool]:
+    """Returns the name of a field in JSON, the conversion of its values, and `is_list`."""
+    conversions: dict[int | str, Callable[[Any], Any]] = {
+        FieldDescriptor.TYPE_UINT64: str,
+        FieldDescriptor.TYPE_ENUM: lambda number: field.enum_type.values_by_number[number].name,
+        FieldDescriptor.TYPE_BYTES: lambda data: b64encode(data).decode(),
+        Timestamp.DESCRIPTOR.full_name: lambda time: _time(time.seconds, time.nanos),
+        Duration.DESCRIPTOR.full_name: Duration.ToJsonString,
+    }
+    other = members_of if field.message_type else lambda value: value
+    return field.json_name, conversions.get(type_of(field), other), is_list(field)
 
 
 @lru_cache
