@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from namestore.client.values import Seconds, seconds_of, several
 from namestore.config import TlsConfig
 from namestore.errors import ConfigError
 from namestore.raft.transport.tls import node_uri
@@ -23,6 +24,8 @@ from namestore.raft.transport.tls import node_uri
 if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
+
+__all__ = ["AUTHORITY_FILE", "AUTHORITY_KEY_FILE", "issue_certificate", "make_authority"]
 
 AUTHORITY_FILE = "authority.pem"
 AUTHORITY_KEY_FILE = "authority.key"
@@ -75,7 +78,7 @@ def issue_certificate(
     hosts: Sequence[str] = (),
     *,
     valid_from: dt.datetime | None = None,
-    valid_for: dt.timedelta = _NODE_LIFE,
+    valid_for: Seconds = _NODE_LIFE,
 ) -> TlsConfig:
     """Creates a node's certificate and key, signed by the authority in `directory`.
 
@@ -92,6 +95,7 @@ def issue_certificate(
         ConfigError: There is no usable authority, the node's files would replace the authority's,
             or `cryptography` is not installed.
     """
+    hosts, life = several(hosts, "hosts"), dt.timedelta(seconds=seconds_of(valid_for, "valid_for"))
     require_cryptography()
     from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -104,7 +108,7 @@ def issue_certificate(
     authority_key, authority = _load_authority(directory)
     key = ec.generate_private_key(ec.SECP256R1())
     builder = (
-        _dated(valid_for, valid_from or _now())
+        _dated(life, valid_from or _now())
         .subject_name(_name(node_id[:64]))
         .issuer_name(authority.subject)
         .public_key(key.public_key())

@@ -45,6 +45,8 @@ from namestore.server.service.node import Node
 from namestore.server.service.session import Session
 from namestore.storage.data_dir import check_restored
 
+__all__ = ["open", "open_async", "restore"]
+
 _NODE_ID = "embedded"
 _START_SECONDS = 10.0
 _STOP_SECONDS = 10.0

@@ -12,8 +12,8 @@ The first level says whether the request was applied:
     │   ├── StaleFence
     │   ├── OwnerLimit          the new owner has too many names
     │   ├── RevisionCompacted
-    │   ├── ChangeUnderWay      another change of members or policy is in progress
-    │   ├── NameTaken           (client) the slug or reservation was not granted
+    │   ├── ChangeUnderWay      another change of members, policy or name is in progress
+    │   ├── NameTaken           (client) the slug, reservation or claim was not granted
     │   ├── ReservationExpired  (client) the reservation ended before it was confirmed
     │   └── SlugsExhausted      (client) all slugs that were tried are taken
     ├── AccessDenied            not applied; missing credentials or rights
@@ -100,9 +100,10 @@ class NotOwner(Refused):
 
 
 class StaleFence(Refused):
-    """The name was registered again since `create_revision`, or changed since `mod_revision`.
+    """The record's `create_revision` or `mod_revision` is not equal to the one in the call.
 
-    For a namespace: the policy in force is not the expected version.
+    For a namespace: the policy in force is not the expected version. For `cluster.open`: the
+    cluster was closed again.
     """
 
     REASON = "STALE_FENCE"
@@ -121,7 +122,7 @@ class RevisionCompacted(Refused):
 
 
 class NameTaken(Refused):
-    """A chosen slug or a reservation was refused; `metadata["refusal"]` says why, such as TAKEN.
+    """A slug, reservation or claim was refused; `metadata["refusal"]` says why, such as TAKEN.
 
     Attributes:
         record: The `namestore.NameRecord` that prevents it, or None.
@@ -149,7 +150,7 @@ class ReservationExpired(Refused):
 
 
 class ChangeUnderWay(Refused):
-    """Another change of the members, or of the namespace's policy, is in progress."""
+    """Another change of the members or the policy, or a claim on the name, is in progress."""
 
     REASON = "CHANGE_UNDER_WAY"
 
@@ -226,10 +227,10 @@ class Overloaded(Unavailable):
     REASON = "OVERLOADED"
 
     @property
-    def retry_after(self) -> float:
-        """Seconds for which this node will refuse the call again; 0 if it did not say."""
+    def retry_after(self) -> float | None:
+        """Seconds for which this node will refuse the call again. None: it did not say."""
         text = self.metadata.get("retry_after_ms", "")
-        return float(text) / 1000 if text.isdecimal() else 0.0
+        return float(text) / 1000 if text.isdecimal() else None
 
 
 class ShuttingDown(Unavailable):

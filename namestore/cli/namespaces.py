@@ -32,7 +32,7 @@ from namestore.cli.options import (
 from namestore.cli.output import DONE, REFUSED, fields_of, shown
 from namestore.client.values import ConflictKind, NamespaceState, PolicyConflict, PutResult
 from namestore.core.names import counted
-from namestore.policy import PRESETS, Policy, policy_from, policy_to, read_words
+from namestore.core.policy import PRESETS, Policy, policy_from, policy_to, read_words
 from namestore.terminal import tell
 
 # A policy key: the path of a file with reserved words, relative to the policy's file.

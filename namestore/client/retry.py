@@ -118,8 +118,8 @@ class Attempts:
         # Discovered endpoints come and go. One is only tried twice if there is no other.
         was_tried = endpoint in self.tried
         self.tried.add(endpoint)
-        retry_after = failure.retry_after if isinstance(failure, Overloaded) else 0.0
-        self._ready_at[endpoint] = left - retry_after
+        retry_after = failure.retry_after if isinstance(failure, Overloaded) else None
+        self._ready_at[endpoint] = left - (retry_after or 0.0)
         everywhere = was_tried or len(self.tried) >= self._endpoints
         wait = 0.0
         if everywhere or isinstance(failure, (Overloaded, ChangeUnderWay)):

@@ -142,6 +142,9 @@ class NameStore:
             request_id: See the class.
             timeout: See the class.
 
+        Raises:
+            InvalidName: No namespace allows the name, for example because it has no colon.
+
         Retry: with the `request_id` of the `OutcomeUnknown`.
         """
         return _run(
@@ -274,7 +277,7 @@ class NameStore:
             short: Generate a SHA of 7 digits, or more if they are taken, instead of 40.
             attempts: Maximum number of slugs to try, from 1 to 1000.
             request_id: See the class.
-            timeout: Seconds for the call, which tries all slugs in one step.
+            timeout: See the class.
 
         Raises:
             InvalidName: The slug is invalid; the message says why.

@@ -116,8 +116,8 @@ class NameRecord:
     Attributes:
         name: The canonical form, including the namespace.
         display_name: The name as its owner wrote it.
-        create_revision: The revision of the registration. Pass it to later calls to make sure that
-            the name was not registered again meanwhile. 0: you may not read the record.
+        create_revision: The revision of the registration. Pass it to later calls as a fence, so
+            that they cannot affect another registration. 0: you may not read the record.
         mod_revision: The revision of the last change.
         create_time: In UTC, by the cluster's clock.
         expire_time: When a reservation ends. None: the name is permanent.

@@ -12,8 +12,11 @@ from typing import NamedTuple
 
 from namestore.core.names import shown
 from namestore.core.policy import KeyKind, Policy, PolicyReason
+from namestore.errors import InvalidRequest
 from namestore.policy.judge import Judge, Judged, Refusal
 from namestore.policy.reserved import fold
+
+__all__ = ["Conflict", "Finding", "check"]
 
 
 class Conflict(StrEnum):
@@ -56,8 +59,10 @@ def check(policy: Policy, labels: Iterable[str]) -> Iterator[Finding]:
         labels: The labels as their owners write them, without the namespace.
 
     Raises:
-        InvalidRequest: The policy itself is invalid. Raised at the first iteration.
+        InvalidRequest: `labels` is one string or, at the first iteration, the policy is invalid.
     """
+    if isinstance(labels, str):
+        raise InvalidRequest("labels is one str; give a list", field="labels")
     return _check(policy, ((label, label, False) for label in labels))
 
 
@@ -72,7 +77,7 @@ def check_held(policy: Policy, names: Iterable[tuple[str, str]]) -> Iterator[Fin
         names: The canonical label and the displayed label of each name.
 
     Raises:
-        InvalidRequest: The policy itself is invalid. Raised at the first iteration.
+        InvalidRequest: `labels` is one string or, at the first iteration, the policy is invalid.
     """
     return _check(policy, ((canonical, original, True) for canonical, original in names))
 

@@ -437,7 +437,7 @@ def _refused(outcome: Outcome) -> NamestoreError:
             return NotOwner("another owner holds the name", **fence)
         case Verdict.STALE_FENCE:
             return StaleFence(
-                "the name was registered again or changed after that revision", **fence
+                "the record does not have the revision of the fence; look it up again", **fence
             )
         case Verdict.PENDING:
             return ChangeUnderWay(

@@ -19,6 +19,7 @@ import click
 from google.protobuf import descriptor_pb2 as pb
 
 import namestore
+from namestore import policy
 from namestore.cli.main import cli
 from namestore.localcluster.cli import cli as local_cluster
 from namestore.monitor.metrics import METRICS as MONITOR_METRICS
@@ -245,7 +246,8 @@ def python(kind: str, name: str, *members: str) -> Lines:
 def results() -> Lines:
     """The docstrings of the types that the client returns."""
     for name in namestore.__all__:
-        if inspect.isclass(getattr(namestore, name)) and name != "NameStore":
+        is_elsewhere = name in ("NameStore", "ClusterCalls", "ClaimCalls", *policy.__all__)
+        if inspect.isclass(getattr(namestore, name)) and not is_elsewhere:
             yield from python("class", f"namestore.{name}")
 
 
