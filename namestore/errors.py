@@ -14,6 +14,7 @@ The first level says whether the request was applied:
     │   ├── RevisionCompacted
     │   ├── ChangeUnderWay      another change of members, policy or name is in progress
     │   ├── NameTaken           (client) the slug, reservation or claim was not granted
+    │   ├── NameRefused         (frameworks) a row cannot have its name
     │   ├── ReservationExpired  (client) the reservation ended before it was confirmed
     │   └── SlugsExhausted      (client) all slugs that were tried are taken
     ├── AccessDenied            not applied; missing credentials or rights
@@ -27,6 +28,7 @@ The first level says whether the request was applied:
     │   ├── NoDatabase          the node cannot use its database
     │   ├── Overloaded          wait first
     │   ├── ShuttingDown        retry at another node
+    │   ├── RegistryUnavailable (frameworks) no answer, so the row was not written
     │   └── Unreachable         (client) no endpoint could be reached
     ├── OutcomeUnknown          perhaps applied; retry with the same request_id
     ├── ClientMisuse            (client) closed, used after a fork, or from a foreign event loop
@@ -137,6 +139,23 @@ class NameTaken(Refused):
         self.result = result
 
 
+class NameRefused(Refused):
+    """A row was not written, because its name is taken, invalid or otherwise refused.
+
+    In Django and SQLAlchemy, it is also an `IntegrityError`, as from a unique index.
+
+    Attributes:
+        message: A sentence that the application can show to its user. It hides the holder.
+        field: The model's field with the name, such as "username".
+        refusal: The `namestore.Refusal`; `INVALID_BY_POLICY` for every invalid name.
+    """
+
+    def __init__(self, message: str, refusal: Any = None, **metadata: str) -> None:
+        super().__init__(message, **metadata)
+        self.field = metadata.get("field", "")
+        self.refusal = refusal
+
+
 class ReservationExpired(Refused):
     """A reservation ended before it was confirmed. Another owner may hold the name by now.
 
@@ -237,6 +256,13 @@ class ShuttingDown(Unavailable):
     """The node is shutting down: retry at another one."""
 
     REASON = "SHUTTING_DOWN"
+
+
+class RegistryUnavailable(Unavailable):
+    """A row was not written or deleted, because the registry did not answer. Trying again is safe.
+
+    In Django and SQLAlchemy, it is also an `OperationalError`. `__cause__` is the client's error.
+    """
 
 
 class Unreachable(Unavailable):

@@ -20,8 +20,8 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_asyn
 
 from examples.blog.models import Base, Post, User
 from namestore.aio import NameStore
-from namestore.contrib.sqlalchemy import AsyncDatabase, NameRefused, attach
-from namestore.errors import OutcomeUnknown, Unavailable
+from namestore.contrib.sqlalchemy import AsyncDatabase, attach
+from namestore.errors import NameRefused, RegistryUnavailable
 
 SWEEP_SECONDS = 60
 
@@ -59,10 +59,9 @@ def create_app(names: NameStore | None = None) -> FastAPI:
 
     @app.exception_handler(NameRefused)
     async def refused(_: Request, error: NameRefused) -> JSONResponse:
-        return JSONResponse({"field": error.attribute, "detail": error.message}, 409)
+        return JSONResponse({"field": error.field, "detail": error.message}, 409)
 
-    @app.exception_handler(Unavailable)
-    @app.exception_handler(OutcomeUnknown)
+    @app.exception_handler(RegistryUnavailable)
     async def unavailable(_: Request, error: Exception) -> JSONResponse:
         _log.warning("namestore did not answer: %s", error)
         return JSONResponse({"detail": "Nothing was saved. Try again."}, 503, {"Retry-After": "2"})

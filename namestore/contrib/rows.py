@@ -1,15 +1,21 @@
-"""How the values of a row become a name and an owner.
+"""What all layers share: how a row's values become a name and an owner, and what a write raises.
 
-Applications on different frameworks can share a namespace, so every layer uses these functions.
+Applications on different frameworks can share a namespace, so no layer has its own rules for these.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from enum import Enum
 from typing import Any
 
-from namestore.errors import ConfigError
+from namestore import errors
+from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, slug_candidates
+from namestore.rpc.refusals import Refusal, sentence
+
+SLUG_CHARS_MIN = 16
 
 # The values of a row: its name, its owner and, if the name has one, its scope.
 Values = Sequence[Any]
@@ -24,9 +30,63 @@ def spelled(value: object) -> str:
     return "" if value is None else str(value)
 
 
-def scope_prefix(scope: object) -> str:
-    """Returns the part of a label for a scope, with its slash. docs/policies.md has the rule."""
-    return f"{spelled(scope).translate(_ESCAPES) or '%'}/"
+def label_of(value: str, scope: Values) -> str:
+    """Returns a name without its namespace. docs/policies.md has the rule for scopes.
+
+    Args:
+        value: The text in the row.
+        scope: The value of the scope, which may be None. Empty: the field has no scope.
+    """
+    return "".join(f"{spelled(each).translate(_ESCAPES) or '%'}/" for each in scope) + value
+
+
+def candidates(row: object, value: str | None, source: str | None, length: int | None) -> list[str]:
+    """Returns the slugs to try for a row whose slug is new or empty, best first.
+
+    Args:
+        row: The object that has the title.
+        value: Its slug.
+        source: The attribute with the title. None: an empty slug becomes a short SHA.
+        length: The length of the column, if it has one.
+    """
+    title = str((source and getattr(row, source)) or "")
+    length_max = length or TITLE_SLUG_CHARS_MAX
+    return slug_candidates(
+        value, title=title, seed=os.urandom(16), short=True, length_max=length_max
+    )
+
+
+@contextmanager
+def translated_errors(
+    refused: type[errors.NameRefused],
+    unavailable: type[errors.RegistryUnavailable],
+    field: str,
+    scope: str,
+    messages: Mapping[str, object],
+) -> Iterator[None]:
+    """Turns the errors of a claim into a layer's two classes. See `message_for` for the texts."""
+    try:
+        yield
+    except (errors.NameTaken, errors.InvalidName) as error:
+        if isinstance(error, errors.NameTaken):
+            refusal, message = error.result.refusal, error.result.message
+        else:
+            refusal = Refusal.INVALID_BY_POLICY
+            message = sentence(error.message.removeprefix(f"{error.metadata.get('field')}: "))
+        message = message_for(refusal, message, scope, messages)
+        raise refused(message, refusal, field=field) from error
+    except (errors.Unavailable, errors.OutcomeUnknown) as error:
+        # A claim with an unknown outcome rolls back, because its id has left the table.
+        message = f"{field} was not changed, because namestore is unavailable: {error.message}"
+        raise unavailable(message, field=field) from error
+
+
+def message_for(refusal: Refusal, message: str, scope: str, messages: Mapping[str, object]) -> str:
+    """Returns the application's message for a refusal, or the registry's without `scope`.
+
+    `scope` is the part of the label that the user did not type.
+    """
+    return str(messages.get(refusal.name.lower(), message.replace(scope, "")))
 
 
 def check_written(column: str, claimed: Values, stored: Values | None) -> None:
@@ -38,7 +98,7 @@ def check_written(column: str, claimed: Values, stored: Values | None) -> None:
     wanted = [*map(spelled, claimed)]
     found = None if stored is None else [*map(spelled, stored)]
     if found != wanted:
-        raise ConfigError(
+        raise errors.ConfigError(
             f"{column} and its owner or scope were claimed as {wanted}, but the database has "
             f"{found or 'no row'}; a type, a trigger or a hook changes them, so assign the final "
             "values before saving"

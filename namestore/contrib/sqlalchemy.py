@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import re
 import sys
 import warnings
@@ -28,7 +27,7 @@ from sqlalchemy import event, orm
 from sqlalchemy.sql import visitors
 from sqlalchemy.util import await_only, greenlet_spawn
 
-from namestore import aio, moves
+from namestore import aio, errors, moves
 from namestore.claims import (
     TABLE,
     Claims,
@@ -38,20 +37,26 @@ from namestore.claims import (
     check_vendor,
     lock_sqlite,
 )
-from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, slug_candidates
 from namestore.client.sync_client import NameStore
 from namestore.client.values import several
-from namestore.contrib.rows import check_written, scope_prefix, shared_owner_warning, spelled
+from namestore.contrib.rows import (
+    SLUG_CHARS_MIN,
+    candidates,
+    check_written,
+    label_of,
+    shared_owner_warning,
+    spelled,
+    translated_errors,
+)
 from namestore.core.names import NAMESPACE
-from namestore.errors import ConfigError, InvalidName, NameTaken
+from namestore.errors import ConfigError
 from namestore.reconcile import Report, reconcile
-from namestore.rpc.refusals import Refusal, sentence
 from namestore.schemas import schemas_with
 
 if TYPE_CHECKING:  # it needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine
 
-__all__ = ["AsyncDatabase", "Database", "NameRefused", "attach", "unique_name", "unique_slug"]
+__all__ = ["AsyncDatabase", "Database", "attach", "unique_name", "unique_slug"]
 
 T = TypeVar("T")
 # A label, its owner and its database, for `reconcile`.
@@ -67,40 +72,48 @@ _SCHEMA = "namestore_schema"
 _log = logging.getLogger("namestore.claims")
 
 
-class NameRefused(sa.exc.IntegrityError):
-    """The registry refused a name. As after any failed flush, roll the session back.
+# Applications catch these by their classes in `namestore.errors`, or by those of SQLAlchemy.
+class _WithoutStatement(sa.exc.DBAPIError):
+    def __init__(self, message: str) -> None:
+        super().__init__(None, None, Exception(message))
+        self.args = (message,)
 
-    Attributes:
-        attribute: The name of the mapped attribute, such as "username".
-        message: An explanation that an application can show to its user. It hides the holder.
-        refusal: The reason. None: the name is invalid.
-    """
+    def __reduce__(self) -> Any:
+        return Exception.__reduce__(self)
 
-    def __init__(self, attribute: str, error: NameTaken | InvalidName) -> None:
-        super().__init__(None, None, error)
-        self.attribute = attribute
-        self.refusal: Refusal | None = None
-        self.message = sentence(error.message.removeprefix("names[0]: "))
-        if isinstance(error, NameTaken):
-            self.refusal, self.message = error.result.refusal, error.result.message
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.attribute, self.orig)
+class _NameRefused(errors.NameRefused, _WithoutStatement, sa.exc.IntegrityError):
+    pass
+
+
+class _RegistryUnavailable(errors.RegistryUnavailable, _WithoutStatement, sa.exc.OperationalError):
+    pass
+
+
+class _InvalidRequest(errors.InvalidRequest, sa.exc.InvalidRequestError):
+    pass
 
 
 # -- columns ------------------------------------------------------------------------------------
 
 
 def unique_name(
-    namespace: str, *args: Any, owner: str | None = None, scope: str | None = None, **options: Any
+    namespace: str,
+    *args: Any,
+    owner_field: str | None = None,
+    scope: str | None = None,
+    **options: Any,
 ) -> orm.MappedColumn[Any]:
-    """A `mapped_column` whose values are registered in a namespace. NULL is not registered.
+    """A `mapped_column` whose values are registered in a namespace.
+
+    A flush raises `NameRefused` or `RegistryUnavailable` of `namestore.errors`; roll the session
+    back then. An empty or null value is not registered.
 
     Args:
         namespace: Such as "user".
         *args: For `mapped_column`, such as `String(30)`.
-        owner: The attribute that identifies the row in all databases, such as a UUID. It must never
-            change. None: the primary key.
+        owner_field: The attribute that identifies the owner in all databases, such as a UUID. It
+            must never change. None: the primary key.
         scope: An attribute, such as "author_id". Names are then unique only for each of its values,
             and are registered as `<namespace>:<scope>/<name>`.
         **options: For `mapped_column`. Without a scope, `unique` is True by default.
@@ -109,23 +122,24 @@ def unique_name(
         ConfigError: The namespace is invalid. Other mistakes are raised when the class is mapped,
             or by its first flush.
     """
-    return _column(_Options(namespace, owner, scope), args, options)
+    return _column(_Options(namespace, owner_field, scope), args, options)
 
 
 def unique_slug(
     namespace: str,
     *args: Any,
-    populate_from: str = "",
-    owner: str | None = None,
+    populate_from: str | None = None,
+    owner_field: str | None = None,
     scope: str | None = None,
     **options: Any,
 ) -> orm.MappedColumn[Any]:
     """Like `unique_name`, but a flush generates a slug if the value is None or empty.
 
-    The slug comes from the attribute `populate_from`: hello, hello-2 and so on. If there is no such
-    attribute, or it has no letter or digit, the slug is a SHA. It stays when the title changes.
+    The slug comes from the attribute `populate_from`: hello, hello-2 and so on. Without that, or if
+    the title has no letter or digit, the slug is a short SHA. It stays when the title changes. The
+    column must have room for 16 characters.
     """
-    return _column(_Options(namespace, owner, scope, populate_from), args, options)
+    return _column(_Options(namespace, owner_field, scope, populate_from or ""), args, options)
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +178,8 @@ class _Field:
         source = self.options.populate_from
         if source and not hasattr(mapper.class_, source):
             raise ConfigError(f"{self.title}: the class has no attribute {source!r}")
+        if source is not None and (_length(column) or SLUG_CHARS_MIN) < SLUG_CHARS_MIN:
+            raise ConfigError(f"{self.title}: a slug needs a length of at least {SLUG_CHARS_MIN}")
         if column.server_default is not None or any(
             each.onupdate is not None or each.server_onupdate is not None for each in self.columns
         ):
@@ -213,28 +229,25 @@ class _Field:
             raise ConfigError(
                 f"{self.title}: the owner must be one column that is unique across databases; add "
                 "uid: Mapped[UUID] = mapped_column(default=uuid4, unique=True), and pass "
-                "owner='uid'"
+                "owner_field='uid'"
             )
         return columns[0]
 
-    def label(self, value: str, scope: Sequence[object]) -> str:
-        """Returns the label in the registry. `scope` has the value of the scope, or is empty."""
-        return "".join(map(scope_prefix, scope)) + value
-
     def name(self, value: str, scope: Sequence[object]) -> str:
-        """Like `label`, with the namespace."""
-        return f"{self.options.namespace}:{self.label(value, scope)}"
+        """Returns the name in the registry. `scope` has the value of the scope, or is empty."""
+        return f"{self.options.namespace}:{label_of(value, scope)}"
 
-    def candidates(self, target: object, value: str | None, *, is_kept: bool) -> list[str]:
+    def holding(self, stored: Sequence[Any] | None) -> tuple[str, str] | None:
+        """Returns the owner and the name for the values of `columns`. None: there is no name."""
+        if not stored or not stored[0]:
+            return None
+        return spelled(stored[1]), self.name(stored[0], stored[2:])
+
+    def candidates(self, target: object, value: str | None) -> list[str]:
         """Returns the values that the column may get, best first."""
-        source = self.options.populate_from
-        if source is None or (value and is_kept):
-            return [] if value is None else [value]
-        length = getattr(self.columns[0].type, "length", None) or TITLE_SLUG_CHARS_MAX
-        title = str(getattr(target, source) or "") if source else ""
-        return slug_candidates(
-            value, title=title, seed=os.urandom(16), short=length < 40, length_max=length
-        )
+        if (source := self.options.populate_from) is None:
+            return [value] if value else []
+        return candidates(target, value, source, _length(self.columns[0]))
 
     def as_stored(self, values: Sequence[Any]) -> list[Any]:
         """Returns values for `columns` as a query will return them. PostgreSQL converts texts."""
@@ -265,6 +278,10 @@ class _Field:
 
 def _names(columns: Any) -> set[str]:
     return {column.name for column in columns}
+
+
+def _length(column: Any) -> int | None:
+    return getattr(column.type, "length", None)
 
 
 def _is_automatic(column: Any, seen: frozenset[Any] = frozenset()) -> bool:
@@ -433,7 +450,7 @@ def _after_write(own: _Field, mapper: Any, connection: sa.Connection, target: An
     """Fails the flush if the row differs from its claim. The application's listeners run later."""
     assigned, claimed = sa.inspect(target).info.pop(own)
     if assigned != own.assigned(target):
-        raise sa.exc.InvalidRequestError(
+        raise _InvalidRequest(
             f"a listener changed {' or '.join(own.keys)} after {own.title} was claimed; change it "
             "in @validates or in the session's event before_flush"
         )
@@ -449,10 +466,10 @@ def _before_delete(own: _Field, _mapper: Any, connection: sa.Connection, target:
 def _after_delete(own: _Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
     """Gives up the name if the row is gone. A trigger can keep it."""
     state, column = sa.inspect(target), own.columns[0]
-    stored = state.info.pop(own)
+    held = own.holding(state.info.pop(own))
     first = _fields_in(column.table)[column]  # its query joins no table of a subclass
-    if stored and stored[0] is not None and first.stored(connection, state.identity) is None:
-        _claim(own, connection, target, spelled(stored[1]), own.name(stored[0], stored[2:]), [])
+    if held and first.stored(connection, state.identity) is None:
+        _claim(own, connection, target, *held, [])
 
 
 def _begin(own: _Field, connection: sa.Connection, target: Any, row: Any) -> Sequence[Any] | None:
@@ -488,21 +505,20 @@ def _change(
     """
     value, owner, *scope = own.as_stored(values)
     if owner is None or any(isinstance(each, sa.ClauseElement) for each in values):
-        raise ValueError(
+        raise _InvalidRequest(
             f"{own.title}: {', '.join(own.keys)} must be Python values before the flush, and "
             f"{own.keys[1]} must be set"
         )
     if stored is not None and spelled(stored[1]) != spelled(owner):
-        raise ValueError(f"{own.title}: {own.keys[1]} is the owner of the name and cannot change")
-    old = None if stored is None or stored[0] is None else own.name(stored[0], stored[2:])
-    is_kept = stored is not None and stored[0] == value
-    new = {own.name(each, scope): each for each in own.candidates(target, value, is_kept=is_kept)}
-    if list(new) == ([] if old is None else [old]):
+        raise _InvalidRequest(
+            f"{own.title}: {own.keys[1]} is the owner of the name and cannot change"
+        )
+    _, old = own.holding(stored) or (None, None)
+    is_kept = value and old == own.name(value, scope)
+    new = {} if is_kept else {own.name(each, scope): each for each in own.candidates(target, value)}
+    if is_kept or not (old or new):
         return [value, owner, *scope]
-    try:
-        granted = _claim(own, connection, target, spelled(owner), old, list(new))
-    except (NameTaken, InvalidName) as error:
-        raise NameRefused(own.keys[0], error) from error
+    granted = _claim(own, connection, target, spelled(owner), old, list(new), label_of("", scope))
     if granted is not None and new[granted] != value:
         value = new[granted]
         setattr(target, own.keys[0], value)
@@ -516,11 +532,13 @@ def _claim(
     owner: str,
     old: str | None,
     new: Sequence[str],
+    scope: str = "",
 ) -> str | None:
     claims: Claims = connection.get_execution_options()[_KEY]
     table = own.columns[0].table
     check_table(_Connection(connection), table.name, connection.schema_for_object(table))
-    change = claims.change(_Connection(connection), owner, old=old, new=new)
+    with translated_errors(_NameRefused, _RegistryUnavailable, own.keys[0], scope, {}):
+        change = claims.change(_Connection(connection), owner, old=old, new=new)
     work: _Work = sa.inspect(target).session.info[_KEY]
     work.claim_ids.setdefault(connection, []).append(change.claim_id)
     return change.name
@@ -564,7 +582,7 @@ def _refuse_bulk(
             columns = "|".join(re.escape(column.name) for column in own.columns)
             assignment = rf"(?i)(SET|,) {before}\W?({columns})\W?="
             if not statement.is_update or re.search(assignment, sql):
-                raise sa.exc.InvalidRequestError(
+                raise _InvalidRequest(
                     f"this statement would change {own.title} without the registry; use "
                     "session.add_all() and session.delete(), or assign to the attribute"
                 )
@@ -636,7 +654,7 @@ def _move(
     mapper: Any = sa.inspect(kind)
     own = next((each for each in _fields_of(mapper) if _is_unique(each.columns[1])), None)
     if own is None:
-        raise ConfigError(
+        raise _InvalidRequest(
             f"{kind.__name__} has no name with a unique owner; move such a row in the copy "
             "function of the row that it belongs to"
         )
@@ -673,26 +691,23 @@ class _Place(Generic[T]):
         return self.session.get(self._kind, tuple(key), populate_existing=True) if key else None
 
     def names(self, row: T) -> set[tuple[str, str]]:
+        connection = self.session.connection()
         state: Any = sa.inspect(row)
         states = [
             state,
             *(each for _, _, each, _ in state.mapper.cascade_iterator("delete", state)),
         ]
         return {
-            (spelled(stored[1]), own.name(stored[0], stored[2:]))
+            held
             for each in states
             for own in _fields_of(each.mapper)
-            if (stored := own.stored(self.session.connection(), each.identity, lock=True))
-            and stored[0] is not None
+            if (held := own.holding(own.stored(connection, each.identity, lock=True)))
         }
 
     def claim(self, row: T, owner: str, name: str) -> None:
         connection = self.session.connection()
         _begin(self._own, connection, row, None)
-        try:
-            _claim(self._own, connection, row, owner, None, [name])
-        except (NameTaken, InvalidName) as error:
-            raise NameRefused(self._own.keys[0], error) from error
+        _claim(self._own, connection, row, owner, None, [name])
 
     def delete(self, row: T) -> None:
         self.session.delete(row)
@@ -710,7 +725,7 @@ def _copy_columns(row: Any, session: orm.Session) -> None:
                     for each in key.elements
                 )
                 if state.session.connection().scalar(sa.select(sa.exists().where(*refers))):
-                    raise ConfigError(f"rows of {table.name} depend on this {title}; {advice}")
+                    raise _InvalidRequest(f"rows of {table.name} depend on this {title}; {advice}")
     made = mapper.class_manager.new_instance()
     claimed = {key for own in _fields_of(mapper) for key in own.keys}
     for key, column in mapper.columns.items():
@@ -722,7 +737,7 @@ def _copy_columns(row: Any, session: orm.Session) -> None:
             is_null = value is None and has_default and key not in claimed
             setattr(made, key, sa.null() if is_null else value)
         elif value is not None and column.foreign_keys and not _inherits(mapper, [column]):
-            raise ConfigError(f"{title}.{key} means other rows in each database; {advice}")
+            raise _InvalidRequest(f"{title}.{key} means other rows in each database; {advice}")
     session.add(made)
 
 
@@ -772,10 +787,11 @@ class Database:
             The row in the target database, detached.
 
         Raises:
-            ConfigError: The owner is not unique. Or `copy` is needed, because other rows depend on
-                this one, or it refers to an autoincrementing number.
-            InvalidRequest: Both databases are the same, neither has the row, or `copy` omitted it.
-            NameRefused, NamestoreError: As for a flush.
+            InvalidRequest: Both databases are the same, neither has the row, its owner is not
+                unique, or `copy` omitted it. Or `copy` is needed, because other rows depend on this
+                one, or it refers to an autoincrementing number. Nothing was changed.
+            NameRefused: As for a flush.
+            RegistryUnavailable: As for a flush.
 
         Retry: safe, and needed after an error or a crash. Until then, both may have the row.
         """
@@ -891,9 +907,9 @@ def _rows(
             )
             database = given[_KEY].database if schemas[schema] else None
             rows += [
-                (own.label(value, scope), spelled(owner), database)
+                (label_of(value, scope), spelled(owner), database)
                 for value, owner, *scope in found
-                if value is not None
+                if value
             ]
     return rows
 

@@ -12,7 +12,6 @@ from django.db.models.signals import post_delete, post_save
 from django.test import override_settings
 
 from namestore.contrib.django import move
-from namestore.contrib.django.errors import RegistryUnavailable
 from tests.applications import django_site
 from tests.applications.django_site.models import User
 from tests.applications.scenarios import BUSY_SECONDS, TIMEOUT_SECONDS, Settings
@@ -30,16 +29,13 @@ class Users:
 
     def save(self, user: UUID, name: str | None, before_commit: Callable[[], None]) -> None:
         row = User.objects.filter(uid=user).first() or User(uid=user)
-        try:
-            with transaction.atomic():
-                if name is None:
-                    row.delete()
-                else:
-                    row.username = name
-                    row.save()
-                before_commit()
-        except RegistryUnavailable as error:
-            raise error.__cause__ or error from None
+        with transaction.atomic():
+            if name is None:
+                row.delete()
+            else:
+                row.username = name
+                row.save()
+            before_commit()
 
     def move(self, user: UUID, target: Settings, before_commit: Callable[[], None]) -> None:
         django_site.connect("other", target.url, timeout=TIMEOUT_SECONDS)
@@ -47,10 +43,7 @@ class Users:
         override_settings(NAMESTORE=self._given | {"DATABASE": names}).enable()
         for signal in (post_save, post_delete):
             signal.connect(lambda **_: before_commit(), User, weak=False)
-        try:
-            move(User.objects.get(uid=user), to="other")
-        except RegistryUnavailable as error:
-            raise error.__cause__ or error from None
+        move(User.objects.get(uid=user), to="other")
 
     def sweep(self) -> None:
         call_command("namestore_sweep", stdout=StringIO())

@@ -10,7 +10,8 @@ from uuid import UUID, uuid4
 import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from namestore.contrib.sqlalchemy import NameRefused, attach, unique_name, unique_slug
+from namestore.contrib.sqlalchemy import attach, unique_name, unique_slug
+from namestore.errors import NameRefused
 from namestore.testing import MemoryStore
 
 

@@ -25,7 +25,7 @@ import pytest
 
 from namestore import NameStore, claims
 from namestore.client.async_client import ClaimCalls
-from namestore.errors import OutcomeUnknown
+from namestore.errors import OutcomeUnknown, RegistryUnavailable
 from tests.applications.databases import Databases
 
 # Long enough for slow machines.
@@ -364,7 +364,7 @@ def _work(start: Any, scenario: Scenario, user: UUID, goal: _Goal, pipe: Connect
     watch(claims.Claims, "finish", "after commit", "after delete")
     disturb("claim")
     disturb("settle")
-    with suppress(_RollBack, OutcomeUnknown):
+    with suppress(_RollBack, RegistryUnavailable):
         change: Any = _application.move if isinstance(goal, Settings) else _application.save
         change(user, goal, lambda: reach("after write"))
     if scenario.fault == "delay claim":

@@ -28,8 +28,7 @@ from django.forms import modelform_factory
 from django.test import override_settings
 
 from namestore.contrib.django import bypass
-from namestore.contrib.django.errors import NameRefused
-from namestore.errors import ConfigError
+from namestore.errors import ConfigError, NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications import django_site
@@ -122,7 +121,7 @@ def test_a_refused_name_is_a_form_error_and_an_integrity_error(username: str, re
     (error,) = UserForm({"username": username}).errors.as_data()["username"]
     with pytest.raises(IntegrityError) as caught:
         sign_up(username)
-    assert caught.value.metadata == {"field": "username", "refusal": refusal}
+    assert (caught.value.field, caught.value.refusal.name) == ("username", refusal)
     assert (error.code, error.message) == (refusal.lower(), caught.value.message)
     assert not User.objects.exists()
 

@@ -12,8 +12,7 @@ from django.db import NotSupportedError, OperationalError, connections
 from django.db.transaction import atomic
 
 from namestore.contrib.django import bypass, move
-from namestore.contrib.django.errors import NameRefused
-from namestore.errors import InvalidRequest
+from namestore.errors import InvalidRequest, NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications import django_site

@@ -10,8 +10,8 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from namestore.claims import TABLE, Swept
-from namestore.contrib.sqlalchemy import NameRefused, attach
-from namestore.errors import ConfigError
+from namestore.contrib.sqlalchemy import attach
+from namestore.errors import ConfigError, NameRefused
 from namestore.localcluster.process import HOST, free_ports
 from namestore.testing import MemoryStore
 from tests.applications.databases import MYSQLS, Databases

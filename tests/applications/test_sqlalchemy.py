@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from copy import deepcopy
 from typing import Any
 from uuid import UUID, uuid4
 
@@ -19,8 +20,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, rela
 
 from namestore import Refusal, testing
 from namestore.claims import TABLE, Swept
-from namestore.contrib.sqlalchemy import Database, NameRefused, attach, unique_name, unique_slug
-from namestore.errors import ConfigError, NoQuorum, OutcomeUnknown
+from namestore.contrib.sqlalchemy import Database, attach, unique_name, unique_slug
+from namestore.errors import ConfigError, InvalidRequest, NameRefused, RegistryUnavailable
 from namestore.policy import Policy, Profile
 from namestore.testing import MemoryStore
 from tests.applications.databases import MYSQLS, SCOPES, keep_deleted_rows
@@ -61,7 +62,7 @@ class Post(Base):
     author_id: Mapped[UUID] = mapped_column(sa.ForeignKey(User.id))
     title: Mapped[str] = mapped_column(sa.Text)
     slug: Mapped[str] = unique_slug(
-        "post", sa.String(50), populate_from="title", owner="uid", scope="author_id"
+        "post", sa.String(50), populate_from="title", owner_field="uid", scope="author_id"
     )
 
 
@@ -117,7 +118,7 @@ def saved(session: Session, row: Any) -> Any:
 
 def settled(session: Session, names: MemoryStore) -> list[str]:
     """Checks that the registry equals the rows and no claim is left. Returns the usernames."""
-    users = list(session.scalars(sa.select(User).where(User.username.is_not(None))))
+    users = list(session.scalars(sa.select(User).where(User.username != "")))
     rows = {(f"user:{user.username}", str(user.id)) for user in users} | {
         (f"post:{post.author_id}/{post.slug}", str(post.uid))
         for post in session.scalars(sa.select(Post))
@@ -129,12 +130,15 @@ def settled(session: Session, names: MemoryStore) -> list[str]:
     return sorted(user.username or "" for user in users)
 
 
-def test_the_registry_follows_a_row_through_its_life(session: Session, names: MemoryStore) -> None:
+def test_the_registry_follows_a_row_through_its_life(
+    session: Session, names: MemoryStore, database: Database
+) -> None:
     user = saved(session, Admin(username="ann"))
-    for username in ("ann", "Ann", "anna", None, "ann"):
+    for username in ("ann", "Ann", "anna", None, "ann", "", "ann"):
         user.username = username
         session.commit()
         assert settled(session, names) == ([username] if username else [])
+        assert not database.reconcile(Base.metadata)["user"].differences
     session.delete(user)
     session.commit()
     assert settled(session, names) == []
@@ -142,16 +146,16 @@ def test_the_registry_follows_a_row_through_its_life(session: Session, names: Me
 
 @pytest.mark.parametrize(
     ("username", "refusal"),
-    (("ANN", Refusal.TAKEN), ("admin", Refusal.RESERVED_WORD), ("a\tb", None), ("", None)),
+    (("ANN", Refusal.TAKEN), ("admin", Refusal.RESERVED_WORD), ("a\tb", Refusal.INVALID_BY_POLICY)),
 )
 def test_a_refused_name_is_an_integrity_error_with_a_message(
-    session: Session, names: MemoryStore, username: str, refusal: Refusal | None
+    session: Session, names: MemoryStore, username: str, refusal: Refusal
 ) -> None:
     saved(session, User(username="ann"))
     with pytest.raises(IntegrityError) as raised:
         saved(session, User(username=username))
-    assert isinstance(error := raised.value, NameRefused)
-    assert (error.attribute, error.refusal) == ("username", refusal)
+    assert isinstance(error := deepcopy(raised.value), NameRefused)  # as pickling does
+    assert (error.field, error.refusal) == ("username", refusal)
     assert re.fullmatch(r"[^\[]+\.", error.message)
     session.rollback()
     assert settled(session, names) == ["ann"]
@@ -252,15 +256,16 @@ def test_slugs_come_from_titles_and_are_unique_for_each_author(
     posts.append(Post(title="Hello", slug="chosen"))
     ann = saved(session, User(username="ann", posts=posts))
     bob = saved(session, User(username="bob", posts=[Post(title="Hello, World!")]))
-    assert [len(posts[2].slug), bob.posts[0].slug] == [40, "hello-world"]
+    assert [len(posts[2].slug), bob.posts[0].slug] == [7, "hello-world"]
     assert [posts[n].slug for n in (0, 1, 3)] == ["hello-world", "hello-world-2", "chosen"]
     posts[0].title = posts[1].title = "Grüße"
     posts[1].slug = ""
     bob.posts.append(posts[3])
     session.commit()
     assert [posts[0].slug, posts[1].slug] == ["hello-world", "grusse"]
-    with pytest.raises(NameRefused), session.begin_nested():
+    with pytest.raises(NameRefused) as raised, session.begin_nested():
         bob.posts.append(posts[0])
+    assert str(bob.id) not in raised.value.message
     assert settled(session, names) == ["ann", "bob"]
     bob.posts.pop()
     session.delete(ann)
@@ -273,7 +278,7 @@ def test_a_flush_that_changes_no_name_makes_no_call(session: Session, names: Mem
     names.fail_next("unavailable")
     user.username, user.email = "ann", "a@example.org"
     saved(session, User())
-    with pytest.raises(NoQuorum):
+    with pytest.raises(sa.exc.OperationalError, match="unavailable"):
         saved(session, User(username="bob"))
     session.rollback()
     assert settled(session, names) == ["ann"]
@@ -287,7 +292,7 @@ def test_a_lost_answer_does_not_block_the_next_attempt(
     user = saved(session, User())
     names.fail_next("unknown", applied=True)
     user.username = "bob"
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(RegistryUnavailable):
         session.commit()
     session.rollback()
     user.username = again
@@ -488,10 +493,10 @@ def test_a_flush_that_could_bypass_the_protocol_is_refused(
         with pytest.raises(ConfigError, match="AUTOCOMMIT"):
             saved(session, User(username="ann"))
     with Session(sql_engine) as session:
-        with pytest.raises(ValueError, match="Python values"), session.begin_nested():
+        with pytest.raises(InvalidRequest, match="Python values"), session.begin_nested():
             session.add(User(username=sa.func.lower("Ann")))
         saved(session, User(username="ann")).id = uuid4()
-        with pytest.raises(ValueError, match="cannot change"):
+        with pytest.raises(InvalidRequest, match="cannot change"):
             session.commit()
 
 
@@ -511,33 +516,34 @@ def test_a_sweep_in_autocommit_never_keeps_the_id_of_a_probe(
     ("columns", "finding"),
     (
         ({"name": lambda: unique_name("user", sa.String)}, "unique across databases"),
-        ({"name": lambda: unique_name("User", owner="uid")}, "not a namespace"),
-        ({"name": lambda: unique_name("user", sa.String, owner="x")}, "no column 'x'"),
+        ({"name": lambda: unique_slug("post", sa.String(15), owner_field="uid")}, "at least 16"),
+        ({"name": lambda: unique_name("User", owner_field="uid")}, "not a namespace"),
+        ({"name": lambda: unique_name("user", sa.String, owner_field="x")}, "no column 'x'"),
         (
-            {"name": lambda: unique_slug("post", sa.String, owner="uid", populate_from="x")},
+            {"name": lambda: unique_slug("post", sa.String, owner_field="uid", populate_from="x")},
             "no attribute",
         ),
         (
-            {"name": lambda: unique_name("user", sa.String, owner="uid", server_default="a")},
+            {"name": lambda: unique_name("user", sa.String, owner_field="uid", server_default="a")},
             "server_default",
         ),
         (
             {
-                "name": lambda: unique_name("user", sa.String, owner="uid"),
+                "name": lambda: unique_name("user", sa.String, owner_field="uid"),
                 "parent": lambda: mapped_column(sa.ForeignKey("wrong.id", ondelete="cascade")),
             },
             "ON DELETE CASCADE",
         ),
         (
             {
-                "name": lambda: unique_name("user", sa.String, owner="uid", scope="parent"),
+                "name": lambda: unique_name("user", sa.String, owner_field="uid", scope="parent"),
                 "parent": lambda: mapped_column(sa.ForeignKey("wrong.id", ondelete="set null")),
             },
             "would change names",
         ),
         (
             {
-                "name": lambda: unique_name("user", sa.String, owner="uid", scope="parent"),
+                "name": lambda: unique_name("user", sa.String, owner_field="uid", scope="parent"),
                 "parent": lambda: mapped_column(sa.ForeignKey("wrong.uid", onupdate="cascade")),
             },
             "ON UPDATE",
@@ -563,9 +569,9 @@ def test_mistakes_in_a_class_are_refused_when_it_is_mapped(
 @pytest.mark.parametrize(
     ("options", "error", "finding"),
     (
-        ({"owner": "uid"}, UserWarning, "a copy of a row would share it"),
-        ({"owner": "parent"}, ConfigError, "its own numbers"),
-        ({"owner": "uid", "scope": "parent"}, ConfigError, "its own numbers"),
+        ({"owner_field": "uid"}, UserWarning, "a copy of a row would share it"),
+        ({"owner_field": "parent"}, ConfigError, "its own numbers"),
+        ({"owner_field": "uid", "scope": "parent"}, ConfigError, "its own numbers"),
     ),
 )
 def test_an_owner_or_scope_that_does_not_identify_fails_the_first_flush(

@@ -13,7 +13,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, rela
 
 from namestore import testing
 from namestore.contrib.sqlalchemy import Database, attach, unique_name
-from namestore.errors import ConfigError, InvalidRequest
+from namestore.errors import InvalidRequest
 from namestore.testing import MemoryStore
 from tests.applications.databases import Databases
 
@@ -26,7 +26,7 @@ class Person(Base):
     __tablename__ = "people"
     id: Mapped[int] = mapped_column(primary_key=True)
     uid: Mapped[UUID] = mapped_column(default=uuid4, unique=True)
-    name: Mapped[str] = unique_name("user", sa.String(30), owner="uid")
+    name: Mapped[str] = unique_name("user", sa.String(30), owner_field="uid")
     motto: Mapped[str | None] = mapped_column(sa.String(30), default="none yet")
     songs: Mapped[list[Song]] = relationship(cascade="all, delete-orphan")
 
@@ -107,9 +107,9 @@ def test_rows_that_belong_to_it_need_a_function_that_copies_them(
     eu, us = regions
     song = Song(slug="hit")
     uid = eu.add(Person(name="alice", songs=[song])).uid
-    with pytest.raises(ConfigError, match="rows of songs depend"):
+    with pytest.raises(InvalidRequest, match="rows of songs depend"):
         eu.database.move(Person, uid, to=us.database)
-    with pytest.raises(ConfigError, match="person_id means other rows"):
+    with pytest.raises(InvalidRequest, match="person_id means other rows"):
         eu.database.move(Song, song.id, to=us.database)
     eu.database.move(Person, uid, to=us.database, copy=copy_with_songs)
     assert places(namestore) == {"song:hit": "us", "user:alice": "us"}

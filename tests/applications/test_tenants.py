@@ -14,8 +14,8 @@ import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
 from namestore.claims import TABLE, Swept
-from namestore.contrib.sqlalchemy import NameRefused, attach
-from namestore.errors import ConfigError
+from namestore.contrib.sqlalchemy import attach
+from namestore.errors import ConfigError, NameRefused
 from namestore.testing import MemoryStore
 from tests.applications.databases import SERVERS, Databases
 from tests.applications.pages import Base, Page, Site

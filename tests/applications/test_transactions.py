@@ -12,8 +12,8 @@ import pytest
 import sqlalchemy as sa
 
 from namestore.claims import Claims, Swept
-from namestore.contrib.sqlalchemy import NameRefused, _Connection
-from namestore.errors import NoQuorum
+from namestore.contrib.sqlalchemy import _Connection
+from namestore.errors import NameRefused, NoQuorum
 from namestore.testing import MemoryStore
 from tests.applications.databases import MYSQLS, SERVERS, Databases
 from tests.applications.pages import Page, Post, Site

@@ -1,6 +1,6 @@
 """A Django app that keeps model fields unique across databases: see docs/guides/django.md.
 
-The fields are in `fields`, and their exceptions in `errors`.
+The fields are in `fields`, and their exceptions in `namestore.errors`.
 """
 
 from __future__ import annotations

@@ -1,20 +1,19 @@
-"""The exceptions of `save()` and `delete()`. After each of them, the row is unchanged."""
+"""Makes the errors of a write Django's, too. Applications catch those in `namestore.errors`."""
 
 from __future__ import annotations
 
-from django.db import IntegrityError, OperationalError
+from django import db
 
-from namestore.errors import NameTaken, Unavailable
-
-
-class NameRefused(NameTaken, IntegrityError):
-    """The registry refused the name, as a unique index would.
-
-    Attributes:
-        message: A sentence that the application can show to its user.
-        metadata: `field` is the name of the model's field, and `refusal` the reason, such as TAKEN.
-    """
+from namestore import errors
 
 
-class RegistryUnavailable(Unavailable, OperationalError):
-    """The registry did not answer in time. It is safe to save or delete the row again."""
+class NameRefused(errors.NameRefused, db.IntegrityError):
+    """As from a unique index."""
+
+
+class RegistryUnavailable(errors.RegistryUnavailable, db.OperationalError):
+    """As from a database that is down."""
+
+
+class InvalidRequest(errors.InvalidRequest, db.NotSupportedError):
+    """The operation would bypass the registry, or lose rows."""

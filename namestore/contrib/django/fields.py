@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Any, ClassVar, NamedTuple
 from weakref import WeakSet
@@ -12,24 +11,30 @@ from weakref import WeakSet
 from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured, ObjectDoesNotExist, ValidationError
-from django.db import NotSupportedError, connections, models, router
+from django.db import connections, models, router
 from django.db.models.fields import AutoFieldMixin
 from django.db.models.signals import class_prepared
 from django.dispatch import receiver
 from django.utils.translation import gettext_lazy
 
-from namestore.client.slugs import slug_candidates
 from namestore.contrib.django import copies, writes
 from namestore.contrib.django.connections import Database
-from namestore.contrib.django.errors import NameRefused, RegistryUnavailable
-from namestore.contrib.rows import check_written, scope_prefix, shared_owner_warning, spelled
+from namestore.contrib.django.errors import InvalidRequest, NameRefused, RegistryUnavailable
+from namestore.contrib.rows import (
+    SLUG_CHARS_MIN,
+    candidates,
+    check_written,
+    label_of,
+    message_for,
+    shared_owner_warning,
+    spelled,
+    translated_errors,
+)
 from namestore.core.names import NAMESPACE
-from namestore.errors import InvalidName, NameTaken, OutcomeUnknown, Unavailable
-from namestore.rpc.refusals import Refusal, sentence
+from namestore.errors import OutcomeUnknown, Unavailable
+from namestore.rpc.refusals import sentence
 
 __all__ = ["UniqueNameField", "UniqueSlugField"]
-
-_SLUG_CHARS_MIN = 16
 
 _prepared: WeakSet[type[models.Model]] = WeakSet()
 
@@ -45,8 +50,8 @@ class Row(NamedTuple):
 class UniqueNameField(models.CharField):
     """A `CharField` that is unique across all databases that share a registry.
 
-    `save()` raises `errors.NameRefused` or `errors.RegistryUnavailable`, and then writes no row.
-    Validation reports both at the field. An empty or null value is not registered.
+    `save()` raises `NameRefused` or `RegistryUnavailable` of `namestore.errors`, and then writes no
+    row. Validation reports both at the field. An empty or null value is not registered.
 
     Args:
         namespace: The namespace of the names, such as "user".
@@ -138,10 +143,9 @@ class UniqueNameField(models.CharField):
     def stored_names(self, using: str) -> Iterator[tuple[str, str]]:
         """Yields the label in the registry and the owner of each row that has a name."""
         paths = [self.attname, *map(identity_path, self.columns[1:])]
-        rows = all_rows(self.model, using).order_by("pk").values_list(*paths)
-        for label, owner, *scope in rows:
+        for label, owner, *scope in all_rows(self.model, using).order_by("pk").values_list(*paths):
             if label:
-                yield "".join(map(scope_prefix, scope)) + label, spelled(owner)
+                yield label_of(label, scope), spelled(owner)
 
     def _wanted(
         self, instance: models.Model, old: Row | None, update_fields: Collection[str] | None
@@ -154,7 +158,7 @@ class UniqueNameField(models.CharField):
                 continue
             value = getattr(instance, column.attname)
             if hasattr(value, "resolve_expression"):
-                raise NotSupportedError(
+                raise InvalidRequest(
                     f"{column} is an expression, so namestore cannot know the name; assign a value."
                 )
             values.append(column.to_python(value))
@@ -162,9 +166,8 @@ class UniqueNameField(models.CharField):
 
     def _prefix(self, row: Row, using: str) -> str:
         """Returns what precedes the row's label in its name."""
-        if self.scope is None:
-            return f"{self.namespace}:"
-        return f"{self.namespace}:{scope_prefix(_identity(self.columns[2], row.scope, using))}"
+        scope = [_identity(column, row.scope, using) for column in self.columns[2:]]
+        return f"{self.namespace}:{label_of('', scope)}"
 
     def _name(self, row: Row | None, using: str) -> str | None:
         return self._prefix(row, using) + row.label if row is not None and row.label else None
@@ -196,7 +199,7 @@ class UniqueNameField(models.CharField):
         """
         new = self._wanted(instance, old, update_fields)
         if old is not None and old.owner != new.owner:  # also without a name: it can be a scope
-            raise NotSupportedError(
+            raise InvalidRequest(
                 f"{self.columns[1]} is the owner of the name in {self}, so it cannot change."
             )
         if new.label and new == old:
@@ -231,7 +234,7 @@ class UniqueNameField(models.CharField):
 
     def release(self, database: Database, owner: str, name: str) -> None:
         """Gives up the name of a row that the transaction has deleted."""
-        with self.translated_errors(""):
+        with self.translated_errors():
             database.change(self.model._meta.db_table, owner, name, ())
 
     def pre_save(self, model_instance: models.Model, add: bool) -> Any:
@@ -239,31 +242,10 @@ class UniqueNameField(models.CharField):
         writes.refuse_unless_bypassed(self, "bulk_create()")
         return super().pre_save(model_instance, add)
 
-    @contextmanager
-    def translated_errors(self, prefix: str) -> Iterator[None]:
+    def translated_errors(self, prefix: str = "") -> AbstractContextManager[None]:
         """Turns the registry's errors into Django's. Messages omit the `prefix` of the name."""
-        try:
-            yield
-        except NameTaken as error:
-            refusal = error.result.refusal
-            message = self._message(refusal, error.result.message, prefix)
-            raise NameRefused(
-                message, error.record, error.result, field=self.name, refusal=refusal.name
-            ) from error
-        except InvalidName as error:
-            refusal = Refusal.INVALID_BY_POLICY
-            finding = error.message.removeprefix(f"{error.metadata.get('field')}: ")
-            message = self._message(refusal, sentence(finding), prefix)
-            raise NameRefused(message, field=self.name, refusal=refusal.name) from error
-        except (Unavailable, OutcomeUnknown) as error:
-            raise RegistryUnavailable(
-                f"{self} was not changed, because namestore is unavailable: {error.message}"
-            ) from error
-
-    def _message(self, refusal: Refusal, message: str, prefix: str) -> str:
-        """Returns the application's own message for a refusal, or else the registry's."""
-        without_scope = message.replace(prefix.partition(":")[2], "")
-        return str(self.error_messages.get(refusal.name.lower(), without_scope))
+        scope, messages = prefix.partition(":")[2], self.error_messages
+        return translated_errors(NameRefused, RegistryUnavailable, self.name, scope, messages)
 
     # -- validating ---------------------------------------------------------------------------
 
@@ -322,7 +304,8 @@ class UniqueNameField(models.CharField):
         # A rename frees the old name, so that name is not in the way, and no limit applies.
         if own and (answer.in_way == own[0].canonical or not answer.refusal.another_name_helps):
             return
-        message = self._message(answer.refusal, answer.message or "", prefix)
+        scope = prefix.partition(":")[2]
+        message = message_for(answer.refusal, answer.message or "", scope, self.error_messages)
         raise ValidationError(message, answer.refusal.name.lower())
 
     # -- system checks ------------------------------------------------------------------------
@@ -399,14 +382,7 @@ class UniqueSlugField(UniqueNameField, models.SlugField):
         return name, path, args, kwargs
 
     def _candidates(self, instance: models.Model, label: str | None) -> Sequence[str]:
-        title = getattr(instance, self.populate_from) if self.populate_from else None
-        return slug_candidates(
-            label,
-            title=str(title or ""),
-            seed=os.urandom(16),
-            short=True,
-            length_max=self.max_length or _SLUG_CHARS_MIN,
-        )
+        return candidates(instance, label, self.populate_from, self.max_length)
 
     def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
         """Returns the mistakes in the field's arguments."""
@@ -416,8 +392,8 @@ class UniqueSlugField(UniqueNameField, models.SlugField):
                 f"populate_from must be an attribute of the model; {self.populate_from!r} is not."
             )
             found.append(self._error(8, text))
-        if not isinstance(self.max_length, int) or self.max_length < _SLUG_CHARS_MIN:
-            found.append(self._error(9, f"max_length must be at least {_SLUG_CHARS_MIN}."))
+        if not isinstance(self.max_length, int) or self.max_length < SLUG_CHARS_MIN:
+            found.append(self._error(9, f"max_length must be at least {SLUG_CHARS_MIN}."))
         return found
 
 

@@ -6,13 +6,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Generic, TypeVar
 
-from django.db import NotSupportedError, connections, router, transaction
+from django.db import connections, router, transaction
 from django.db.models import Model
 from django.db.models.deletion import Collector
 
 from namestore import moves
 from namestore.claims import lock_sqlite
 from namestore.contrib.django.connections import Database, database_names
+from namestore.contrib.django.errors import InvalidRequest
 from namestore.contrib.django.fields import (
     UniqueNameField,
     all_rows,
@@ -43,11 +44,11 @@ def move(instance: M, *, to: str, copy: Callable[[M], object] | None = None) -> 
         The row in the target database.
 
     Raises:
-        NotSupportedError: Nothing identifies the row in both databases. Or `copy` is needed,
-            because other rows depend on this one, or it refers to an automatic number.
-        InvalidRequest: Both databases are the same, neither has the row, or `copy` did not save it.
-        namestore.contrib.django.errors.NameRefused: As for `save()`.
-        RegistryUnavailable: As for `save()`.
+        namestore.errors.InvalidRequest: Both databases are the same, neither has the row, nothing
+            identifies it in both, or `copy` did not save it. Or `copy` is needed, because other
+            rows depend on this one, or it refers to an automatic number. Nothing was changed.
+        namestore.errors.NameRefused: As for `save()`.
+        namestore.errors.RegistryUnavailable: As for `save()`.
 
     Retry: safe, and needed after an error or a crash. Until then, both databases may have the row.
     """
@@ -67,7 +68,7 @@ def _key(instance: Model) -> dict[str, Any]:
     owners = [each.columns[1] for each in meta.fields if isinstance(each, UniqueNameField)]
     portable = [each for each in (*owners, meta.pk) if identity_path(each) == each.attname]
     if not any(map(is_unique, portable)):
-        raise NotSupportedError(
+        raise InvalidRequest(
             f"No unique field identifies a {meta.label} in both databases. Make its owner_field "
             "unique, or move it in the copy function of the row that it belongs to."
         )
@@ -86,7 +87,7 @@ class _Place(Generic[M]):
     @contextmanager
     def transaction(self) -> Iterator[None]:
         if self._claims.in_transaction and not connections[self._alias].in_atomic_block:
-            raise NotSupportedError("move() commits its own transactions; turn autocommit on.")
+            raise InvalidRequest("move() commits its own transactions; turn autocommit on.")
         try:
             with transaction.atomic(self._alias, durable=True):
                 yield
@@ -116,7 +117,7 @@ class _Place(Generic[M]):
 
     def claim(self, row: M, owner: str, name: str) -> None:
         field = next(each for each in row._meta.fields if isinstance(each, UniqueNameField))
-        with field.translated_errors(""):
+        with field.translated_errors():
             self._claims.change(field.model._meta.db_table, owner, None, [name])
 
     def delete(self, row: M) -> None:
@@ -141,7 +142,7 @@ def _refuse_relations(row: Model, deleted: Any) -> None:
     updated = [rows for each in deleted.field_updates.values() for rows in each]
     lost += [type(each) for rows in (*deleted.fast_deletes, *updated) for each in rows[:1]]
     if lost:
-        raise NotSupportedError(
+        raise InvalidRequest(
             f"Rows of {lost[0]._meta.label} depend on this {row._meta.label}. Pass copy, a "
             "function that saves them in the other database, too."
         )
@@ -149,7 +150,7 @@ def _refuse_relations(row: Model, deleted: Any) -> None:
     for field in fields:
         is_local = field.remote_field and identity_path(field) != field.attname
         if is_local and not field.remote_field.parent_link and field.value_from_object(row):
-            raise NotSupportedError(
+            raise InvalidRequest(
                 f"{field} is a number that means another row in the other database. Pass copy, a "
                 "function that sets it."
             )

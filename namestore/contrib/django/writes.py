@@ -13,13 +13,14 @@ from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from django.db import NotSupportedError, connections
+from django.db import connections
 from django.db.models import Field, ForeignObjectRel, Model
 from django.db.models.signals import post_delete, pre_delete
 from django.db.models.sql import UpdateQuery
 
 from namestore.claims import lock_sqlite
 from namestore.contrib.django.connections import Database
+from namestore.contrib.django.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from namestore.contrib.django.fields import Row, UniqueNameField
@@ -52,9 +53,9 @@ def bypass() -> Iterator[None]:
 
 
 def refuse_unless_bypassed(field: Field[Any, Any], operation: str) -> None:
-    """Raises `NotSupportedError`, unless `save()` or `bypass()` allows the write."""
+    """Raises `InvalidRequest`, unless `save()` or `bypass()` allows the write."""
     if not _is_bypassed.get() and _claimed.get() is not field.model:
-        raise NotSupportedError(
+        raise InvalidRequest(
             f"{operation} would write {field} without namestore. Call save() for each row, or use "
             "namestore.contrib.django.bypass() and then run manage.py namestore_reconcile --fix."
         )

@@ -9,8 +9,8 @@ from django.utils import translation
 from modeltranslation.translator import TranslationOptions
 
 from namestore.contrib.django import bypass
-from namestore.contrib.django.errors import NameRefused
 from namestore.contrib.django.fields import UniqueSlugField
+from namestore.errors import NameRefused
 from tests.applications.packages.shop import migrated
 
 

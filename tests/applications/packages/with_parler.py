@@ -6,8 +6,8 @@ import pytest
 from django.db import models
 from parler.models import TranslatableModel, TranslatedFields
 
-from namestore.contrib.django.errors import NameRefused
 from namestore.contrib.django.fields import UniqueSlugField
+from namestore.errors import NameRefused
 
 
 class Post(TranslatableModel):

@@ -3,7 +3,7 @@
 import pytest
 import reversion
 
-from namestore.contrib.django.errors import NameRefused
+from namestore.errors import NameRefused
 from tests.applications.packages.shop import Named, rename
 
 

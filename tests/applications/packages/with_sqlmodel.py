@@ -6,8 +6,8 @@ import pytest
 import sqlalchemy as sa
 from sqlmodel import Field, Session, SQLModel
 
-from namestore.contrib.sqlalchemy import NameRefused, attach, unique_name, unique_slug
-from namestore.errors import ConfigError
+from namestore.contrib.sqlalchemy import attach, unique_name, unique_slug
+from namestore.errors import ConfigError, NameRefused
 
 
 class User(SQLModel, table=True):
