@@ -50,7 +50,7 @@ def wait_until_applied(cluster: LocalCluster, table: Table) -> None:
     """Where three nodes and all callers share a machine, followers may be some seconds behind."""
 
     def even() -> bool:
-        known = [status.applied_index for status in cluster.statuses().values()]
+        known = [status.require_raft().applied_index for status in cluster.statuses().values()]
         return len(known) == len(cluster.node_ids) and len(set(known)) == 1
 
     began = time.monotonic()
@@ -118,9 +118,9 @@ def rebuild(cluster: LocalCluster, table: Table) -> None:
 
     def caught_up() -> bool:
         status = cluster.statuses().get(follower)
-        applied = 0 if status is None else status.applied_index
+        applied = 0 if status is None else status.require_raft().applied_index
         installed = log.read_text().count("snapshot.installed") > before
-        return installed and applied >= goal.commit_index
+        return installed and applied >= goal.require_raft().commit_index
 
     def start() -> None:
         cluster.start(follower)

@@ -191,7 +191,12 @@ def lose_a_host(cluster: LocalCluster, regions: Regions, done: list[str]) -> Non
 def show_nodes(cluster: LocalCluster) -> None:
     """Prints each node's region, role and replication delay."""
     rows = [
-        [node_id, status.region, status.role.value, f"{status.replication_delay_ms:.0f}"]
+        [
+            node_id,
+            status.region,
+            status.require_raft().role.value,
+            f"{status.replication_delay_ms:.0f}",
+        ]
         for node_id, status in cluster.statuses().items()
     ]
     show(("node", "region", "role", "delay ms"), rows)

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
         PeerState,
         PolicyConflict,
         PutResult,
+        RaftStatus,
         Refusal,
         RegisterResult,
     )
@@ -93,6 +94,7 @@ __all__ = [
     # Nodes
     "EndpointStatus",
     "NodeStatus",
+    "RaftStatus",
     "NodeRole",
     "Closure",
     "MemberState",

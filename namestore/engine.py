@@ -17,7 +17,7 @@ from math import inf
 from typing import NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from namestore.core.values import Decision, StateMeta
-from namestore.errors import NamestoreError
+from namestore.errors import NamestoreError, NoDatabase, NoLeader, NoQuorum
 from namestore.storage.interfaces import StateView
 
 T = TypeVar("T")
@@ -111,8 +111,8 @@ class DatabaseInfo:
 class EngineStatus:
     """One node's view of itself and of the cluster.
 
-    Every engine sets the fields up to `meta`. The fields from `role` on describe replication; their
-    defaults describe a node without peers.
+    Every engine sets the fields up to `meta`. The fields from `role` on are Raft's. The database
+    engine sets none of them, so it has no role.
 
     Attributes:
         cluster_id: Hexadecimal; empty until the cluster has started.
@@ -128,8 +128,7 @@ class EngineStatus:
         warnings: Reasons why this node or another one does not take part, for operators.
         database: None with Raft.
         has_quorum: Whether this node is connected to a majority of the voters, including itself.
-            For a replica, a connection to the leader is enough. With a database: whether this node
-            can use it.
+            For a replica, a connection to the leader is enough.
         removed: The ids of former members.
         vacant: The ids of former voters whose seats wait for a voter.
         predecessors: The ids of the clusters that this one was restored or recovered from.
@@ -153,11 +152,10 @@ class EngineStatus:
     warnings: tuple[str, ...] = ()
     database: DatabaseInfo | None = None
 
-    role: Role = Role.LEADER
+    role: Role | None = None
     term: int = 0
     commit_index: int = 0
     applied_index: int = 0
-    last_index: int = 0
     has_quorum: bool = True
     heartbeat_age_ms: float | None = 0.0
     peers: tuple[PeerInfo, ...] = ()
@@ -169,6 +167,15 @@ class EngineStatus:
     is_damaged: bool = False
     purged_index: float = inf
     syncs: Durations = field(default_factory=Durations)
+
+    def why_behind(self) -> NamestoreError:
+        """Returns the error for a read or a feed that cannot learn of the newest writes."""
+        if self.database is not None:
+            return NoDatabase.now()
+        if not self.has_quorum:
+            return NoQuorum("this node is not connected to a majority of the cluster")
+        what = "has no leader" if self.writer_id is None else "cannot catch up with its leader"
+        return NoLeader(f"this node {what}; retry, or use another one")
 
 
 class Step(NamedTuple):

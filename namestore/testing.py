@@ -42,6 +42,7 @@ from namestore.engine import (
     EngineStatus,
     MemberInfo,
     ProposalDone,
+    Role,
     Step,
 )
 from namestore.errors import InvalidRequest, InvariantViolation, NoQuorum
@@ -273,6 +274,7 @@ class _MemoryEngine:
             does_housekeeping=True,
             log_time_ms=_now_ms(),
             meta=meta,
+            role=Role.LEADER,
             commit_index=meta.applied_index,
             applied_index=meta.applied_index,
             members=(MemberInfo(_NODE_ID, "127.0.0.1:0", "127.0.0.1:0", voter=True),),

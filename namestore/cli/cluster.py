@@ -9,6 +9,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Sequence
+from dataclasses import fields
 from datetime import timedelta
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Any, Final
@@ -31,7 +32,6 @@ from namestore.cli.output import (
 from namestore.client.score import Score
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, NodeStatus
 from namestore.errors import (
-    InvalidRequest,
     NamestoreError,
     Unavailable,
     Unreachable,
@@ -47,16 +47,16 @@ STATUS_SECONDS: Final = 3.0
 # -- status ----------------------------------------------------------------------------------------
 
 
-# The columns of the table, from the fields of the JSON output.
+# The columns of the table, from the fields of the JSON output. On a database, Raft's are omitted.
 _COLUMNS: Final = {
     "endpoint": "{endpoint}",
     "node": "{node_id}",
-    "role": "{role.value}",
-    "term": "{term}",
-    "applied": "{applied_index}",
+    "role": "{raft[role].value}",
+    "term": "{raft[term]}",
+    "applied": "{raft[applied_index]}",
     "revision": "{revision}",
     "names": "{name_count}",
-    "lag": "{lag_entries}",
+    "lag": "{raft[lag_entries]}",
     "delay ms": "{replication_delay_ms:.0f}",
     "mean ms": "{response_time_ms_mean:.1f}",
     "errors": "{error_rate:.1%}",
@@ -86,27 +86,29 @@ def status_command(session: Session, scores: bool) -> int:
         answers = store.cluster.status()
         rated = store.cluster.scores() if scores else []
     values = [_as_json(answer, answers) for answer in answers]
+    databases = _databases(answers)
     if scores:
         _print_scores(session, answers, rated)
     elif session.as_json:
         for value in values:
             session.result("", value)
     else:
-        emit(table(tuple(_COLUMNS), [_cells(value) for value in values], _NUMBERS))
-        newest = max(_nodes(answers), key=lambda node: node.applied_index, default=None)
+        columns = {k: cell for k, cell in _COLUMNS.items() if not (databases and "raft" in cell)}
+        emit(table(tuple(columns), [_cells(value, columns) for value in values], _NUMBERS))
+        newest = max(_nodes(answers), key=lambda node: node.revision, default=None)
         if newest is not None and newest.oldest_claim_age is not None:
             age = timedelta(seconds=int(newest.oldest_claim_age.total_seconds()))
             emit(f"open claims: {newest.claim_count:,}; the oldest name has been pending for {age}")
         if newest is not None:
-            emit(_databases(answers) or _readiness(answers))
+            emit(databases or _readiness(answers))
         print_warnings(answers)
         _warn_of_two_leaders(answers)
-    if any(node.has_quorum for node in _nodes(answers)):
+    if any(not _outage(node) for node in _nodes(answers)):
         return DONE
     if error := _why_unknown(answers):
         tell(f"the state of the cluster is unknown: {error.message}\n  {advice(error)}")
         return exit_code(error)
-    if _databases(answers):
+    if databases:
         tell("no endpoint can use its database; the warnings say why")
     else:
         tell(
@@ -121,7 +123,7 @@ def _warn_of_two_leaders(answers: Sequence[EndpointStatus]) -> None:
     leaders = {
         (node.database.address, node.node_id)
         for node in _nodes(answers)
-        if node.database is not None and node.role is NodeRole.LEADER
+        if node.database and node.database.is_writer
     }
     if len(leaders) > 1:
         both = " and ".join(f"{shown(node)} on {shown(at)}" for at, node in sorted(leaders))
@@ -153,7 +155,7 @@ def _nodes(answers: Sequence[EndpointStatus]) -> list[NodeStatus]:
 
 
 def _voters(node: NodeStatus) -> int:
-    return sum(member.voter for member in node.members)
+    return sum(member.voter for member in node.require_raft().members)
 
 
 def _databases(answers: Sequence[EndpointStatus]) -> str:
@@ -164,15 +166,6 @@ def _databases(answers: Sequence[EndpointStatus]) -> str:
         if (each := node.database)
     }
     return "\n".join(sorted(lines))
-
-
-def require_raft(answers: Sequence[EndpointStatus]) -> None:
-    """Raises `InvalidRequest` if the nodes run on a database."""
-    if _databases(answers):
-        raise InvalidRequest(
-            "this registry does not run on Raft, so it has no members; on a database, just start "
-            "or stop nodes"
-        )
 
 
 def _print_scores(
@@ -220,13 +213,14 @@ def why_not_ready(answers: Sequence[EndpointStatus]) -> str:
         return "the endpoints belong to different clusters; stop the nodes of the old one"
     leader = leader_view(answers)
     if leader is None:
-        known = next((node.leader_id for node in _nodes(answers) if node.has_quorum), "")
+        known = next((node.leader_id for node in _nodes(answers) if not _outage(node)), "")
         if known:
             return f"the leader {shown(known)} does not answer, or is not among the endpoints"
         return "no leader is connected to a majority"
     nodes = {node.node_id: node for node in _nodes(answers)}
-    lacking = {peer.node_id: peer.lag_entries or 0 for peer in leader.peers}
-    for member in leader.members:
+    raft = leader.require_raft()
+    lacking = {peer.node_id: peer.lag_entries or 0 for peer in raft.peers}
+    for member in raft.members:
         node, name = nodes.get(member.node_id), shown(member.node_id)
         if node is None and member.replica:
             continue  # the majority does not depend on it
@@ -239,19 +233,18 @@ def why_not_ready(answers: Sequence[EndpointStatus]) -> str:
     return ""
 
 
-def _lag(node: NodeStatus, answers: Sequence[EndpointStatus]) -> int:
-    """Returns the number of committed entries that this node has not applied yet."""
-    known = [each.commit_index for each in _nodes(answers)]
-    return max(0, max(known, default=0) - node.applied_index)
+def _outage(node: NodeStatus) -> str:
+    """Returns "no quorum" or "no database" if the node is cut off from it, and otherwise ""."""
+    if node.database:
+        return "" if node.database.connected else "no database"
+    return "" if node.require_raft().has_quorum else "no quorum"
 
 
 def _health(node: NodeStatus) -> str:
-    if not node.has_quorum:
-        return "no quorum" if node.database is None else "no database"
-    if not node.leader_id and node.database is None:
-        return "no leader"
+    if outage := _outage(node):
+        return outage
     if not node.serving:
-        return "not serving"
+        return "not serving" if node.leader_id else "no leader"
     return "serving" if node.closure is None else "closed"
 
 
@@ -265,46 +258,24 @@ def _as_json(answer: EndpointStatus, answers: Sequence[EndpointStatus]) -> dict[
             "error": reason(error),
             "message": error.message,
         }
-    return {
-        "endpoint": answer.endpoint,
-        "health": _health(node),
-        "node_id": node.node_id,
-        "cluster_name": node.cluster_name,
-        "cluster_id": node.cluster_id,
-        "role": node.role,
-        "leader_id": node.leader_id,
-        "leader_grpc_address": node.leader_grpc_address,
-        "term": node.term,
-        "commit_index": node.commit_index,
-        "applied_index": node.applied_index,
-        "revision": node.revision,
-        "name_count": node.name_count,
-        "claim_count": node.claim_count,
-        "oldest_claim_age_seconds": (node.oldest_claim_age or timedelta()).total_seconds(),
-        "lag_entries": _lag(node, answers),
-        "replication_delay_ms": node.replication_delay_ms,
-        "response_time_ms_mean": node.response_time_ms_mean,
-        "error_rate": node.error_rate,
-        "region": node.region,
-        "uptime_seconds": node.uptime.total_seconds(),
-        "has_quorum": node.has_quorum,
-        "last_heartbeat": node.last_heartbeat,
-        "version": node.version,
-        "warnings": node.warnings,
-        "watchers": node.watchers,
-        "busy": node.busy,
-        "has_erased_data": node.has_erased_data,
-        "closure": node.closure,
-        **({} if node.database is None else {"database": fields_of(node.database)}),
-    }
+    value: dict[str, Any] = {"endpoint": answer.endpoint, "health": _health(node)}
+    for field in fields(node):
+        unit = "_seconds" if "timedelta" in str(field.type) else ""
+        found = getattr(node, field.name)
+        value[field.name + unit] = found.total_seconds() if isinstance(found, timedelta) else found
+    if node.raft:
+        committed = max(each.raft.commit_index for each in _nodes(answers) if each.raft)
+        lag = max(0, committed - node.raft.applied_index)
+        value["raft"] = fields_of(node.raft) | {"lag_entries": lag}
+    return value
 
 
-def _cells(value: dict[str, Any]) -> list[str]:
+def _cells(value: dict[str, Any], columns: dict[str, str]) -> list[str]:
     if "error" in value:
-        dashes = ["-"] * (len(_COLUMNS) - 2)
+        dashes = ["-"] * (len(columns) - 2)
         why = value["health"] if value["health"] == "unreachable" else f"error: {value['message']}"
         return [shown(value["endpoint"]), *dashes, shown(why)]
-    return [shown(cell.format(**value)) for cell in _COLUMNS.values()]
+    return [shown(cell.format(**value)) for cell in columns.values()]
 
 
 # -- members ---------------------------------------------------------------------------------------
@@ -321,9 +292,8 @@ def list_members(session: Session) -> int:
     with session.store(timeout=STATUS_SECONDS) as store:
         answers = store.cluster.status()
     require_answer(answers)
-    require_raft(answers)
     node = leader_view(answers) or max(_nodes(answers), key=_how_far)
-    _print_members(session, node.members, node)
+    _print_members(session, node.require_raft().members, node)
     print_warnings(answers)
     return DONE
 
@@ -376,7 +346,8 @@ def remove_member(session: Session, node_id: str) -> int:
         leader = leader_view(store.cluster.status(timeout=STATUS_SECONDS))
         members = store.cluster.remove_member(node_id, timeout=session.timeout)
     _print_members(session, members)
-    if leader and node_id not in {*leader.vacant_seats, *(m.node_id for m in leader.members)}:
+    before = leader and leader.require_raft()
+    if before and node_id not in {*before.vacant_seats, *(m.node_id for m in before.members)}:
         tell(f"{shown(node_id)} was not a member; nothing was changed.")
         return REFUSED
     tell(
@@ -398,14 +369,17 @@ def transfer_leadership(session: Session, node_id: str) -> int:
 
 
 def leader_view(answers: Sequence[EndpointStatus]) -> NodeStatus | None:
-    """Returns the status of the leader, which alone has the authoritative list of members."""
-    nodes = _nodes(answers)
-    leading = [node for node in nodes if node.role is NodeRole.LEADER and node.has_quorum]
-    return max(leading, key=_how_far, default=None)
+    """Returns the status of the leader, which alone has the authoritative list of members.
+
+    Raises:
+        InvalidRequest: The nodes run on a database.
+    """
+    leading = (n for n in _nodes(answers) if n.require_raft().role is NodeRole.LEADER)
+    return max((node for node in leading if not _outage(node)), key=_how_far, default=None)
 
 
 def _how_far(node: NodeStatus) -> tuple[int, int]:
-    return node.term, node.commit_index
+    return node.require_raft().term, node.require_raft().commit_index
 
 
 def _print_members(
@@ -421,7 +395,7 @@ def _print_members(
             f"grpc={shown(member.grpc_address)}",
         ]
         if node is not None:
-            peer = next((peer for peer in node.peers if peer.node_id == member.node_id), None)
+            peer = next((p for p in node.require_raft().peers if p.node_id == member.node_id), None)
             itself, leads = node.node_id == member.node_id, node.leader_id == member.node_id
             connected = itself or (peer is not None and peer.connected)
             lag = 0 if itself else (peer.lag_entries if peer else None)
@@ -460,7 +434,7 @@ def open_cluster(session: Session, yes: bool) -> int:
         nodes = [node for node in _nodes(answers) if node.serving]
         if not nodes:
             raise Unavailable("no node is serving; see: namestore-cli status")
-        newest = max(nodes, key=_how_far)
+        newest = max(nodes, key=lambda node: node.revision)
         closure = newest.closure
         if closure is None:
             session.result("the cluster is already open", {"opened": False})
@@ -535,7 +509,6 @@ def _ready(
         answers = store.cluster.status()
         if not restarted:
             require_answer(answers)
-        require_raft(answers)
         problem, leader = why_not_ready(answers), leader_view(answers)
         for node in _nodes(answers):
             stopped = restarted.get(node.node_id)
@@ -545,7 +518,8 @@ def _ready(
         for node_id in restarted.keys() - answering:
             problem = problem or f"{shown(node_id)} does not answer"
         if leader is not None and not problem:
-            return leader, [m.node_id for m in leader.members if m.node_id in answering]
+            members = leader.require_raft().members
+            return leader, [m.node_id for m in members if m.node_id in answering]
         if monotonic() >= deadline:
             raise Unavailable(f"{problem}, after {wait_seconds:g} s; no other node was stopped")
         progress.say(f"waiting: {problem}")

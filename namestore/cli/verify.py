@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from namestore.cli.cluster import STATUS_SECONDS, leader_view, require_answer, require_raft
+from namestore.cli.cluster import STATUS_SECONDS, leader_view, require_answer
 from namestore.cli.options import DEFAULT_TIMEOUT, Session, command, open_store
 from namestore.cli.output import DONE, REFUSED, UNAVAILABLE, fields_of, shown
 from namestore.client.values import EndpointStatus, NameRecord, record_from
@@ -45,13 +45,12 @@ def verify_command(session: Session, directory: Path | None) -> int:
     with session.store(timeout=STATUS_SECONDS) as store:
         answers = store.cluster.status()
     require_answer(answers)
-    require_raft(answers)
     status = leader_view(answers)
     if status is None:
         raise NoLeader("the leader does not answer, or is not among the endpoints")
     leader = next(answer for answer in answers if answer.node is status)
     serving = {each.node.node_id: each for each in answers if each.node and each.node.serving}
-    others = [member.node_id for member in status.members if member.node_id != status.node_id]
+    others = [m.node_id for m in status.require_raft().members if m.node_id != status.node_id]
     missing = [] if directory else [node_id for node_id in others if node_id not in serving]
     copies = (
         {str(directory): _stopped_copy(directory)}

@@ -822,7 +822,7 @@ class ClusterCalls:
         """Returns the members of the cluster; see `namestore.ClusterCalls.members`."""
         request = cluster.StatusRequest()
         response = await self._names._call(request, self._names._seconds(timeout))
-        return members_from(response.members)
+        return members_from(response.raft.members)
 
     async def add_member(
         self,

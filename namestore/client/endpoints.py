@@ -332,7 +332,7 @@ class Endpoints:
 
     def _discover(self, status: StatusResponse) -> None:
         """Adds the addresses of members that no endpoint reaches; drops those of former ones."""
-        members = {m.grpc_address: (status.cluster_id, m.node_id) for m in status.members}
+        members = {m.grpc_address: (status.cluster_id, m.node_id) for m in status.raft.members}
         for address, known in list(self._known.items()):
             if known.expected not in (None, members.get(address)):
                 del self._known[address]
@@ -354,8 +354,8 @@ class Endpoints:
 
         These have neither answered nor failed, and the node is not connected to a member there.
         """
-        connected = {peer.node_id for peer in status.peers if peer.connected}
-        confirmed = {m.grpc_address for m in status.members if m.node_id in connected}
+        connected = {peer.node_id for peer in status.raft.peers if peer.connected}
+        confirmed = {m.grpc_address for m in status.raft.members if m.node_id in connected}
         return [a for a in self.addresses if self._known[a].is_probed and a not in confirmed]
 
     def check_one_cluster(self) -> None:

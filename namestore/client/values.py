@@ -14,6 +14,8 @@ from functools import lru_cache
 from itertools import repeat
 from typing import Any, ClassVar, Literal, TypeAlias, TypeVar, cast, dataclass_transform
 
+from google.protobuf.duration_pb2 import Duration
+from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from namestore.core.policy import Policy, PolicyReason
@@ -683,7 +685,7 @@ def put_result_from(message: namespaces_pb2.PutNamespaceResponse, request_id: by
 
 
 class NodeRole(Enum):
-    """A node's role in the cluster. `UNKNOWN`: unknown to this version."""
+    """A node's role in Raft. `UNKNOWN`: unknown to this version."""
 
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
@@ -702,8 +704,8 @@ class PeerState:
 
     node_id: str
     connected: bool
-    lag_entries: int | None
-    match_index: int | None
+    lag_entries: int | None = None
+    match_index: int | None = None
     silent_ms: int | None = None
 
 
@@ -741,6 +743,29 @@ class Closure:
 
 
 @value
+class RaftStatus:
+    """The replicated log and its members, as one node sees them.
+
+    Attributes:
+        commit_index: The last log entry that the node knows to be committed.
+        applied_index: The last log entry that it has applied.
+        has_quorum: Whether it is connected to a majority of the voters.
+        vacant_seats: The ids of former voters whose seats wait for a voter; see `remove_member`.
+        last_heartbeat: When it last heard from the leader, by its own clock. None: never.
+    """
+
+    role: NodeRole
+    term: int
+    commit_index: int
+    applied_index: int
+    has_quorum: bool
+    peers: tuple[PeerState, ...] = ()
+    members: tuple[MemberState, ...] = ()
+    vacant_seats: tuple[str, ...] = ()
+    last_heartbeat: datetime | None = None
+
+
+@value
 class DatabaseStatus:
     """The database that stores the registry, as one node sees it.
 
@@ -750,6 +775,8 @@ class DatabaseStatus:
         schema: The schema with the tables.
         round_trip_ms: The duration of the node's last read of the newest revision.
         connections: The number of the node's open connections.
+        connected: Whether the node can use the database.
+        is_writer: Whether the node holds the lease that makes it the leader.
     """
 
     product: str
@@ -757,6 +784,8 @@ class DatabaseStatus:
     schema: str
     round_trip_ms: float
     connections: int
+    connected: bool
+    is_writer: bool
 
 
 @value
@@ -764,15 +793,15 @@ class NodeStatus:
     """One node's view of itself and of the cluster.
 
     Attributes:
-        leader_id: Empty: the node knows no leader.
+        leader_id: The node to which clients prefer to write. Empty: the node knows no leader.
         leader_grpc_address: Empty: unknown.
         response_time_ms_mean: The mean over the calls of the last minute.
         error_rate: The share of those calls that failed because of the node, from 0 to 1.
-        last_heartbeat: When it last heard from the leader, by its own clock. None: never.
         warnings: Sentences for operators.
         watchers: The number of feeds that it serves.
         serving: False: it is joining, catching up or stopping, or has no leader.
         cluster_id: A restored cluster has a new one. Empty: the node never knew a leader.
+        predecessor_ids: The ids of the clusters that this one was restored or recovered from.
         damaged: Whether it knows of damage in its files, which it has not repaired yet.
         has_erased_data: Whether its files may still contain the data of an erased owner. Always
             False on a database.
@@ -787,34 +816,26 @@ class NodeStatus:
             least age of all nodes. None: this node has archived nothing since it started.
         disk_free_bytes: The free space for its data. None: unknown, or it has no disk.
         certificate_expire_time: When the first of its certificates expires. None: it has none.
-        vacant_seats: The ids of former voters whose seats wait for a voter; see `remove_member`.
-        database: None with Raft. With a database, there are no members, `has_quorum` says whether
-            the node can use it, and the leader is the node to which clients prefer to write.
+        raft: None on a database.
+        database: None with Raft.
     """
 
     node_id: str
     cluster_name: str
-    role: NodeRole
     leader_id: str
     leader_grpc_address: str
-    term: int
-    commit_index: int
-    applied_index: int
     revision: int
     name_count: int
     response_time_ms_mean: float
     error_rate: float
     region: str
-    uptime: timedelta
-    has_quorum: bool
-    last_heartbeat: datetime | None
     version: str
-    peers: tuple[PeerState, ...]
-    members: tuple[MemberState, ...]
+    uptime: timedelta = timedelta()
     warnings: tuple[str, ...] = ()
     watchers: int = 0
     serving: bool = True
     cluster_id: str = ""
+    predecessor_ids: tuple[str, ...] = ()
     damaged: bool = False
     has_erased_data: bool = False
     closure: Closure | None = None
@@ -826,8 +847,17 @@ class NodeStatus:
     backup_age: timedelta | None = None
     disk_free_bytes: int | None = None
     certificate_expire_time: datetime | None = None
-    vacant_seats: tuple[str, ...] = ()
+    raft: RaftStatus | None = None
     database: DatabaseStatus | None = None
+
+    def require_raft(self) -> RaftStatus:
+        """Returns `raft`. Raises `InvalidRequest` if the node runs on a database."""
+        if self.raft is None:
+            raise InvalidRequest(
+                "this registry does not run on Raft, so it has no members; on a database, just "
+                "start or stop nodes"
+            )
+        return self.raft
 
 
 @value
@@ -841,71 +871,44 @@ class EndpointStatus:
 
 def status_from(message: cluster_pb2.StatusResponse) -> NodeStatus:
     """Converts the status of a node."""
-    heard = message.HasField("last_heartbeat")
-    expires = message.HasField("certificate_expire_time")
-    closure = Closure(
-        time_from(message.closure.missing_after),
-        message.closure.missing_after_revision,
-        message.closure.cause,
-    )
-    return NodeStatus(
-        node_id=message.node_id,
-        cluster_name=message.cluster_name,
-        cluster_id=message.cluster_id,
-        role=_known(cluster_pb2.Role, message.role, NodeRole.UNKNOWN),
-        leader_id=message.leader_id,
-        leader_grpc_address=message.leader_grpc_address,
-        term=message.term,
-        commit_index=message.commit_index,
-        applied_index=message.applied_index,
-        revision=message.revision,
-        name_count=message.name_count,
-        response_time_ms_mean=message.response_time_ms_mean,
-        error_rate=message.error_rate,
-        region=message.region,
-        uptime=message.uptime.ToTimedelta(),
-        has_quorum=message.has_quorum,
-        last_heartbeat=time_from(message.last_heartbeat) if heard else None,
-        version=message.version,
-        peers=tuple(
-            PeerState(
-                node_id=peer.node_id,
-                connected=peer.connected,
-                lag_entries=peer.lag_entries if peer.HasField("lag_entries") else None,
-                match_index=peer.match_index if peer.HasField("match_index") else None,
-                silent_ms=peer.silent_ms if peer.HasField("silent_ms") else None,
-            )
-            for peer in message.peers
-        ),
-        members=members_from(message.members),
-        vacant_seats=tuple(message.vacant_seats),
-        warnings=tuple(message.warnings),
-        watchers=message.watchers,
-        busy=message.busy,
-        has_backup=message.has_backup,
-        backup_age=message.backup_age.ToTimedelta() if message.HasField("backup_age") else None,
-        disk_free_bytes=message.disk_free_bytes if message.HasField("disk_free_bytes") else None,
-        certificate_expire_time=time_from(message.certificate_expire_time) if expires else None,
-        serving=not message.not_serving,
-        damaged=message.damaged,
-        has_erased_data=message.has_erased_data,
-        closure=closure if message.HasField("closure") else None,
-        database=_database_from(message.database) if message.HasField("database") else None,
-        claim_count=message.claim_count,
-        replication_delay_ms=message.replication_delay_ms,
-        oldest_claim_age=message.oldest_claim_age.ToTimedelta() if message.claim_count else None,
-    )
-
-
-def _database_from(message: cluster_pb2.DatabaseStatus) -> DatabaseStatus:
-    return DatabaseStatus(
-        message.product, message.address, message.schema, message.round_trip_ms, message.connections
-    )
+    fields = _status_fields(message)
+    return NodeStatus(serving=not fields.pop("not_serving"), **fields)
 
 
 def members_from(messages: Iterable[cluster_pb2.Member]) -> tuple[MemberState, ...]:
     """Converts the members of a cluster."""
-    return tuple(
-        MemberState(m.node_id, m.raft_address, m.grpc_address, m.voter, m.replica, m.region)
-        for m in messages
-    )
+    return tuple(map(_status_part, messages))
+
+
+def _status_fields(message: Message) -> dict[str, Any]:
+    """Converts all fields that are present. The message and its type use the same names."""
+    return {
+        field.name: _status_part(getattr(message, field.name))
+        for field in message.DESCRIPTOR.fields
+        if not field.has_presence or message.HasField(field.name)
+    }
+
+
+def _status_part(part: Any) -> Any:
+    match part:
+        case str() | int() | float():
+            return part
+        case Timestamp():
+            return time_from(part)
+        case Duration():
+            return part.ToTimedelta()
+        case cluster_pb2.RaftStatus():
+            role = _known(cluster_pb2.Role, part.role, NodeRole.UNKNOWN)
+            return RaftStatus(**_status_fields(part) | {"role": role})
+        case Message():
+            return _STATUS_PARTS[type(part)](**_status_fields(part))
+        case _:
+            return tuple(map(_status_part, part))
+
+
+_STATUS_PARTS: dict[type[Message], type] = {
+    cluster_pb2.PeerStatus: PeerState,
+    cluster_pb2.Member: MemberState,
+    cluster_pb2.Closure: Closure,
+    cluster_pb2.DatabaseStatus: DatabaseStatus,
+}

@@ -35,7 +35,6 @@ from namestore.engine import (
     DatabaseInfo,
     EngineStatus,
     ProposalDone,
-    Role,
     Step,
 )
 from namestore.errors import NoDatabase
@@ -244,13 +243,6 @@ class DatabaseEngine:
             meta=meta,
             warnings=() if head is None else tuple(self._warnings(head, serving=serving)),
             database=self._info(),
-            role=Role.LEADER if leads else Role.FOLLOWER,
-            term=meta.applied_term,
-            commit_index=meta.applied_index,
-            applied_index=meta.applied_index,
-            last_index=meta.applied_index,
-            has_quorum=serving,
-            heartbeat_age_ms=silent_s * 1000 if self._heard_at else None,
         )
 
     def _info(self) -> DatabaseInfo:

@@ -203,20 +203,21 @@ def status(directory: Path, as_object: bool) -> None:
 def node_rows(cluster: LocalCluster) -> list[dict[str, Any]]:
     """Returns a row for each node. Scripts use its keys. Unknown values are None."""
     statuses = cluster.statuses()
-    committed = max((status.commit_index for status in statuses.values()), default=0)
+    committed = max((s.raft.commit_index for s in statuses.values() if s.raft), default=0)
     rows = []
     for node_id in cluster.node_ids:
         status = statuses.get(node_id)
+        raft = status.raft if status else None
         rows.append(
             {
                 "node": node_id,
                 "endpoint": cluster.endpoint(node_id),
                 "http": cluster.http_url(node_id),
                 "pid": cluster.process(node_id).pid,
-                "role": status and status.role.value,
-                "term": status and status.term,
-                "applied": status and status.applied_index,
-                "lag": status and max(0, committed - status.applied_index),
+                "role": raft and raft.role.value,
+                "term": raft and raft.term,
+                "applied": raft and raft.applied_index,
+                "lag": raft and max(0, committed - raft.applied_index),
                 "names": status and status.name_count,
                 "health": _health(cluster, node_id, status),
             }

@@ -20,7 +20,7 @@ from typing import Self
 from namestore import NameStore
 from namestore.certificates import AUTHORITY_FILE, make_authority
 from namestore.client.credentials import Credentials
-from namestore.client.values import NodeRole, NodeStatus, Seconds, seconds_of, several
+from namestore.client.values import NodeStatus, Seconds, seconds_of, several
 from namestore.config import load, unusable_node_id
 from namestore.errors import ConfigError, NamestoreError
 from namestore.localcluster.files import (
@@ -385,7 +385,8 @@ class LocalCluster:
 
         def members_serve(statuses: dict[str, NodeStatus]) -> bool:
             serving = [node_id for node_id, status in statuses.items() if status.serving]
-            members = {m.node_id for n in serving for m in statuses[n].members if m.voter}
+            rafts = filter(None, (statuses[node_id].raft for node_id in serving))
+            members = {m.node_id for raft in rafts for m in raft.members if m.voter}
             all_answer = len(statuses) == len(self.node_ids)
             return bool(serving) and all_answer and members & set(self.node_ids) <= set(serving)
 
@@ -511,7 +512,7 @@ class LocalCluster:
             found[:] = [
                 node_id
                 for node_id, status in self.statuses().items()
-                if status.role is NodeRole.LEADER and status.serving and node_id != other_than
+                if status.serving and status.leader_id == node_id != other_than
             ]
             return len(found) == 1
 
@@ -523,7 +524,8 @@ class LocalCluster:
 
         def equal() -> bool:
             running, statuses = self.running(), self.statuses().values()
-            if len(statuses) < len(running) or len({s.applied_index for s in statuses}) != 1:
+            positions = {(s.revision, s.raft and s.raft.applied_index) for s in statuses}
+            if len(statuses) < len(running) or len(positions) != 1:
                 return False
             try:
                 return len({self.names_digest(node_id) for node_id in running}) == 1

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 from namestore import NameStore
 from namestore.client.endpoints import parse_endpoints
 from namestore.client.values import EndpointStatus, MemberState, NodeStatus
-from namestore.errors import InvalidRequest, NamestoreError
+from namestore.errors import NamestoreError
 from namestore.monitor.hosts import Hosts, HostsFailed
 from namestore.monitor.metrics import Figures, serving
 from namestore.monitor.plan import Action, Host, Planner, Verb, View, leader_in
@@ -162,7 +162,7 @@ class Monitor:
             self._planner.decide(View(time.monotonic(), {}, {}))
             return False
         if leader := leader_in(statuses):
-            self._looked_at, self._members = time.time(), leader.members
+            self._looked_at, self._members = time.time(), leader.require_raft().members
         if self._listed is None:
             return False
         step = self._planner.decide(View(time.monotonic(), statuses, self._listed))
@@ -254,8 +254,6 @@ class Monitor:
         """Returns the statuses of the cluster's nodes by address. If there are none, says why."""
         answers = self._store.cluster.status(timeout=_STATUS_S)
         found = {each.endpoint: each.node for each in answers if each.node is not None}
-        if any(status.database is not None for status in found.values()):
-            raise InvalidRequest("this registry does not run on Raft, so it needs no monitor")
         ids = {found[each].cluster_id for each in self._endpoints if each in found} - {""}
         if len(ids) > 1:
             self._say_once(Event("waits", None, "the endpoints belong to different clusters"))
@@ -271,7 +269,8 @@ class Monitor:
         if not found:
             self._say_once(Event("waits", None, f"no node answers: {_first_error(answers)}"))
             return {}
-        newest = max(found.values(), key=lambda status: (status.term, status.commit_index))
+        rafts = (status.require_raft() for status in found.values())
+        newest = max(rafts, key=lambda raft: (raft.term, raft.commit_index))
         addresses = (*self._endpoints, *(member.grpc_address for member in newest.members))
         if (addresses := tuple(dict.fromkeys(addresses))) != self._addresses:
             self._store.close()

@@ -523,7 +523,6 @@ class RaftNode(pysyncobj.SyncObj):
             term=raft.term,
             commit_index=raft.commit_index,
             applied_index=self.apply.applied_index,
-            last_index=raft.log.last_index,
             has_quorum=has_quorum,
             serving=serving and takes_turns and has_quorum and has_role,
             heartbeat_age_ms=(

@@ -37,7 +37,7 @@ class _RoleEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Role.ValueType],
     """A read replica: serves every call, but does not vote."""
 
 class Role(_Role, metaclass=_RoleEnumTypeWrapper):
-    """A node's role in the cluster."""
+    """A node's role in Raft."""
 
 ROLE_UNSPECIFIED: Role.ValueType  # 0
 FOLLOWER: Role.ValueType  # 1
@@ -137,6 +137,60 @@ class PeerStatus(_message.Message):
 Global___PeerStatus: _TypeAlias = PeerStatus  # noqa: Y015
 
 @_typing.final
+class RaftStatus(_message.Message):
+    """The replicated log and its members, as one node sees them."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ROLE_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    COMMIT_INDEX_FIELD_NUMBER: _builtins.int
+    APPLIED_INDEX_FIELD_NUMBER: _builtins.int
+    HAS_QUORUM_FIELD_NUMBER: _builtins.int
+    LAST_HEARTBEAT_FIELD_NUMBER: _builtins.int
+    PEERS_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    VACANT_SEATS_FIELD_NUMBER: _builtins.int
+    role: Global___Role.ValueType
+    term: _builtins.int
+    commit_index: _builtins.int
+    applied_index: _builtins.int
+    has_quorum: _builtins.bool
+    """Whether this node is connected to a majority of the members."""
+    @_builtins.property
+    def last_heartbeat(self) -> _timestamp_pb2.Timestamp:
+        """When this node last heard from the leader, by its own clock."""
+
+    @_builtins.property
+    def peers(self) -> _containers.RepeatedCompositeFieldContainer[Global___PeerStatus]: ...
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
+    @_builtins.property
+    def vacant_seats(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The ids of former voters whose seats wait for a voter; see RemoveMemberRequest."""
+
+    def __init__(
+        self,
+        *,
+        role: Global___Role.ValueType = ...,
+        term: _builtins.int = ...,
+        commit_index: _builtins.int = ...,
+        applied_index: _builtins.int = ...,
+        has_quorum: _builtins.bool = ...,
+        last_heartbeat: _timestamp_pb2.Timestamp | None = ...,
+        peers: _abc.Iterable[Global___PeerStatus] | None = ...,
+        members: _abc.Iterable[Global___Member] | None = ...,
+        vacant_seats: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat", b"last_heartbeat"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "commit_index", b"commit_index", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "members", b"members", "peers", b"peers", "role", b"role", "term", b"term", "vacant_seats", b"vacant_seats"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RaftStatus: _TypeAlias = RaftStatus  # noqa: Y015
+
+@_typing.final
 class DatabaseStatus(_message.Message):
     """The database that stores the registry, as one node sees it."""
 
@@ -147,6 +201,8 @@ class DatabaseStatus(_message.Message):
     SCHEMA_FIELD_NUMBER: _builtins.int
     ROUND_TRIP_MS_FIELD_NUMBER: _builtins.int
     CONNECTIONS_FIELD_NUMBER: _builtins.int
+    CONNECTED_FIELD_NUMBER: _builtins.int
+    IS_WRITER_FIELD_NUMBER: _builtins.int
     product: _builtins.str
     """Name and version, such as "PostgreSQL 15.4"."""
     address: _builtins.str
@@ -156,6 +212,10 @@ class DatabaseStatus(_message.Message):
     """Duration of the node's last read of the newest revision, in milliseconds."""
     connections: _builtins.int
     """Number of the node's open connections."""
+    connected: _builtins.bool
+    """Whether this node can use the database."""
+    is_writer: _builtins.bool
+    """Whether this node holds the lease that makes it the leader."""
     def __init__(
         self,
         *,
@@ -164,10 +224,12 @@ class DatabaseStatus(_message.Message):
         schema: _builtins.str = ...,
         round_trip_ms: _builtins.float = ...,
         connections: _builtins.int = ...,
+        connected: _builtins.bool = ...,
+        is_writer: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "connections", b"connections", "product", b"product", "round_trip_ms", b"round_trip_ms", "schema", b"schema"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "connected", b"connected", "connections", b"connections", "is_writer", b"is_writer", "product", b"product", "round_trip_ms", b"round_trip_ms", "schema", b"schema"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -194,29 +256,22 @@ class StatusResponse(_message.Message):
 
     NODE_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_NAME_FIELD_NUMBER: _builtins.int
-    ROLE_FIELD_NUMBER: _builtins.int
+    RAFT_FIELD_NUMBER: _builtins.int
+    DATABASE_FIELD_NUMBER: _builtins.int
     LEADER_ID_FIELD_NUMBER: _builtins.int
     LEADER_GRPC_ADDRESS_FIELD_NUMBER: _builtins.int
-    TERM_FIELD_NUMBER: _builtins.int
-    COMMIT_INDEX_FIELD_NUMBER: _builtins.int
-    APPLIED_INDEX_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     NAME_COUNT_FIELD_NUMBER: _builtins.int
     RESPONSE_TIME_MS_MEAN_FIELD_NUMBER: _builtins.int
     ERROR_RATE_FIELD_NUMBER: _builtins.int
     REGION_FIELD_NUMBER: _builtins.int
     UPTIME_FIELD_NUMBER: _builtins.int
-    PEERS_FIELD_NUMBER: _builtins.int
-    HAS_QUORUM_FIELD_NUMBER: _builtins.int
-    LAST_HEARTBEAT_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
-    MEMBERS_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     WATCHERS_FIELD_NUMBER: _builtins.int
     NOT_SERVING_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     REPLICATION_DELAY_MS_FIELD_NUMBER: _builtins.int
-    DATABASE_FIELD_NUMBER: _builtins.int
     DAMAGED_FIELD_NUMBER: _builtins.int
     CLAIM_COUNT_FIELD_NUMBER: _builtins.int
     OLDEST_CLAIM_AGE_FIELD_NUMBER: _builtins.int
@@ -227,18 +282,13 @@ class StatusResponse(_message.Message):
     DISK_FREE_BYTES_FIELD_NUMBER: _builtins.int
     CERTIFICATE_EXPIRE_TIME_FIELD_NUMBER: _builtins.int
     PREDECESSOR_IDS_FIELD_NUMBER: _builtins.int
-    VACANT_SEATS_FIELD_NUMBER: _builtins.int
     HAS_ERASED_DATA_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_name: _builtins.str
-    role: Global___Role.ValueType
     leader_id: _builtins.str
-    """Empty if this node knows no leader."""
+    """The node to which callers should write. Empty if this node knows no leader."""
     leader_grpc_address: _builtins.str
     """The leader's address for callers, from this node's configuration. Empty: unknown."""
-    term: _builtins.int
-    commit_index: _builtins.int
-    applied_index: _builtins.int
     revision: _builtins.int
     name_count: _builtins.int
     response_time_ms_mean: _builtins.float
@@ -246,8 +296,6 @@ class StatusResponse(_message.Message):
     error_rate: _builtins.float
     """Share of those calls that failed because of the server, 0 to 1."""
     region: _builtins.str
-    has_quorum: _builtins.bool
-    """Whether this node is connected to a majority of the members."""
     version: _builtins.str
     """Version of namestore."""
     watchers: _builtins.int
@@ -280,24 +328,16 @@ class StatusResponse(_message.Message):
     Always false on a database, whose files a node does not see.
     """
     @_builtins.property
-    def uptime(self) -> _duration_pb2.Duration: ...
-    @_builtins.property
-    def peers(self) -> _containers.RepeatedCompositeFieldContainer[Global___PeerStatus]: ...
-    @_builtins.property
-    def last_heartbeat(self) -> _timestamp_pb2.Timestamp:
-        """When this node last heard from the leader, by its own clock."""
+    def raft(self) -> Global___RaftStatus:
+        """The node's engine: exactly one of `raft` and `database` is present."""
 
     @_builtins.property
-    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
+    def database(self) -> Global___DatabaseStatus: ...
+    @_builtins.property
+    def uptime(self) -> _duration_pb2.Duration: ...
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Problems that need an operator's attention, with a remedy if there is one."""
-
-    @_builtins.property
-    def database(self) -> Global___DatabaseStatus:
-        """Present if a database stores the registry. There are no members then. `has_quorum` says whether
-        this node can use the database, and the leader is the node to which callers should write.
-        """
 
     @_builtins.property
     def oldest_claim_age(self) -> _duration_pb2.Duration:
@@ -323,38 +363,27 @@ class StatusResponse(_message.Message):
         Do not write to those.
         """
 
-    @_builtins.property
-    def vacant_seats(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The ids of former voters whose seats wait for a voter; see RemoveMemberRequest."""
-
     def __init__(
         self,
         *,
         node_id: _builtins.str = ...,
         cluster_name: _builtins.str = ...,
-        role: Global___Role.ValueType = ...,
+        raft: Global___RaftStatus | None = ...,
+        database: Global___DatabaseStatus | None = ...,
         leader_id: _builtins.str = ...,
         leader_grpc_address: _builtins.str = ...,
-        term: _builtins.int = ...,
-        commit_index: _builtins.int = ...,
-        applied_index: _builtins.int = ...,
         revision: _builtins.int = ...,
         name_count: _builtins.int = ...,
         response_time_ms_mean: _builtins.float = ...,
         error_rate: _builtins.float = ...,
         region: _builtins.str = ...,
         uptime: _duration_pb2.Duration | None = ...,
-        peers: _abc.Iterable[Global___PeerStatus] | None = ...,
-        has_quorum: _builtins.bool = ...,
-        last_heartbeat: _timestamp_pb2.Timestamp | None = ...,
         version: _builtins.str = ...,
-        members: _abc.Iterable[Global___Member] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         watchers: _builtins.int = ...,
         not_serving: _builtins.bool = ...,
         cluster_id: _builtins.str = ...,
         replication_delay_ms: _builtins.float = ...,
-        database: Global___DatabaseStatus | None = ...,
         damaged: _builtins.bool = ...,
         claim_count: _builtins.int = ...,
         oldest_claim_age: _duration_pb2.Duration | None = ...,
@@ -365,12 +394,11 @@ class StatusResponse(_message.Message):
         disk_free_bytes: _builtins.int | None = ...,
         certificate_expire_time: _timestamp_pb2.Timestamp | None = ...,
         predecessor_ids: _abc.Iterable[_builtins.str] | None = ...,
-        vacant_seats: _abc.Iterable[_builtins.str] | None = ...,
         has_erased_data: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "certificate_expire_time", b"certificate_expire_time", "closure", b"closure", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "last_heartbeat", b"last_heartbeat", "oldest_claim_age", b"oldest_claim_age", "uptime", b"uptime"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "certificate_expire_time", b"certificate_expire_time", "closure", b"closure", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "oldest_claim_age", b"oldest_claim_age", "raft", b"raft", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "applied_index", b"applied_index", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "commit_index", b"commit_index", "damaged", b"damaged", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "has_backup", b"has_backup", "has_erased_data", b"has_erased_data", "has_quorum", b"has_quorum", "last_heartbeat", b"last_heartbeat", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "members", b"members", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "peers", b"peers", "predecessor_ids", b"predecessor_ids", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "role", b"role", "term", b"term", "uptime", b"uptime", "vacant_seats", b"vacant_seats", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "has_backup", b"has_backup", "has_erased_data", b"has_erased_data", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "predecessor_ids", b"predecessor_ids", "raft", b"raft", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__disk_free_bytes: _TypeAlias = _typing.Literal["disk_free_bytes"]  # noqa: Y015
     _WhichOneofArgType__disk_free_bytes: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes"]  # noqa: Y015

@@ -79,7 +79,9 @@ def test_erased_data_leaves_every_file_of_a_quiet_cluster(cluster: LocalCluster)
     """The first erasure is purged by itself, and the second on request. Nothing else is written."""
 
     def are_purged() -> bool:
-        found = [(each.applied_index, each.has_erased_data) for each in cluster.statuses().values()]
+        found = [
+            (each.raft.applied_index, each.has_erased_data) for each in cluster.statuses().values()
+        ]
         return found == [(max(found)[0], False)] * 3
 
     with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as names:

@@ -37,7 +37,9 @@ def test_a_node_without_a_quorum_reports_it_within_the_deadline(
         for node_id in ("n1", "n3"):
             cluster.kill(node_id)
         # If it led, it still believes so for a moment; see the next test.
-        eventually(lambda: cluster.statuses()[survivor].role is not NodeRole.LEADER, "no leader")
+        eventually(
+            lambda: cluster.statuses()[survivor].raft.role is not NodeRole.LEADER, "no leader"
+        )
         eventually(lambda: not cluster.statuses()[survivor].serving, "it says so")
 
         with grpc.insecure_channel(cluster.endpoint(survivor)) as channel:

@@ -34,7 +34,7 @@ def test_a_replica_joins_by_itself_also_after_losing_its_disk(
             with cluster.connect("r1", timeout=SERVE_SECONDS) as names:
                 assert names.register(f"user:{life}", owner="ann")
                 assert names.lookup("user:0")
-                assert names.cluster.status()[0].node.role is NodeRole.REPLICA
+                assert names.cluster.status()[0].node.raft.role is NodeRole.REPLICA
         with cluster.connect(timeout=SERVE_SECONDS) as names:
             assert all(member.voter for member in names.cluster.promote_member("r1"))
             eventually(lambda: names.cluster.transfer_leadership("r1") == "r1", "r1 leads")

@@ -112,7 +112,7 @@ def test_a_node_repairs_itself_although_its_file_lists_no_other_member(
     own.unlink()
     with cluster.connect("n1", timeout=SERVE_SECONDS) as store:
         assert all(store.lookup_many(_NAMES))
-        assert not store.cluster.status()[0].node.vacant_seats
+        assert not store.cluster.status()[0].node.raft.vacant_seats
 
 
 def test_a_node_that_a_damaged_block_stops_refills_itself_with_tls_and_tokens(

@@ -57,7 +57,7 @@ async def test_calls_are_answered_over_the_wire(running: RunningNode) -> None:
     assert released.released
     cluster = cluster_pb2_grpc.ClusterStub(running.channel)
     status = await cluster.Status(cluster_pb2.StatusRequest())
-    assert (status.node_id, status.role) == ("dev", cluster_pb2.LEADER)
+    assert (status.node_id, status.raft.role) == ("dev", cluster_pb2.LEADER)
     assert not status.leader_grpc_address.endswith(":0")
 
 

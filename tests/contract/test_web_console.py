@@ -114,7 +114,8 @@ async def test_one_node_shows_all_nodes(node: ServedNode) -> None:
         peers = [
             pb.PeerStatus(node_id=n, connected=n == "dev", lag_entries=0) for n in ("dev", "n3")
         ]
-        own = pb.StatusResponse(node_id="n1", role=pb.LEADER, term=9, members=members, peers=peers)
+        raft = pb.RaftStatus(role=pb.LEADER, term=9, members=members, peers=peers)
+        own = pb.StatusResponse(node_id="n1", raft=raft)
         shown = await ClusterView(config).nodes(own)
     assert {each["nodeId"]: (each["state"], each["lagEntries"]) for each in shown["nodes"]} == {
         "dev": ("serving", 0),

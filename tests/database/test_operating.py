@@ -236,7 +236,9 @@ def test_status_shows_the_database_and_raft_commands_say_that_they_do_not_apply(
         return CliRunner().invoke(cli, ("--endpoints", node.endpoint, "--timeout", "60", *words))
 
     eventually(lambda: "database: PostgreSQL" in run("status").output, "the status")
-    assert json.loads(run("--json", "status").stdout)["database"]["schema"] == "namestore"
+    assert "role" not in run("status").stdout
+    status = json.loads(run("--json", "status").stdout)
+    assert (status["database"]["schema"], status["raft"]) == ("namestore", None)
     (tmp_path / "monitor.toml").write_text('leader_regions = ["eu"]')
     for command in (
         "members list",

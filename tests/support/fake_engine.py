@@ -177,7 +177,6 @@ class FakeEngine:
             term=1,
             commit_index=meta.applied_index,
             applied_index=meta.applied_index,
-            last_index=meta.applied_index,
             has_quorum=self.switches.quorum,
             serving=up and not self.switches.behind,
             heartbeat_age_ms=0.0 if up else None,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from typing import Any
@@ -15,7 +15,14 @@ from click.testing import CliRunner, Result
 from namestore import testing
 from namestore.cli.main import cli
 from namestore.cli.options import Session
-from namestore.client.values import EndpointStatus, MemberState, NameRecord, NodeRole, NodeStatus
+from namestore.client.values import (
+    EndpointStatus,
+    MemberState,
+    NameRecord,
+    NodeRole,
+    NodeStatus,
+    RaftStatus,
+)
 
 EPOCH = datetime(2030, 1, 1, tzinfo=UTC)
 
@@ -153,26 +160,22 @@ def status_of(
     node_id: str, role: NodeRole, *, applied: int = 20, has_quorum: bool = True, **fields: Any
 ) -> EndpointStatus:
     """Returns the status of a healthy node, or of one without a majority."""
+    of_raft = {name: fields.pop(name) for name in RaftStatus.__slots__ if name in fields}
+    raft = RaftStatus(role, 3, applied, applied, has_quorum, last_heartbeat=EPOCH)
     said: dict[str, Any] = {
         "node_id": node_id,
         "cluster_name": "test",
         "cluster_id": "c1",
-        "role": role,
+        "raft": replace(raft, **of_raft),
+        "serving": has_quorum,
         "leader_id": "n1" if has_quorum else "",
         "leader_grpc_address": "127.0.0.1:7101" if has_quorum else "",
-        "term": 3,
-        "commit_index": applied,
-        "applied_index": applied,
         "revision": applied - 3,
         "name_count": 11,
         "response_time_ms_mean": 1.25,
         "error_rate": 0.005,
         "region": "eu",
         "uptime": timedelta(seconds=90),
-        "has_quorum": has_quorum,
-        "last_heartbeat": EPOCH,
         "version": "0.1.0",
-        "peers": (),
-        "members": (),
     }
     return EndpointStatus(f"127.0.0.1:710{node_id[1:]}", NodeStatus(**said | fields), None)

@@ -45,7 +45,7 @@ class ScriptedNode:
     def __init__(self, number: int, scene: Scene) -> None:
         self.node_id = f"n{number}"
         self.status = cluster.StatusResponse(
-            node_id=self.node_id, cluster_name="test", leader_id="n1", role=cluster.FOLLOWER
+            node_id=self.node_id, cluster_name="test", leader_id="n1", raft={"role": "FOLLOWER"}
         )
         self.script: list[Step] = []
         self.always: Step = answer_plainly

@@ -108,7 +108,7 @@ def _measure_delays(cluster: LocalCluster, seconds: float) -> float:
                 if answer.node is None:
                     raise Violation(f"{answer.endpoint} does not answer: {answer.error}")
                 delays[answer.node.node_id].append(answer.node.replication_delay_ms)
-                terms.add(answer.node.term)
+                terms.add(answer.node.require_raft().term)
             time.sleep(_SAMPLE_S)
     _say(f"replication delay in {seconds:.0f} s, with {len(terms) - 1} elections:")
     _say("| node | region | median in ms | maximum in ms |\n|---|---|---|---|")

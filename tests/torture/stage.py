@@ -220,10 +220,10 @@ class Stage:
     def _observe(self) -> None:
         while not self._ended.wait(_LOOK_SECONDS):
             for node_id, status in self.cluster.statuses().items():
-                if status.role is NodeRole.LEADER:
-                    other = self.leaders.setdefault(status.term, node_id)
+                if (raft := status.require_raft()).role is NodeRole.LEADER:
+                    other = self.leaders.setdefault(raft.term, node_id)
                     if other != node_id:
-                        self._found.append(f"{other} and {node_id} led in {status.term}")
+                        self._found.append(f"{other} and {node_id} led in {raft.term}")
             for node_id in self.node_ids:
                 brought_down, process = self._brought_down, self.cluster.process(node_id)
                 ended = node_id not in self.down and process.pid is None

@@ -22,6 +22,7 @@ from namestore.client.values import (
     MemberState,
     NodeRole,
     NodeStatus,
+    members_from,
     status_from,
 )
 from namestore.config import ClusterConfig
@@ -52,7 +53,8 @@ class ClusterView:
     async def nodes(self, own: pb.StatusResponse) -> dict[str, Any]:
         """Returns what the console shows of the cluster, as JSON. `own` is this node's status."""
         me = status_from(own)
-        addresses = {member.node_id: self._address(member) for member in me.members}
+        members = members_from(own.raft.members)
+        addresses = {member.node_id: self._address(member) for member in members}
         others = {node_id: each for node_id, each in addresses.items() if node_id != me.node_id}
         answers = await self._ask([each for each in others.values() if each])
         found = {me.node_id: me}
@@ -64,15 +66,15 @@ class ClusterView:
                 errors[answer.endpoint] = answer.error.message
         regions = {node_id: node.region for node_id, node in self._configured.items()}
         regions |= {node_id: node.region for node_id, node in found.items()}
-        voters = {member.node_id for member in me.members if member.voter}
-        replicas = {member.node_id for member in me.members if member.replica}
+        voters = {member.node_id for member in members if member.voter}
+        replicas = {member.node_id for member in members if member.replica}
         lags = _lags(found.values())
         newest = max(found.values(), key=lambda each: each.revision)
         return {
             "clusterName": me.cluster_name,
             "nodeId": me.node_id,
             "leaderId": me.leader_id,
-            "hasQuorum": me.has_quorum,
+            "hasQuorum": me.raft and me.raft.has_quorum,
             "database": me.database and _database(me.database),
             "revision": max(each.revision for each in found.values()),
             "nameCount": newest.name_count,
@@ -141,12 +143,12 @@ def _lags(nodes: Iterable[NodeStatus]) -> Mapping[str, int | None]:
 
     It omits nodes that are not connected: in an idle cluster, they would seem to be up to date.
     """
-    leaders = [node for node in nodes if node.role is NodeRole.LEADER]
+    rafts = {node.node_id: node.raft for node in nodes if node.raft}
+    leaders = [node_id for node_id, raft in rafts.items() if raft.role is NodeRole.LEADER]
     if not leaders:
         return {}
-    leader = max(leaders, key=lambda node: node.term)
-    peers = {peer.node_id: peer.lag_entries for peer in leader.peers if peer.connected}
-    return {leader.node_id: 0} | peers
+    leader = max(leaders, key=lambda node_id: rafts[node_id].term)
+    return {leader: 0} | {p.node_id: p.lag_entries for p in rafts[leader].peers if p.connected}
 
 
 def _database(database: DatabaseStatus) -> dict[str, Any]:
@@ -156,6 +158,7 @@ def _database(database: DatabaseStatus) -> dict[str, Any]:
         "schema": database.schema,
         "roundTripMs": database.round_trip_ms,
         "connections": database.connections,
+        "connected": database.connected,
     }
 
 
@@ -163,9 +166,8 @@ def _described(node: NodeStatus) -> dict[str, Any]:
     expiry = node.certificate_expire_time
     return {
         "state": "serving" if node.serving else "not-serving",
-        "role": node.role.name.lower(),
+        "role": node.raft and node.raft.role.value,
         "version": node.version,
-        "term": node.term,
         "uptimeS": int(node.uptime.total_seconds()),
         "responseTimeMs": node.response_time_ms_mean,
         "errorRate": node.error_rate,
@@ -185,7 +187,6 @@ def _described(node: NodeStatus) -> dict[str, Any]:
 
 def _unheard(node_id: str, error: str, others: Iterable[NodeStatus]) -> dict[str, Any]:
     """Describes a node that did not answer. The others may still be connected to it."""
-    is_connected = any(
-        peer.connected for node in others for peer in node.peers if peer.node_id == node_id
-    )
+    peers = (peer for node in others if node.raft for peer in node.raft.peers)
+    is_connected = any(peer.connected for peer in peers if peer.node_id == node_id)
     return {"state": "connected" if is_connected else "unreachable", "error": error, "warnings": []}

@@ -30,7 +30,7 @@ from starlette.routing import BaseRoute, Route
 
 from namestore.config import ClusterConfig
 from namestore.core.keys import NAME_COUNT_PREFIX, read_number
-from namestore.engine import BUCKETS_S, Durations, EngineStatus
+from namestore.engine import BUCKETS_S, Durations, EngineStatus, Role
 from namestore.errors import NamestoreError
 from namestore.server.access.callers import Callers
 from namestore.server.access.limits import CallerLimits
@@ -47,7 +47,8 @@ _PROBE_S_MAX = 1.0
 # Maximum number of namespaces to read. The largest of them are shown.
 _COUNTS_READ_MAX = 10_000
 
-# The description of each metric, by its name and labels. Those that end in _total are counters.
+# The description of each metric, by its name and labels. Those that end in _total are counters,
+# and those that end in _duration_seconds are histograms.
 METRICS = {
     "namestore_info{node,cluster,version}": "Always 1.",
     "namestore_serving": "1 if the node can answer calls, as `/readyz` says.",
@@ -95,11 +96,9 @@ METRICS = {
     "namestore_database_conflicts_total": "Batches that started again because of another node.",
     "namestore_database_proposals_pending": "Names that wait for a decision at this node.",
 }
-# A node reports only the metrics of its engine.
-_OF_RAFT, _OF_DATABASE = ("namestore_raft_", "namestore_wal_"), "namestore_database_"
 
 # Values by their labels, or the only value of a metric without labels.
-_Values = Mapping[Any, float] | float
+_Values = Mapping[Any, Any] | float
 
 
 class Metrics:
@@ -123,19 +122,16 @@ class Metrics:
         self._limits = limits
         self._callers = callers
         self._has_backup = config.backup is not None
-        self._foreign = _OF_DATABASE if config.database is None else _OF_RAFT
         shown = [each.certificate for each in (config.callers, config.tls) if each is not None]
         self._certificates = dict.fromkeys(shown)
-        self._engine: EngineStatus | None = None
         self._leader: tuple[str, int] | None = None
         self._leader_changes = 0
 
     def observe(self, status: EngineStatus) -> None:
-        """Records the engine's status.
+        """Counts the changes of the leader.
 
         Call it often: two changes between two calls count as one.
         """
-        self._engine = status
         if status.writer_id is not None:
             leader = status.writer_id, status.term
             self._leader_changes += leader != self._leader
@@ -144,44 +140,54 @@ class Metrics:
     async def read(self) -> list[Metric]:
         """Returns all metrics except those of the process."""
         status = await self._node.status(cluster_pb2.StatusRequest(), _READ_S_MAX)
-        values = {**self._of_calls(), **self._of_node(status), **_of_raft(status)}
-        values["namestore_clock_offset_seconds"] = {
-            (peer.node_id,): peer.clock_ahead_ms / 1000
-            for peer in (self._engine.peers if self._engine is not None else ())
-            if peer.clock_ahead_ms is not None
-        }
-        values["namestore_raft_leader_changes_total"] = self._leader_changes
-        values["namestore_raft_proposals_pending"] = self._node.writes.waiting
+        engine = self._node.engine_status()
+        values = self._of_calls() | self._of_node(status) | self._of_engine(engine)
         with suppress(NamestoreError):  # left out if too many reads are waiting
             deadline = time.monotonic() + _READ_S_MAX
             values["namestore_names"] = await self._node.read_in_thread(_name_counts, deadline)
-        calls = {(method,): found for method, found in self._node.metrics.durations.items()}
-        syncs = {} if self._engine is None else {(): self._engine.syncs}
-        durations: dict[str, Mapping[Any, Durations]] = {
-            "namestore_call_duration_seconds": calls,
-            "namestore_wal_sync_duration_seconds": syncs,
-        }
-        if self._engine is not None and (database := self._engine.database):
-            durations["namestore_database_commit_duration_seconds"] = {(): database.commits}
-            values |= {
-                "namestore_database_connected": status.has_quorum,
-                "namestore_database_is_writer": status.role == cluster_pb2.LEADER,
+        named = ((shown, _parts(shown)[0]) for shown in METRICS)
+        return [_family(shown, values[name]) for shown, name in named if name in values]
+
+    def _of_engine(self, status: EngineStatus) -> dict[str, _Values]:
+        """Returns the metrics of the node's own engine, and none of the other."""
+        if database := status.database:
+            return {
+                "namestore_database_connected": status.serving,
+                "namestore_database_is_writer": status.does_housekeeping,
                 "namestore_database_connections": database.connections,
+                "namestore_database_commit_duration_seconds": {(): database.commits},
                 "namestore_database_conflicts_total": database.conflicts,
                 "namestore_database_proposals_pending": self._node.writes.waiting,
             }
-        return [
-            _histogram(shown, durations[name])
-            if (name := _parts(shown)[0]) in durations
-            else _family(shown, values.get(name, {}))
-            for shown in METRICS
-            if not shown.startswith(self._foreign)
-        ]
+        peers = {(peer.node_id,): peer for peer in status.peers}.items()
+        return {
+            "namestore_wal_sync_duration_seconds": {(): status.syncs},
+            "namestore_clock_offset_seconds": {
+                of: peer.clock_ahead_ms / 1000
+                for of, peer in peers
+                if peer.clock_ahead_ms is not None
+            },
+            "namestore_raft_is_leader": status.role is Role.LEADER,
+            "namestore_raft_has_leader": status.writer_id is not None,
+            "namestore_raft_has_quorum": status.has_quorum,
+            "namestore_raft_leader_changes_total": self._leader_changes,
+            "namestore_raft_term": status.term,
+            "namestore_raft_commit_index": status.commit_index,
+            "namestore_raft_applied_index": status.applied_index,
+            "namestore_raft_proposals_pending": self._node.writes.waiting,
+            "namestore_raft_peer_connected": {of: peer.connected for of, peer in peers},
+            "namestore_raft_peer_lag_entries": {
+                of: peer.lag_entries for of, peer in peers if peer.lag_entries is not None
+            },
+        }
 
     def _of_calls(self) -> dict[str, _Values]:
         access = 0 if self._callers is None else self._callers.refused
         return {
             "namestore_calls_total": self._node.metrics.calls(),
+            "namestore_call_duration_seconds": {
+                (method,): found for method, found in self._node.metrics.durations.items()
+            },
             "namestore_refused_calls_total": {
                 ("access",): access,
                 ("limits",): self._limits.refused,
@@ -211,23 +217,6 @@ class Metrics:
                 if (when := expires_at(file)) < inf
             },
         }
-
-
-def _of_raft(status: cluster_pb2.StatusResponse) -> dict[str, _Values]:
-    return {
-        "namestore_raft_is_leader": status.role == cluster_pb2.LEADER,
-        "namestore_raft_has_leader": bool(status.leader_id),
-        "namestore_raft_has_quorum": status.has_quorum,
-        "namestore_raft_term": status.term,
-        "namestore_raft_commit_index": status.commit_index,
-        "namestore_raft_applied_index": status.applied_index,
-        "namestore_raft_peer_connected": {(peer.node_id,): peer.connected for peer in status.peers},
-        "namestore_raft_peer_lag_entries": {
-            (peer.node_id,): peer.lag_entries
-            for peer in status.peers
-            if peer.HasField("lag_entries")
-        },
-    }
 
 
 def _name_counts(view: StateView) -> dict[tuple[str], int]:
@@ -271,11 +260,14 @@ class _Collected(Collector):
 
 
 def _family(shown: str, values: _Values) -> Metric:
-    """Returns a counter or gauge. `shown` is its key in `METRICS`."""
+    """Returns a counter, a gauge or a histogram. `shown` is its key in `METRICS`."""
     name, labels = _parts(shown)
+    series: Mapping[Any, Any] = values if isinstance(values, Mapping) else {(): values}
+    if name.endswith("_duration_seconds"):
+        return _histogram(shown, series)
     kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
     family = kind(name, METRICS[shown], labels=labels)
-    for of, value in (values if isinstance(values, Mapping) else {(): values}).items():
+    for of, value in series.items():
         family.add_metric(of, value)
     return family
 
@@ -332,14 +324,13 @@ async def _checks(access: NodeAccess) -> dict[str, str]:
         "takes calls": "the node is stopping" if access.node.is_draining else "",
     }
     if status.HasField("database"):
-        return checks | {
-            "database": "" if status.has_quorum else "the node cannot use its database"
-        }
+        problem = "" if status.database.connected else "the node cannot use its database"
+        return checks | {"database": problem}
     checks |= {
         "votes": "the node is neither a voter nor a replica yet"
-        if status.role == cluster_pb2.LEARNER
+        if status.raft.role == cluster_pb2.LEARNER
         else "",
-        "majority": "" if status.has_quorum else "the node is not connected to a majority",
+        "majority": "" if status.raft.has_quorum else "the node is not connected to a majority",
         "leader": "" if status.leader_id else "no leader is known",
     }
     unexplained = status.not_serving and not any(checks.values())

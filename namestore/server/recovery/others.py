@@ -95,7 +95,8 @@ class Others:
             )
 
     def _members(self, status: NodeStatus) -> list[KnownMember]:
-        members = (KnownMember(m.node_id, m.raft_address, m.grpc_address) for m in status.members)
+        listed = status.require_raft().members
+        members = (KnownMember(m.node_id, m.raft_address, m.grpc_address) for m in listed)
         return _except_own(self._config, self._node_id, members)
 
     def leader(self) -> NodeStatus:
@@ -105,12 +106,13 @@ class Others:
             ConfigError: Two clusters have a leader.
             NoQuorum: There is no leader.
         """
-        leading = [s for s in self.statuses.values() if s.leader_id == s.node_id and s.has_quorum]
+        claiming = (s for s in self.statuses.values() if s.leader_id == s.node_id)
+        leading = [status for status in claiming if status.require_raft().has_quorum]
         if len({status.cluster_id for status in leading}) > 1:
             ids = " and ".join(sorted({status.node_id for status in leading}))
             raise ConfigError(f"{ids} lead different clusters; stop the nodes of the old one")
         if leading:
-            return max(leading, key=lambda status: status.term)
+            return max(leading, key=lambda status: status.require_raft().term)
         if not self.statuses:
             errors = dict.fromkeys(a.error.message for a in self._answers.values() if a.error)
             access = ", and that NAMESTORE_CA and NAMESTORE_TOKEN_FILE are correct for them"
@@ -167,7 +169,8 @@ def check_stopped(
 def _is_new(config: ClusterConfig, node: KnownMember) -> bool:
     with suppress(ConfigError), connect(config, [node.grpc]) as store:
         (answer,) = store.cluster.status()
-        return answer.node is not None and not (answer.node.cluster_id or answer.node.term)
+        status = answer.node
+        return bool(status and status.raft and not (status.cluster_id or status.raft.term))
     return False
 
 

@@ -69,13 +69,13 @@ def leave_and_wipe(
     node = config.node(node_id)
     content = check_wipeable(node.data_dir, config.name, node_id)
     others = wait_for(lambda: _with_quorum(config, node_id), node_id, clock, sleep)
-    members = others.leader().members
-    member = next((m for m in members if m.node_id == node_id), None)
+    raft = others.leader().require_raft()
+    member = next((m for m in raft.members if m.node_id == node_id), None)
     stays = member is not None and member.replica
-    had_vote = (member is not None and member.voter) or node_id in others.leader().vacant_seats
+    had_vote = (member is not None and member.voter) or node_id in raft.vacant_seats
     as_replica = stays or (node.replica and not had_vote)
     if not as_replica:
-        check_not_replaced(node_id, members)
+        check_not_replaced(node_id, raft.members)
     if not confirm(
         f"{node_id} leaves cluster {config.name}, its data in {node.data_dir} is removed "
         f"({content or 'it is empty'}), and {node_id} joins again as a "
@@ -115,7 +115,7 @@ async def join(config: ClusterConfig, node_id: str, *, replica: bool = False) ->
 
 def _add(config: ClusterConfig, node_id: str, replica: bool) -> None:
     node, others = config.node(node_id), Others(config, node_id)
-    members = others.leader().members
+    members = others.leader().require_raft().members
     with others.connect() as store:
         is_voter = any(m.voter for m in members if m.node_id == node_id)
         if replica and is_voter:
@@ -172,8 +172,9 @@ def _with_quorum(config: ClusterConfig, node_id: str) -> Others:
     """Returns the other nodes if they have a majority without this one."""
     others = Others(config, node_id)
     leader = others.leader()
-    remaining = {m.node_id for m in leader.members if m.voter} - {node_id}
-    alive = {peer.node_id for peer in leader.peers if peer.connected} | {leader.node_id}
+    raft = leader.require_raft()
+    remaining = {m.node_id for m in raft.members if m.voter} - {node_id}
+    alive = {peer.node_id for peer in raft.peers if peer.connected} | {leader.node_id}
     if len(remaining & alive) * 2 <= len(remaining):
         raise NoQuorum(
             f"without {node_id}, the members are {', '.join(sorted(remaining))}, and only "

@@ -190,21 +190,23 @@ class SelfRepair:
     def _check_stopped(self) -> Others:
         others = Others(self._config, self._node_id)
         self._check_cluster(others)
-        if any(peer.node_id == self._node_id and peer.connected for peer in others.leader().peers):
+        peers = others.leader().require_raft().peers
+        if any(peer.node_id == self._node_id and peer.connected for peer in peers):
             raise NoQuorum(f"the leader is connected to another node with the id {self._node_id}")
         return others
 
     def _check_cluster(self, others: Others) -> None:
         """Checks for a healthy majority, and notes this node's role."""
         leader = others.leader()
-        own = next((each for each in leader.members if each.node_id == self._node_id), None)
+        members = leader.require_raft().members
+        own = next((each for each in members if each.node_id == self._node_id), None)
         # A node that an operator has removed must not add itself again.
         if self._step is not Step.LEAVING and not (own and (own.voter or own.replica)):
             raise Refused("it is neither a voter nor a replica of the cluster")
         self._is_replica = own is not None and own.replica
         if not self._is_replica:
-            rejoin.check_not_replaced(self._node_id, leader.members)
-        voters = {member.node_id for member in leader.members if member.voter}
+            rejoin.check_not_replaced(self._node_id, members)
+        voters = {member.node_id for member in members if member.voter}
         healthy = (voters - {self._node_id}) & {
             node.node_id
             for node in others.statuses.values()

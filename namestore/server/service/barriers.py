@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 
-from namestore.engine import Engine, RemoteState
-from namestore.errors import NamestoreError, NoDatabase, NoLeader, NoQuorum
+from namestore.engine import Engine
+from namestore.errors import NamestoreError
 from namestore.server.service.callbacks import CallbackQueue, PendingFuture
 
 # Reads wait at most this long for a barrier in progress before they get their own. On a local
@@ -138,8 +138,4 @@ class ReadBarriers:
             self._unanswered_at = next(later, inf)
 
     def _late(self) -> NamestoreError:
-        if isinstance(self._engine, RemoteState):
-            return NoDatabase.now()
-        if not self._engine.status().has_quorum:
-            return NoQuorum("this node is not connected to a majority of the cluster")
-        return NoLeader("no leader confirmed its leadership in time")
+        return self._engine.status().why_behind()

@@ -105,9 +105,10 @@ class Node:
         certificate_expiry: Callable[[], float] = lambda: inf,
     ) -> None:
         self._engine = engine
+        self.engine_status = engine.status
         self._node_id = node_id
         self._history = config.history
-        self._has_disk = config.database is None
+        self._raft = engine if isinstance(engine, RaftControls) else None
         self._clock = clock
         self._caller_warnings = caller_warnings
         self._certificate_warnings = certificate_warnings
@@ -117,7 +118,7 @@ class Node:
         limits = Admission(config.limits, clock), Admission(config.limits, clock)
         self.writes = WritePath(engine, *limits, self.reads, callbacks, clock)
         self._repairs = WritePath(engine, *limits, self.reads, callbacks, clock, repairs=True)
-        refuse = engine.refuse_proposals if isinstance(engine, RaftControls) else lambda _: None
+        refuse = self._raft.refuse_proposals if self._raft else lambda _: None
         self.disk = background.DiskSpaceMonitor(config.node(node_id).data_dir, refuse)
         self.backup_status = BackupStatus()
         self.metrics = CallMetrics(clock)
@@ -412,7 +413,7 @@ class Node:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(housekeeping.run())
             tasks.create_task(self.reads.barriers.measure())
-            if self._has_disk:
+            if self._raft:  # other engines use no disk
                 tasks.create_task(self.disk.run())
                 tasks.create_task(
                     background.leave_leadership(self._engine, self.disk, self.hand_over)

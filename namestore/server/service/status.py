@@ -18,14 +18,6 @@ from namestore.rpc.responses import timestamp
 from namestore.server.service.call_metrics import CallFigures
 from namestore.v1 import cluster_pb2 as pb
 
-_ROLES = {
-    Role.FOLLOWER: pb.FOLLOWER,
-    Role.CANDIDATE: pb.CANDIDATE,
-    Role.LEADER: pb.LEADER,
-    Role.LEARNER: pb.LEARNER,
-    Role.REPLICA: pb.REPLICA,
-}
-
 _CLOCK_OFFSET_MS_MAX = 2000
 _REPLICATION_DELAY_S_MAX = 2.0
 _SAMPLE_EVERY_S = 2.0
@@ -127,13 +119,8 @@ class StatusReport:
             cluster_name=self._cluster_name,
             cluster_id=status.cluster_id,
             predecessor_ids=status.predecessors,
-            vacant_seats=status.vacant,
-            role=_ROLES[status.role],
             leader_id=leader_id,
             leader_grpc_address=self._grpc_address(leader_id, status),
-            term=status.term,
-            commit_index=status.commit_index,
-            applied_index=status.applied_index,
             revision=status.meta.revision,
             name_count=status.meta.name_count,
             claim_count=status.meta.claim_count,
@@ -142,12 +129,9 @@ class StatusReport:
             region=self._regions[status.node_id],
             busy=self.processor.busy(),
             uptime=_duration(self._clock() - self._started),
-            peers=[_peer(peer) for peer in status.peers],
-            has_quorum=status.has_quorum,
             damaged=status.is_damaged,
             has_erased_data=status.meta.erased_index > status.purged_index,
             version=__version__,
-            members=[member_message(m, self._regions.get(m.node_id, "")) for m in status.members],
             warnings=warnings,
         )
         if status.meta.claim_count:
@@ -163,10 +147,25 @@ class StatusReport:
             response.database.schema = database.schema
             response.database.round_trip_ms = database.round_trip_ms
             response.database.connections = database.connections
-        if status.heartbeat_age_ms is not None:
-            heard_ms = self._wall_clock() * 1000 - status.heartbeat_age_ms
-            response.last_heartbeat.CopyFrom(timestamp(int(heard_ms)))
+            response.database.connected = status.serving
+            response.database.is_writer = status.does_housekeeping
+        elif status.role:
+            response.raft.CopyFrom(self._raft(status, status.role))
         return response
+
+    def _raft(self, status: EngineStatus, role: Role) -> pb.RaftStatus:
+        age_ms, now_ms = status.heartbeat_age_ms, self._wall_clock() * 1000
+        return pb.RaftStatus(
+            role=pb.Role.Value(role.name),
+            term=status.term,
+            commit_index=status.commit_index,
+            applied_index=status.applied_index,
+            has_quorum=status.has_quorum,
+            last_heartbeat=None if age_ms is None else timestamp(int(now_ms - age_ms)),
+            peers=[_peer(peer) for peer in status.peers],
+            members=[member_message(m, self._regions.get(m.node_id, "")) for m in status.members],
+            vacant_seats=status.vacant,
+        )
 
     def add_upkeep(
         self,
@@ -276,10 +275,9 @@ def delay_warnings(status: EngineStatus, delay_s: float) -> list[str]:
     if delay_s <= _REPLICATION_DELAY_S_MAX or not status.meta.applied_index:
         return []
     # Without the present value, because the log reports each change of the text.
-    suspects = "its connections and its disk" if status.database is None else "its database"
     warning = (
         f"the replication delay of {status.node_id} is above {_REPLICATION_DELAY_S_MAX:g} s, so "
-        f"its stale reads and feeds are out of date; check {suspects}"
+        "its stale reads and feeds are out of date; check its connections, and its disk or database"
     )
     return [warning]
 

@@ -27,9 +27,6 @@ from namestore.core.values import Event, EventKind, StateMeta
 from namestore.engine import Engine, RemoteState, Role
 from namestore.errors import (
     NamestoreError,
-    NoDatabase,
-    NoLeader,
-    NoQuorum,
     Overloaded,
     RevisionCompacted,
 )
@@ -206,7 +203,7 @@ class Watches:
             self._in_touch, self._in_touch_at = True, self._clock()
             check_kept(asked, self._engine.meta)
             return asked
-        # The feed starts with new changes. If this node led, served and had applied everything
+        # The feed starts with new changes. If this node led Raft, served and had applied everything
         # committed when the call came, its revision at that time is exact. Otherwise the barrier
         # provides the registry's revision at some moment after the call came.
         before = self._engine.status()
@@ -214,8 +211,6 @@ class Watches:
         self._in_touch, self._in_touch_at = True, self._clock()
         after = self._engine.status()
         led = before.role is Role.LEADER and (after.role, after.term) == (Role.LEADER, before.term)
-        # On a database, every node commits, so none knows the newest revision without asking.
-        led = led and before.database is None
         exact = led and before.serving and before.applied_index >= before.commit_index
         return (before if exact else after).meta.revision + 1
 
@@ -288,22 +283,10 @@ class Watches:
         if self._in_touch:
             self._in_touch_at = now
         elif now - self._in_touch_at > OUT_OF_TOUCH_S_MAX:
-            self.end_all(self._why_out_of_touch())
+            self.end_all(self._engine.status().why_behind())
         for watcher in self._watchers:
             if self._in_touch and watcher.progress_due <= now:
                 watcher.wake.set()
-
-    def _why_out_of_touch(self) -> NamestoreError:
-        status = self._engine.status()
-        if status.database is not None:
-            return NoDatabase.now()
-        if not status.has_quorum:
-            return NoQuorum(
-                "this node is not connected to a majority of the cluster; use another one"
-            )
-        if status.writer_id is not None:
-            return NoLeader("this node lags behind its leader; retry, or use another one")
-        return NoLeader("this node has no leader; retry, or use another one")
 
 
 # -- reading events -------------------------------------------------------------------------------

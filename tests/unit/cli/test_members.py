@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import itertools
+import json
 import re
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
+from google.protobuf.descriptor import Descriptor
 
-from namestore.client.values import EndpointStatus, NodeRole, PeerState
+from namestore.client.values import EndpointStatus, NodeRole, PeerState, status_from
 from namestore.errors import NamestoreError, Overloaded, Unauthenticated, Unreachable
+from namestore.v1 import cluster_pb2 as pb
 from tests.support.observed_store import ObservedStore, member_of, status_of
 from tests.unit.cli.conftest import Run
 
@@ -39,6 +43,21 @@ def test_status_shows_why_a_node_does_not_answer(run: Run, store: ObservedStore)
     result = run("status")
     assert "certificate has expired" in result.stderr
     assert result.exit_code == 3
+
+
+def test_status_as_json_has_every_field_of_the_answer(run: Run, store: ObservedStore) -> None:
+    answer = pb.StatusResponse(closure={}, raft={"peers": [{}], "members": [{}]}, database={})
+    store.answers["status"] = lambda **_: [EndpointStatus("a:1", status_from(answer), None)]
+
+    def check(message: Descriptor, shown: Any) -> None:
+        shown = shown[0] if isinstance(shown, list) else shown
+        for field in message.fields:
+            name = field.name.removeprefix("not_")
+            assert {name, f"{name}_seconds"} & shown.keys(), name
+            if field.message_type and field.message_type.file is message.file:
+                check(field.message_type, shown[name])
+
+    check(answer.DESCRIPTOR, json.loads(run("--json", "status").stdout))
 
 
 @pytest.mark.parametrize(

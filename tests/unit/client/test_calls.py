@@ -324,7 +324,7 @@ def test_a_node_that_is_not_ready_is_skipped(scene: Scene) -> None:
     """It may have been removed, and know only former members."""
     old = scene.nodes["a:1"].status
     old.not_serving = True
-    old.members.add(node_id="n9")
+    old.raft.members.add(node_id="n9")
     assert scene.run(scene.names.cluster.members()) == ()
     assert scene.run(scene.names.register("user:a"))
     assert {node for node, _, _, _ in scene.seen} == {"n2"}

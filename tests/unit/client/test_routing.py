@@ -25,7 +25,7 @@ def scene() -> Scene:
         node.connect_s = node.delay_s = seconds
         node.status.cluster_id = "c1"
         for endpoint, member in scene.nodes.items():
-            node.status.members.add(node_id=member.node_id, grpc_address=endpoint)
+            node.status.raft.members.add(node_id=member.node_id, grpc_address=endpoint)
     return scene
 
 
@@ -200,7 +200,7 @@ async def test_a_former_member_is_dropped_unless_its_endpoint_was_given(scene: S
     discovering, given = (scene.client(each, discover=True) for each in (["a:1"], ["a:1", "c:1"]))
     await read_for(scene, 3, discovering)
     for node in scene.nodes.values():
-        del node.status.members[2]
+        del node.status.raft.members[2]
     assert await read_for(scene, 12, discovering) == ["n3", "n2"]
     assert scene.nodes["c:1"].connections[0].is_closed
     assert await read_for(scene, 12, given) == ["n3"]
@@ -212,7 +212,7 @@ async def test_a_former_member_is_dropped_unless_its_endpoint_was_given(scene: S
 def connect_members(scene: Scene, *node_ids: str) -> None:
     for node in scene.nodes.values():
         for peer in node_ids:
-            node.status.peers.add(node_id=peer, connected=node.node_id in node_ids)
+            node.status.raft.peers.add(node_id=peer, connected=node.node_id in node_ids)
 
 
 def recover_n2_alone(scene: Scene) -> None:

@@ -28,7 +28,7 @@ def _answer(cluster: LocalCluster, statuses: Mapping[str, cluster_pb2.StatusResp
 
 def _serving(*voters: str) -> cluster_pb2.StatusResponse:
     members = [cluster_pb2.Member(node_id=node_id, voter=node_id in voters) for node_id in ALL]
-    return cluster_pb2.StatusResponse(members=members)
+    return cluster_pb2.StatusResponse(raft={"members": members})
 
 
 def test_up_starts_only_stopped_nodes(cluster: LocalCluster) -> None:
@@ -96,9 +96,9 @@ def test_every_state_of_a_node_is_shown(cluster: LocalCluster) -> None:
     """This includes nodes that do not answer."""
     assert {row["health"] for row in node_rows(cluster)} == {"down"}
     leader = cluster_pb2.StatusResponse(
-        role=cluster_pb2.LEADER, commit_index=20, applied_index=20, term=3
+        raft={"role": "LEADER", "commit_index": 20, "applied_index": 20, "term": 3}
     )
-    follower = cluster_pb2.StatusResponse(not_serving=True, applied_index=13)
+    follower = cluster_pb2.StatusResponse(not_serving=True, raft={"applied_index": 13})
     _answer(cluster, {"n1": leader, "n2": follower})
     cluster.start()
     rows = [(row["role"], row["term"], row["lag"], row["health"]) for row in node_rows(cluster)]

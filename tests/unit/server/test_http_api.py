@@ -143,7 +143,7 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
         ("?database=eu&names=user:a&names=user:b", None, 200, {"claims": []}),
         ("?page_token=x", None, 400, {"field": "page_token"}),
     ),
-    "GET /v1/status": (("", None, 200, {"nodeId": "dev", "hasQuorum": True}),),
+    "GET /v1/status": (("", None, 200, {"nodeId": "dev", "leaderId": "dev"}),),
     "GET /v1/namespaces": (
         ("", None, 200, {"namespaces": []}),
         ("?page_token=x", None, 400, {"field": "page_token"}),

@@ -244,14 +244,14 @@ async def test_status_reports_the_view_of_this_node(fake: FakeEngine) -> None:
     await node.register(wish("user:a"), WAIT)
     now[0] += 2.5
     status = await node.status(cluster_pb2.StatusRequest(), WAIT)
-    assert (status.role, status.leader_id) == (cluster_pb2.LEADER, "dev")
+    assert (status.raft.role, status.leader_id) == (cluster_pb2.LEADER, "dev")
     assert status.leader_grpc_address == "127.0.0.1:7101"
     assert (status.cluster_name, status.revision, status.name_count) == ("dev", 1, 1)
-    assert (status.uptime.ToMilliseconds(), status.last_heartbeat.seconds) == (2500, 5000)
+    assert (status.uptime.ToMilliseconds(), status.raft.last_heartbeat.seconds) == (2500, 5000)
     fake.switches.leader = False
     status = await node.status(cluster_pb2.StatusRequest(), WAIT)
     assert (status.leader_id, status.leader_grpc_address) == ("", "")
-    assert not status.HasField("last_heartbeat")
+    assert not status.raft.HasField("last_heartbeat")
 
 
 async def test_transfer_leadership_names_the_new_leader(node: Node, fake: FakeEngine) -> None:

@@ -42,7 +42,8 @@ class Scene:
 
 
 def _status(node_id: str) -> Any:
-    return SimpleNamespace(
+    status = SimpleNamespace(
+        require_raft=lambda: status,
         node_id=node_id,
         cluster_name="home",
         cluster_id="c1",
@@ -63,6 +64,7 @@ def _status(node_id: str) -> Any:
         ],
         peers=[SimpleNamespace(node_id="n1", connected=False)],
     )
+    return status
 
 
 @pytest.fixture

@@ -71,7 +71,7 @@ function most(cluster, what) {
 // Describes the state of the cluster in one sentence, and its consequences in another.
 function judge({ nodes, leaderId, hasQuorum, database }) {
   if (database) {
-    return hasQuorum
+    return database.connected
       ? { level: "good", title: "The database is up", more: "It stores all names. Nodes keep no data, and any one of them is enough." }
       : { level: "bad", title: "Names cannot be registered", more: "This node cannot use its database. Calls fail until it can." };
   }
@@ -239,14 +239,14 @@ const DATABASE_COLUMNS = [
   { label: "Round trip", number: true }, { label: "Connections", number: true },
 ];
 
-function databaseRow({ database, hasQuorum, nodeId }) {
-  const [level, word] = STATES[hasQuorum ? "serving" : "unreachable"];
+function databaseRow({ database, nodeId }) {
+  const [level, word] = STATES[database.connected ? "serving" : "unreachable"];
   return [
     [database.product, h("small", null, database.address)],
     h("span", { class: `state ${level}` }, word),
     database.schema,
     nodeId,
-    hasQuorum ? `${decimal(database.roundTripMs)} ms` : "–",
+    database.connected ? `${decimal(database.roundTripMs)} ms` : "–",
     number(database.connections),
   ];
 }
