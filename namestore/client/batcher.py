@@ -547,7 +547,7 @@ def _message(
         elif type(request) is Register and request.fits_columns:
             registers[number] = request
         else:
-            item: Any = {entry.method.call: _item(request, seen_revision)}
+            item: Any = {entry.method.call: _item(entry, seen_revision)}
             message.items.add(id=number, timeout_ms=timeout_ms, **item)
     if registers:
         message.registers.timeout_ms = timeout_ms
@@ -558,11 +558,14 @@ def _message(
     return message
 
 
-def _item(request: Request, seen_revision: int) -> Any:
-    """Returns the message that a unary call would send for a request."""
+def _item(entry: _Entry, seen_revision: int) -> Any:
+    """Returns the message that a unary call would send."""
+    request = entry.request
     if isinstance(request, Register):
         return request.message()
-    return with_min_revision(request, seen_revision) if follows_seen(request) else request
+    if entry.method.writes or not follows_seen(request):
+        return request
+    return with_min_revision(request, seen_revision)
 
 
 def _fill_registers(columns: pb.SessionRequest.Registers, by_id: dict[int, Register]) -> None:

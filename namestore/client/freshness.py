@@ -61,7 +61,9 @@ class Seen:
 
 def is_stale(request: Any) -> bool:
     """True if the request is a stale read."""
-    return bool(getattr(request, "stale", False) or getattr(request, "consistency", 0) == pb.STALE)
+    if hasattr(request, "stale"):
+        return bool(request.stale)
+    return getattr(request, "consistency", None) == pb.STALE
 
 
 def follows_seen(request: Any) -> bool:

@@ -631,19 +631,14 @@ class SingleCall(NamedTuple):
 
     Attributes:
         kind: Name of the unary call, such as "register". Empty: missing or unknown.
+        names: How much of its session's window it takes.
     """
 
     its_id: int
     timeout_ms: int
     kind: str
     request: Any
-
-    @property
-    def names(self) -> int:
-        """How much of its session's window the call takes. A larger call is refused as invalid."""
-        if not self.kind:
-            return 1
-        return min(METHODS[type(self.request)].names_in(self.request), BATCH_REQUESTS_MAX)
+    names: int = 1
 
 
 def single_calls(request: pb.SessionRequest) -> list[SingleCall]:
@@ -660,7 +655,10 @@ def item_calls(request: pb.SessionRequest) -> list[SingleCall]:
     calls = []
     for item in request.items:
         kind = item.WhichOneof("call") or ""
-        calls.append(SingleCall(item.id, item.timeout_ms, kind, getattr(item, kind, None)))
+        call: Any = getattr(item, kind, None)
+        # A larger call is invalid. Its error must say so, and not that the window is full.
+        names = min(METHODS[type(call)].names_in(call), BATCH_REQUESTS_MAX) if kind else 1
+        calls.append(SingleCall(item.id, item.timeout_ms, kind, call, names))
     return calls
 
 
