@@ -42,8 +42,8 @@ class Kind(Enum):
     WITHOUT_ROW: The registry holds a name that no row has.
     WRONG_OWNER: The registry holds a row's name for another owner.
     DUPLICATE: Another row has the same name. Only a rename of one row repairs this.
-    WRONG_DATABASE: The record names no database, or one that does not have the row.
-    UNFINISHED_MOVE: Two databases may have the row. Only repeating the move repairs this.
+    WRONG_DATABASE: The record lacks the row's database, or names one that does not have the row.
+    UNFINISHED_MOVE: Two databases may have the row. Repeat the move, or reconcile the other one.
     """
 
     MISSING = "missing"
@@ -65,6 +65,8 @@ class Difference:
         fixed: True if the registry was changed to match the rows.
         problem: Why the registry refuses the repair. Empty: no reason is known.
         row_database: The database that has the row. Empty: there is no row, or that is unknown.
+        other_database: For a wrong database: another one that has the row, or that the record names
+            and that was not read. The repair keeps it as `moving_from`. Empty: there is none.
     """
 
     kind: Kind
@@ -74,6 +76,7 @@ class Difference:
     fixed: bool = False
     problem: str = ""
     row_database: str = ""
+    other_database: str = ""
 
     def __str__(self) -> str:
         parts = [self.kind.value, shown(self.name)]
@@ -85,6 +88,8 @@ class Difference:
                 parts.append(f"recorded in {' and '.join(_places(self.record)) or 'no database'}")
         if self.kind is Kind.WRONG_DATABASE:
             parts.append(f"row in {self.row_database}")
+        if self.other_database:
+            parts.append(f"the name stays for {self.other_database}, too, until that has no row")
         if self.fixed or self.problem:
             parts.append("fixed" if self.fixed else f"cannot be fixed: {self.problem}")
         return "  ".join(parts)
@@ -152,7 +157,8 @@ def reconcile(
         as_of: A time, with its zone, before the rows were read. Names that changed since are
             skipped.
         fix: Register the missing names, also those that reconciling has released, and correct
-            wrong databases. While the cluster is closed, also hand names with a wrong owner over.
+            wrong databases. One that is not in `databases` stays in the record as `moving_from`.
+            While the cluster is closed, also hand names with a wrong owner over.
         release: Release the names without a row, and hand names with a wrong owner over to the
             owner of the row. Without `databases`, use this only if `rows` has the rows of *all*
             databases that share the namespace. A released name stays closed to other owners for at
@@ -349,23 +355,25 @@ class _Comparison:
 
         It returns False for a name that has no row anywhere.
         """
-        found = list(dict.fromkeys(row.database for row in rows))
+        own, recorded = self._databases, _places(record)
+        unread = [each for each in recorded if own is not None and each not in own]
+        found = list(dict.fromkeys((*(row.database for row in rows), *unread)))
         row = rows[0] if rows else _Row(record.name, None, "")
         if not record.moving_from:
-            if not rows or "" in found or record.database in found:  # replicas may have it, too
+            if not rows or "" in found or found == recorded:
                 return False
-        else:
-            own = self._databases
-            unread = [each for each in _places(record) if own is not None and each not in own]
-            found = list(dict.fromkeys((*found, *unread)))
-            if not rows and len(found) != 1:
-                return False
-            if len(found) > 1 or "" in found:
-                self._note(row.differs(Kind.UNFINISHED_MOVE, record, "Repeat the move."))
-                return True
+        elif not rows and len(found) != 1:
+            return False
+        elif len(found) > 1 or "" in found:
+            advice = "Repeat the move, or reconcile the database that no longer has the row."
+            self._note(row.differs(Kind.UNFINISHED_MOVE, record, advice))
+            return True
         is_doubtful = rows and row.owner is None and record.database
         problem = "Without an owner, the row may be another one." if is_doubtful else ""
-        self._note(row._replace(database=found[0]).differs(Kind.WRONG_DATABASE, record, problem))
+        database, *others = sorted(found, key=recorded.__contains__)  # a copy before its original
+        difference = row._replace(database=database).differs(Kind.WRONG_DATABASE, record, problem)
+        difference.other_database = others[-1] if others else ""
+        self._note(difference)
         return True
 
     def _note(self, difference: Difference) -> None:
@@ -471,6 +479,7 @@ def _correct(names: NameStore, difference: Difference) -> None:
                 owner,
                 new_owner=difference.row_owner,
                 database=difference.row_database,
+                moving_from=difference.other_database,
                 mod_revision=fence,
                 repair=True,
             )

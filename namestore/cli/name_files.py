@@ -152,10 +152,14 @@ class Row(NewName):
         ttl: The remaining seconds of a reservation. None: permanent.
         line: Line number.
         problem: Why the row is invalid. Empty: it is valid.
+        database: As in the record of an export.
+        moving_from: As in the record of an export.
     """
 
     line: int = 0
     problem: str = ""
+    database: str = ""
+    moving_from: str = ""
 
 
 @contextmanager
@@ -314,7 +318,10 @@ def _exported(values: dict[str, Any], number: int) -> Row:
         if ttl <= 0:
             return Row(name, line=number, problem=f"it was a reservation that expired at {ends}")
     payload = base64.b64decode(values["payload"], validate=True)
-    row = Row(name, values["owner"], payload, ttl, line=number)
+    places: Any = {key: values.get(key) or "" for key in ("database", "moving_from")}
+    if not all(map(CLAIM_LABEL.fullmatch, filter(None, places.values()))):
+        raise ValueError("the name of a database is invalid")
+    row = Row(name, values["owner"], payload, ttl, line=number, **places)
     return replace(row, **{field: values[field] for field in _COPIED if field in values})
 
 
@@ -469,16 +476,7 @@ class _Import:
         progress, decided = Progress(), 0
         try:
             while batch := list(islice(rows, BATCH_REQUESTS_MAX)):
-                if self._dry_run:
-                    results = list(self._predict(store, batch))
-                else:
-                    results = store.register_many(
-                        batch,
-                        self._owner,
-                        override=self._override,
-                        database=self._database,
-                        repair=True,
-                    )
+                results = (self._predict if self._dry_run else self._register)(store, batch)
                 for row, result in zip(batch, results, strict=True):
                     self._decided(row, result)
                 decided = batch[-1].line
@@ -489,6 +487,31 @@ class _Import:
             )
             tell(f"{done}; to continue, run the same command again")
             raise
+
+    def _register(self, store: NameStore, rows: Sequence[Row]) -> Iterator[RegisterResult]:
+        """Registers the rows, in one call for each database, and yields their results."""
+        groups: dict[str, list[Row]] = {}
+        for row in rows:  # a moving name gets both databases at once, so a repeat can finish it
+            database = "" if row.moving_from else row.database or self._database
+            groups.setdefault(database, []).append(row)
+        results: dict[int, RegisterResult] = {}
+        for database, group in groups.items():
+            answers = store.register_many(
+                group, self._owner, override=self._override, database=database, repair=True
+            )
+            results.update(zip((row.line for row in group), answers, strict=True))
+        for row in rows:
+            record, owner = results[row.line].record, row.owner or self._owner
+            if row.moving_from and record and (record.owner, record.database) == (owner, ""):
+                store.update(
+                    record.name,
+                    owner,
+                    database=row.database,
+                    moving_from=row.moving_from,
+                    mod_revision=record.mod_revision,
+                    repair=True,
+                )
+            yield results[row.line]
 
     def _predict(self, store: NameStore, rows: Sequence[Row]) -> Iterator[RegisterResult]:
         """Yields the results that the rows would get, and writes nothing."""

@@ -524,6 +524,7 @@ class NameStore:
         payload: bytes | None = None,
         new_owner: str | None = None,
         database: str | None = None,
+        moving_from: str = "",
         create_revision: int | None = None,
         mod_revision: int | None = None,
         repair: bool = False,
@@ -532,8 +533,8 @@ class NameStore:
     ) -> NameRecord:
         """Changes the payload, the owner or the database of a name. Returns the new record.
 
-        None keeps a value. A `database` is the only one with the row, so it clears `moving_from`.
-        It needs the right `claim` for that database. A new owner keeps the `create_revision`.
+        None keeps a value. A `database` needs the right `claim` for it. It also replaces the
+        record's `moving_from`, so give that if another database may still have the row. A new owner keeps the `create_revision`.
 
         Raises:
             NameNotFound, NotOwner, StaleFence: The name was not changed.
@@ -548,6 +549,7 @@ class NameStore:
             payload=payload,
             new_owner=new_owner,
             database=database,
+            moving_from=moving_from,
             create_revision=create_revision,
             mod_revision=mod_revision,
             repair=repair,

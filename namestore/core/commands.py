@@ -252,11 +252,12 @@ class Confirm(Change, frozen=True, tag=3):
 
 
 class Update(Change, frozen=True, tag=4):
-    """Changes the payload, the owner or the database, which ends a move. None keeps a value."""
+    """Changes the payload, the owner, or the database with its `moving_from`. None keeps it."""
 
     payload: Payload | None = None
     new_owner: str | None = None
     database: str | None = None
+    moving_from: str = ""
 
 
 class Rename(Change, frozen=True, tag=5, kw_only=True):

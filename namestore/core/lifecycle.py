@@ -82,7 +82,7 @@ def update(txn: Transaction, command: Update) -> Outcome:
     if command.payload is not None:
         new = replace(new, payload=command.payload)
     if command.database is not None:
-        new = replace(new, database=command.database, moving_from="")
+        new = replace(new, database=command.database, moving_from=command.moving_from)
     if command.new_owner is not None and command.new_owner != old.owner:
         if owner_limit_reached(txn, old.name, command.new_owner):
             return Outcome(Verdict.OWNER_LIMIT, txn.revision)

@@ -294,12 +294,18 @@ def update_command(request: pb.UpdateRequest) -> Update:
     payload = request.payload if request.HasField("payload") else None
     new_owner = request.new_owner if request.HasField("new_owner") else None
     database = request.database if request.HasField("database") else None
+    if request.moving_from and request.database in ("", request.moving_from):
+        raise InvalidRequest(
+            "moving_from needs a database that differs from it; give the one that the row moves to",
+            field="moving_from",
+        )
     return Update(
         **_holding(request, "name"),
         mod_revision=_fence(request, "mod_revision"),
         payload=None if payload is None else checked_payload(payload, "payload"),
         new_owner=None if new_owner is None else checked_owner(new_owner, "new_owner"),
         database=database and _checked_label(database, "database"),
+        moving_from=request.moving_from and _checked_label(request.moving_from, "moving_from"),
     )
 
 

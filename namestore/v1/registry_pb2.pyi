@@ -932,6 +932,7 @@ class UpdateRequest(_message.Message):
     REPAIR_FIELD_NUMBER: _builtins.int
     MOD_REVISION_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
+    MOVING_FROM_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     owner: _builtins.str
     request_id: _builtins.bytes
@@ -946,9 +947,11 @@ class UpdateRequest(_message.Message):
     mod_revision: _builtins.int
     """A fence, as in ReleaseRequest."""
     database: _builtins.str
-    """For reconciling: the only database that has the row, so `moving_from` becomes empty. Needs the
-    right `claim` for it. Empty: unknown. Absent: unchanged.
+    """For reconciling: the database that has the row. Needs the right `claim` for it. Empty: unknown.
+    Absent: unchanged.
     """
+    moving_from: _builtins.str
+    """Only with `database`: another database that may still have the row. Empty: there is none."""
     def __init__(
         self,
         *,
@@ -961,10 +964,11 @@ class UpdateRequest(_message.Message):
         repair: _builtins.bool = ...,
         mod_revision: _builtins.int | None = ...,
         database: _builtins.str | None = ...,
+        moving_from: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision", "_database", b"_database", "_mod_revision", b"_mod_revision", "_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "database", b"database", "mod_revision", b"mod_revision", "new_owner", b"new_owner", "payload", b"payload"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision", "_database", b"_database", "_mod_revision", b"_mod_revision", "_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "database", b"database", "mod_revision", b"mod_revision", "name", b"name", "new_owner", b"new_owner", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision", "_database", b"_database", "_mod_revision", b"_mod_revision", "_new_owner", b"_new_owner", "_payload", b"_payload", "create_revision", b"create_revision", "database", b"database", "mod_revision", b"mod_revision", "moving_from", b"moving_from", "name", b"name", "new_owner", b"new_owner", "owner", b"owner", "payload", b"payload", "repair", b"repair", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__create_revision: _TypeAlias = _typing.Literal["create_revision"]  # noqa: Y015
     _WhichOneofArgType__create_revision: _TypeAlias = _typing.Literal["_create_revision", b"_create_revision"]  # noqa: Y015

@@ -314,11 +314,34 @@ def places(names: NameStore) -> tuple[str, str]:
 
 
 def test_a_name_that_is_both_new_and_old_gets_the_database_of_its_claim(names: NameStore) -> None:
-    for database in ("eu", "us"):
+    """The former database may still have the row, so it stays in the record."""
+    names.register("user:ann", "ann")
+    for database, expected in (("eu", ("", "eu")), ("us", ("eu", "us"))):
         commit(names, database, keeps=True)
-        assert places(names) == ("", database)
-    commit(names, "replica-of-us")
-    assert held(names) == {}
+        assert places(names) == expected
+    with pytest.raises(ChangeUnderWay):
+        commit(names, "jp", keeps=True)
+
+
+def test_only_a_database_of_the_record_can_free_the_name(names: NameStore) -> None:
+    """A dump has copied the row to another database, which then deletes or renames it."""
+    commit(names, "eu", keeps=True)
+    commit(names, "copy")
+    names.claims.claim("rename", "copy", "ann", names=["user:anna"], old_name="user:ann")
+    names.claims.settle("copy", committed=["rename"])
+    assert places(names) == ("", "eu")
+    with pytest.raises(ChangeUnderWay):
+        commit(names, "copy-of-us", source="copy")
+    commit(names, "eu")
+    assert "user:ann" not in names
+
+
+@pytest.mark.parametrize("database", (None, "", "eu"))
+def test_an_update_moves_a_name_only_between_two_databases(
+    names: NameStore, database: str | None
+) -> None:
+    with pytest.raises(InvalidRequest, match="moving_from"):
+        names.update("user:ann", "ann", database=database, moving_from="eu")
 
 
 @pytest.mark.parametrize(("first", "second"), (("eu", "us"), ("us", "eu")))

@@ -472,7 +472,7 @@ class RegistryModel:
             case Update(name=name, payload=payload, new_owner=new_owner):
                 new = old if payload is None else old._replace(payload=payload)
                 if command.database is not None:
-                    new = new._replace(database=command.database, moving_from="")
+                    new = new._replace(database=command.database, moving_from=command.moving_from)
                 if new_owner is not None and new_owner != old.owner:
                     if refused := self._too_many(name, new_owner, 0):
                         return refused
@@ -563,11 +563,9 @@ class RegistryModel:
         if old is not None:
             owners = [old.owner, *(mark.claim.owner for mark in self._marks(old.name))]
             old = old if command.owner in owners and not old.expire_ms else None
-        if old is not None and command.from_database:
-            moves = [{m.claim.from_database, m.claim.database} for m in self._marks(old.name)]
-            moves.append({old.moving_from, old.database})
-            own = {command.from_database, command.database}
-            if any("" not in move and move != own for move in moves):
+        if old is not None and old.name in [each.name for each in command.candidates]:
+            places = {database for _, database in self._possible_rows(old, command)}
+            if len({*places, command.from_database, command.database} - {""}) > 2:
                 return self._say("PENDING")
         refusals = []
         for candidate in allowed:
@@ -583,12 +581,14 @@ class RegistryModel:
         """Returns the refusal, or else whether the owner gets one more name."""
         owner = command.owner
         there = self.standing(name)
-        owners = [row[0] for row in self._possible_rows(old, command)] if old else []
+        rows = self._possible_rows(old, command) if old else []
+        owners = [row[0] for row in rows]
         is_reserved = there and there.expire_ms and owner and there.owner == owner
         if is_reserved or (old and old.name == name and {*owners} <= {owner}):
             keys = self._keys(name) if name in self.pending else self._new_keys(name)
             return self._any_twin(command, name, keys) or False
-        if owners.count(owner) > 1 or (old and old.name == name):
+        is_elsewhere = any(row[0] == owner and row[1] not in ("", command.database) for row in rows)
+        if is_elsewhere or (old and old.name == name):
             old = None  # another row keeps it
         if there is not None and not self._is_vacated(there, command):
             return self._say("TAKEN", there)
@@ -1133,12 +1133,10 @@ def _rows(holding: Holding, was_held: bool, marks: list[Mark]) -> list[tuple[str
     if was_held:
         places[holding.owner] = [holding.moving_from] * bool(holding.moving_from)
         places[holding.owner].append(holding.database)
-    seen = {(owner, database) for owner, own in places.items() for database in own}
     for claim, change, *_ in marks:
         own, source = places.setdefault(claim.owner, []), claim.from_database or claim.database
-        if change < 1 and (claim.owner, source) not in seen:
-            del own[-1:]  # the same row, under another name of its database
-        seen |= {(claim.owner, source), (claim.owner, claim.database)}
+        if change < 1 and "" in own:
+            own.remove("")  # the same row, imported without its database
         if claim.database in own and (change < 0 or claim.from_database):
             own.remove(claim.database)
         for database in (source, claim.database) if change >= 0 else ():

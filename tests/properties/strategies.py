@@ -199,10 +199,17 @@ def _rename(target: Target, to_name: str, title: bool, **exceptions: bool) -> Ma
 
 
 def _update(
-    target: Target, payload: bytes | None, new_owner: str | None, database: str | None = None
+    target: Target,
+    payload: bytes | None,
+    new_owner: str | None,
+    databases: tuple[str | None, str] = (None, ""),
 ) -> Make:
     return lambda request_id, model: Update(
-        **target.fields(model, request_id), payload=payload, new_owner=new_owner, database=database
+        **target.fields(model, request_id),
+        payload=payload,
+        new_owner=new_owner,
+        database=databases[0],
+        moving_from=databases[1],
     )
 
 
@@ -340,7 +347,7 @@ _makes: st.SearchStrategy[Make] = st.one_of(
         _targets,
         st.sampled_from((None, b"new")),
         st.sampled_from((None, "ann", "bob")),
-        st.sampled_from((None, None, "us", "")),
+        st.sampled_from(((None, ""), (None, ""), ("us", ""), ("us", "eu"), ("", ""))),
     ),
     st.builds(_rename, _targets, _names, st.booleans()),
     st.builds(

@@ -120,7 +120,7 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     make._settle([(0, True)], "us"),
     make._claim(held("user:r"), [], "", follow=False, database="us"),
     make._settle([(0, True)], "us"),
-    make._update(held("user:r"), None, None, "us"),
+    make._update(held("user:r"), None, None, ("us", "")),
     make._owned(Release, held("user:r"), reconciling=True),
     "eve",
     take("user:r"),

@@ -404,7 +404,7 @@ class Wishes:
         if rng.random() < 0.5:
             request.new_owner = rng.choice(_OWNERS)
         if rng.random() < 0.2:
-            request.database = "us"
+            request.database, request.moving_from = "us", rng.choice(["", "eu"])
         return Wish(methods.METHODS[pb.UpdateRequest], request)
 
     def _rename(self) -> Wish:

@@ -573,7 +573,8 @@ def wishes(request: Any) -> dict[bytes, object]:
         case pb.UpdateRequest():
             payload = request.payload if request.HasField("payload") else None
             new_owner = request.new_owner if request.HasField("new_owner") else None
-            changes = payload, new_owner, request.database if request.HasField("database") else None
+            database = request.database if request.HasField("database") else None
+            changes = payload, new_owner, database, request.moving_from
             wish = ("update", request.name, request.owner, *changes, request.create_revision)
         case pb.RenameRequest():
             fence = request.create_revision
@@ -610,7 +611,7 @@ def wished(command: Command) -> object:
         case Confirm():
             return "confirm", written(command), command.owner, command.create_revision
         case Update():
-            changes = command.payload, command.new_owner, command.database
+            changes = command.payload, command.new_owner, command.database, command.moving_from
             return "update", written(command), command.owner, *changes, command.create_revision
         case Rename():
             fence = command.create_revision

@@ -154,7 +154,7 @@ def test_every_field_of_an_update_is_in_the_record(field: str) -> None:
     registry, kept = RegistryDriver(), field.removeprefix("new_")
     (granted,) = registry.decide(register([Wanted("user:a", b"r", "ann")]))
     value = {str: "other", bytes: b"other"}[type(getattr(granted.record, kept))]
-    registry.decide(Update(b"u", "user:a", "ann", **{field: value}))
+    registry.decide(Update(b"u", "user:a", "ann", **{"database": "", field: value}))
     assert getattr(registry.record("user:a"), kept) == value
 
 

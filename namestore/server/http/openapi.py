@@ -75,7 +75,7 @@ _DOMAINS = {
 LIMITS: dict[str, _Schema] = {
     **dict.fromkeys(("name", "from_name", "to_name", "old_name"), _NAME),
     **dict.fromkeys(("Namespace.name", "GetNamespaceRequest.name", "namespace"), _NAMESPACE),
-    **dict.fromkeys(("claim_id", "database", "from_database"), _LABEL),
+    **dict.fromkeys(("claim_id", "database", "from_database", "moving_from"), _LABEL),
     **dict.fromkeys(("committed", "rolled_back", "follows"), _CLAIM_IDS),
     **dict.fromkeys(("owner", "new_owner"), _OWNER),
     "EraseRequest.owner": {**_OWNER, "minLength": 1},

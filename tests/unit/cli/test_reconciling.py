@@ -16,8 +16,8 @@ from namestore import reconcile as reconciling
 from namestore.errors import InvalidRequest, NameTaken
 from namestore.policy import policy_from
 from namestore.reconcile import reconcile
-from tests.support.observed_store import ObservedStore
-from tests.unit.cli.conftest import Run
+from tests.support.observed_store import ObservedStore, observed_store
+from tests.unit.cli.conftest import Run, run_cli
 
 BEFORE, EXPORTED, AFTER = (datetime(2020, 1, day, tzinfo=UTC) for day in (1, 2, 3))
 RELEASE = ("--fix", "--release", "--as-of", EXPORTED.isoformat())
@@ -184,8 +184,35 @@ def test_the_option_database_is_recorded_and_protects_the_names_of_the_others(
             f"user:{label}": (kind, bool(options) and label != "orphan")
             for label, kind in kinds.items()
         }
-    own = dict.fromkeys(("ann", "bob", "dan", "new"), "eu-west")
-    assert places(store) == own | {"cy": "eu", "orphan": ""}
+    own = dict.fromkeys(("ann", "dan", "new"), "eu-west")
+    assert places(store) == own | {"bob": "eueu-west", "cy": "eu", "orphan": ""}
+    run("reconcile", "user:", "-", "--database", "eu", "--fix", stdin="name,owner\n")
+    assert places(store) == own | {"bob": "eu-west", "cy": "eu", "orphan": ""}
+
+
+@pytest.mark.parametrize("read", (["us"], ["eu", "us"]))
+@pytest.mark.parametrize(("deleting", "keeping"), (("eu", "us"), ("us", "eu")))
+def test_a_reconciled_copy_of_a_database_and_its_original_can_each_delete_a_row(
+    store: ObservedStore, deleting: str, keeping: str, read: list[str]
+) -> None:
+    claimed(store.names, "user:bob", "2", "eu")
+    rows = [("bob", "2", database) for database in read]
+    reconcile(store.names, "user", lambda: rows, fix=True, databases=read)
+    assert places(store)["bob"] == "euus"
+    store.names.claims.claim("deletion", deleting, "2", old_name="user:bob")
+    store.names.claims.settle(deleting, committed=["deletion"])
+    assert places(store).get("bob") == keeping
+
+
+def test_an_import_keeps_the_databases_of_an_export(run: Run, store: ObservedStore) -> None:
+    claimed(store.names, "user:bob", "2", "us", "eu")
+    claimed(store.names, "user:cy", "other", "eu")
+    lines = run("export", "user:", "--format", "jsonl").stdout
+    with observed_store() as other:
+        other.holds("user:bob", "2")  # an interrupted import left it
+        for _ in range(2):
+            assert run_cli(other, "import", "-", "--database", "jp", stdin=lines).exit_code == 0
+            assert places(other) == {"Ann": "jp", "bob": "euus", "cy": "eu", "orphan": "jp"}
 
 
 def test_the_rows_of_one_database_do_not_release_the_names_of_another(store: ObservedStore) -> None:
