@@ -241,7 +241,7 @@ def _reserve(names: testing.MemoryStore, name: str, **given: Any) -> NameRecord:
 
 def _update(names: testing.MemoryStore, name: str, **given: Any) -> NameRecord:
     names.register(name, given.get("owner", ""))
-    return names.update(name, **given)
+    return names.update(name, **{"database": "us"} | given)  # `moving_from` needs one
 
 
 # Arguments that a record has under another name.
