@@ -354,12 +354,13 @@ def _refuse_dropped_columns(class_: Any) -> None:
 def _is_version(column: Any) -> bool:
     """Returns True for a copy of a column in a table that keeps the versions of the rows.
 
-    A row has several versions, so their table has another primary key, and names repeat in it.
+    A row has several versions, so its name and its primary key repeat in their table.
     """
     original = column.info[_KEY].table
     if original is None or column.unique:
         return False
-    return _names(original.primary_key) != _names(column.table.primary_key)
+    key = _names(original.primary_key)
+    return key <= _names(column.table.columns) and key != _names(column.table.primary_key)
 
 
 def _prepare(mapper: Any, columns: Any) -> None:

@@ -442,7 +442,7 @@ def _refused(outcome: Outcome) -> NamestoreError:
         case Verdict.PENDING:
             return ChangeUnderWay(
                 "the name is pending, or its row is moving; retry after its claims are settled "
-                "(see namestore-cli claims list) and its move is finished"
+                "(see namestore-cli claims list), and its move is finished or reconciled"
             )
         case Verdict.OWNER_LIMIT:
             return OwnerLimit(

@@ -1188,12 +1188,12 @@ class ClaimRequest(_message.Message):
     old_name: _builtins.str
     """The name that the row has now, in the same namespace. Empty: a sign-up. It is ignored unless
     the owner holds it permanently. A rename keeps the payload, and is exempt from limits. If it is
-    also the new name, the record gets this claim's spelling and database.
+    also the new name, the record gets this claim's spelling and database. Its former database
+    becomes `moving_from`; CHANGE_UNDER_WAY if that makes three. The name ends only when the
+    databases of its record have given it up.
     """
     from_database: _builtins.str
-    """For a move: the database that has the original of this row. `names` must be just `old_name`.
-    CHANGE_UNDER_WAY if the row's move from or to a third database is not finished.
-    """
+    """For a move: the database that has the original of this row. `names` must be just `old_name`."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Up to 100 candidates. The row takes the first that can be granted. Empty: a deletion. The row

@@ -81,11 +81,14 @@ def test_a_copy_of_a_field_stays_registered_unless_its_table_keeps_versions() ->
     def copied(key: str, *, unique: bool) -> Any:
         given = {each.name: copy.copy(each) for each in User._meta.fields if each.name != "id"}
         given["username"].unique = unique
+        if key == "version":
+            given["id"] = models.IntegerField()
         given |= {key: models.AutoField(primary_key=True), "__module__": User.__module__}
         return type(f"With_{key}_{unique}", (models.Model,), given)._meta.get_field("username")
 
     with isolate_apps("tests.applications.django_site"):
         assert type(copied("id", unique=False)) is UniqueNameField
+        assert type(copied("own_key", unique=False)) is UniqueNameField
         assert type(copied("version", unique=True)) is UniqueNameField
         assert type(copied("version", unique=False)) is models.CharField
 

@@ -615,11 +615,14 @@ def test_a_copy_of_a_column_stays_registered_unless_its_table_keeps_versions(
                 sa.orm.registry().map_imperatively(type(name, (), {}), table)
             continue
         rows.append(own.map_imperatively(type(name, (), {}), table).class_(username=name))
+    key = sa.Column("own_key", sa.Uuid, primary_key=True, default=uuid4)
+    table = sa.Table("live", own.metadata, key, own.metadata.tables["shard"].c.username._copy())
+    rows.append(own.map_imperatively(type("live", (), {}), table).class_(username="live"))
     own.metadata.create_all(engine)
     with Session(engine) as session, session.begin():
         session.add_all(rows)
     engine.dispose()
-    assert [each.name for each in names.list()] == ["user:shard"]
+    assert [each.name for each in names.list()] == ["user:live", "user:shard"]
 
 
 def test_a_blocking_engine_needs_no_greenlet() -> None:

@@ -16,10 +16,11 @@ def is_version(field: Any) -> bool:
     model, original = field.model, field.copied_from
     if hasattr(model, "pgh_tracked_model"):  # django-pghistory builds new fields, with no trace
         return True
-    # A row has several versions, so their table has another primary key, and names repeat in it.
-    return (
-        original is not None and original._meta.pk.name != model._meta.pk.name and not field.unique
-    )
+    if original is None or field.unique:
+        return False
+    # A row has several versions, so its name and its primary key repeat in their table.
+    repeating = {each.name for each in model._meta.local_fields if not each.unique}
+    return original._meta.pk.name in repeating
 
 
 def replaced_by(field: Any) -> Any:
