@@ -534,7 +534,8 @@ class NameStore:
         """Changes the payload, the owner or the database of a name. Returns the new record.
 
         None keeps a value. A `database` needs the right `claim` for it. It also replaces the
-        record's `moving_from`, so give that if another database may still have the row. A new owner keeps the `create_revision`.
+        record's `moving_from`, so give that if another database may still have the row. A new owner
+        keeps the `create_revision`.
 
         Raises:
             NameNotFound, NotOwner, StaleFence: The name was not changed.
