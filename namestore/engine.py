@@ -173,8 +173,10 @@ class EngineStatus:
         if self.database is not None:
             return NoDatabase.now()
         if not self.has_quorum:
-            return NoQuorum("this node is not connected to a majority of the cluster")
-        what = "has no leader" if self.writer_id is None else "cannot catch up with its leader"
+            return NoQuorum(
+                "this node is not connected to a majority of the cluster; use another one"
+            )
+        what = "has no leader" if self.writer_id is None else "lags behind its leader"
         return NoLeader(f"this node {what}; retry, or use another one")
 
 

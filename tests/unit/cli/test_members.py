@@ -46,7 +46,8 @@ def test_status_shows_why_a_node_does_not_answer(run: Run, store: ObservedStore)
 
 
 def test_status_as_json_has_every_field_of_the_answer(run: Run, store: ObservedStore) -> None:
-    answer = pb.StatusResponse(closure={}, raft={"peers": [{}], "members": [{}]}, database={})
+    raft, closure = {"peers": [{}], "members": [{}]}, {"missing_after": {}}
+    answer = pb.StatusResponse(closure=closure, raft=raft, database={})
     store.answers["status"] = lambda **_: [EndpointStatus("a:1", status_from(answer), None)]
 
     def check(message: Descriptor, shown: Any) -> None:
