@@ -182,6 +182,7 @@ class Claims:
             NameTaken: No candidate can be granted; `result.message` says why.
             InvalidName: A candidate is malformed, or the policy finds all of them invalid.
             ConfigError: Claims are not safe in this database, or their table is missing.
+            InvalidRequest: `new` is one `str` or too long, or the owner is invalid.
             NamestoreError: The registry did not answer. Roll back; trying again is safe.
         """
         table, new = table_of(connection), several(new, "new")

@@ -169,14 +169,14 @@ def reconcile(
         shared: With `databases`: imported names, which no database claimed, need no row either.
 
     Raises:
-        InvalidRequest: `as_of` is missing, `databases` is not a list of names, or `release` would
-            take names away although no row matches the registry. Nothing was changed.
+        InvalidRequest: `as_of` or its zone is missing, `databases` or a row is one `str`, or
+            `release` would take names away although no row matches. Nothing was changed.
         NamestoreError: As for other calls. Some differences may be fixed; it is safe to repeat.
     """
-    if as_of is None and not callable(rows):
+    if (as_of is None and not callable(rows)) or (as_of is not None and as_of.tzinfo is None):
         raise InvalidRequest(
-            "as_of is missing; give a time before the rows were read, or pass a function that "
-            "queries them",
+            "as_of is missing or has no time zone; give a time before the rows were read, or pass "
+            "a function that queries them",
             field="as_of",
         )
     prefix, own = f"{namespace}:", _checked_databases(databases)

@@ -763,7 +763,8 @@ class Database:
         """Settles the claims that crashes left behind. Run it about once a minute, anywhere.
 
         Raises:
-            ConfigError: Another database has claims under the same name. This one's were swept.
+            ConfigError: The table of claims is missing or not safe. Or another database has claims
+                under the same name; this one's were swept.
             NamestoreError: The registry did not answer. Trying again is safe.
         """
         with self._engine.connect() as connection:
@@ -791,8 +792,8 @@ class Database:
             InvalidRequest: Both databases are the same, neither has the row, its owner is not
                 unique, or `copy` omitted it. Or `copy` is needed, because other rows depend on this
                 one, or it refers to an autoincrementing number. Nothing was changed.
-            NameRefused: As for a flush.
-            RegistryUnavailable: As for a flush.
+            namestore.errors.NameRefused: As for a flush.
+            namestore.errors.RegistryUnavailable: As for a flush.
 
         Retry: safe, and needed after an error or a crash. Until then, both may have the row.
         """
@@ -817,16 +818,12 @@ class Database:
             The report for each namespace.
         """
 
-        def rows(fields: Sequence[_Field]) -> Iterator[_Row]:
+        def read(fields: Sequence[_Field]) -> list[_Row]:
             with self._engine.connect() as connection:
-                yield from _rows(connection, fields, several(skip_schemas, "skip_schemas"))
+                return _rows(connection, fields, skip_schemas)
 
-        own = [self._claims.database]
-        compare = partial(reconcile, fix=fix, release=release, databases=own, shared=shared)
-        return {
-            namespace: compare(self._names, namespace, partial(rows, fields))
-            for namespace, fields in _by_namespace(metadata).items()
-        }
+        compare = partial(reconcile, self._names, fix=fix, release=release, shared=shared)
+        return {key: run() for key, run in _comparisons(compare, self._claims, metadata, read)}
 
 
 class AsyncDatabase:
@@ -861,27 +858,26 @@ class AsyncDatabase:
 
         async def read(fields: Sequence[_Field]) -> list[_Row]:
             async with self._engine.connect() as connection:
-                return await connection.run_sync(
-                    _rows, fields, several(skip_schemas, "skip_schemas")
-                )
+                return await connection.run_sync(_rows, fields, skip_schemas)
 
-        def rows(fields: Sequence[_Field]) -> Iterator[_Row]:
-            yield from asyncio.run_coroutine_threadsafe(read(fields), loop).result()
+        def wait(fields: Sequence[_Field]) -> list[_Row]:
+            return asyncio.run_coroutine_threadsafe(read(fields), loop).result()
 
-        own = [self._claims.database]
-        compare = partial(reconcile, fix=fix, release=release, databases=own, shared=shared)
-        return {
-            namespace: await asyncio.to_thread(compare, names, namespace, partial(rows, fields))
-            for namespace, fields in _by_namespace(metadata).items()
-        }
+        compare = partial(reconcile, names, fix=fix, release=release, shared=shared)
+        runs = _comparisons(compare, self._claims, metadata, wait)
+        return {key: await asyncio.to_thread(run) for key, run in runs}
 
 
-def _by_namespace(metadata: sa.MetaData) -> dict[str, list[_Field]]:
+def _comparisons(
+    compare: Callable[..., Report], claims: Claims, metadata: sa.MetaData, read: Callable[..., Any]
+) -> Iterator[tuple[str, Callable[[], Report]]]:
+    """Yields each namespace, and the call that compares it with the rows of its fields."""
     found: dict[str, list[_Field]] = {}
     for table in metadata.tables.values():
         for own in _fields_in(table).values():
             found.setdefault(own.options.namespace, []).append(own)
-    return found
+    for space, fields in found.items():
+        yield space, partial(compare, space, partial(read, fields), databases=[claims.database])
 
 
 def _rows(
@@ -889,7 +885,7 @@ def _rows(
 ) -> list[_Row]:
     """Reads the names in all schemas. No filter of the ORM applies to these queries."""
     rows: list[_Row] = []
-    given = connection.get_execution_options()
+    given, skipped = connection.get_execution_options(), several(skipped, "skip_schemas")
     for own in fields:
         table = own.columns[0].table
         columns = [each.name for each in own.columns if each.table is table]

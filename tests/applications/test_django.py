@@ -28,7 +28,7 @@ from django.forms import modelform_factory
 from django.test import override_settings
 
 from namestore.contrib.django import bypass
-from namestore.errors import ConfigError, NameRefused
+from namestore.errors import ConfigError, InvalidRequest, NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications import django_site
@@ -279,8 +279,9 @@ def test_a_row_without_a_name_keeps_its_owner_because_it_can_be_a_scope() -> Non
     author = sign_up("")
     author.note_set.create(title="Hello")
     author.uid = uuid4()
-    with pytest.raises(NotSupportedError):
-        author.save()
+    for row in (author, User(username="bob", uid=None)):
+        with pytest.raises(InvalidRequest, match="is the owner"):
+            row.save()
 
 
 def test_partly_loaded_and_partly_saved_rows_keep_the_registry_right(names: MemoryStore) -> None:
@@ -537,6 +538,8 @@ def test_reconciling_sees_rows_that_managers_hide(
     visible = models.QuerySet(User).exclude(username="hidden")
     monkeypatch.setattr(models.Manager, "get_queryset", lambda _: visible)
     assert "matching 2" in command("namestore_reconcile", "--fix", "--release")
+    call_command("namestore_reconcile", skip_schema="domain", stdout=(output := StringIO()))
+    assert "matching 2" in output.getvalue()  # one text is one schema, and does not contain "main"
 
 
 def test_reconciling_finds_a_row_that_was_moved_by_hand(names: MemoryStore) -> None:

@@ -479,6 +479,8 @@ def test_an_existing_table_is_imported_and_its_rows_can_change_before(
     for name, where in (("lost", "eu"), ("far", "us")):
         names.claims.claim(name, where, name, names=[f"user:{name}"])
         names.claims.settle(where, committed=[name])
+    with pytest.raises(InvalidRequest, match="skip_schemas is one str"):
+        database.reconcile(Base.metadata, release=True, skip_schemas="domain")
     database.reconcile(Base.metadata, release=True)
     assert ("user:lost" in names, "user:far" in names) == (False, True)
 

@@ -55,7 +55,8 @@ class UniqueNameField(models.CharField):
 
     Args:
         namespace: The namespace of the names, such as "user".
-        owner_field: The field that identifies the owner in all databases, such as a UUID.
+        owner_field: The field that identifies the owner in all databases, such as a UUID. It must
+            never change. The default is the primary key.
         scope: A field within whose values the names are unique, such as "author". None: the names
             are unique in the whole namespace, and the column has a unique index by default.
     """
@@ -198,6 +199,8 @@ class UniqueNameField(models.CharField):
             The values that the row must have after the save.
         """
         new = self._wanted(instance, old, update_fields)
+        if new.owner is None:
+            raise InvalidRequest(f"{self.columns[1]} is the owner of the name in {self}; set it.")
         if old is not None and old.owner != new.owner:  # also without a name: it can be a scope
             raise InvalidRequest(
                 f"{self.columns[1]} is the owner of the name in {self}, so it cannot change."
@@ -363,7 +366,8 @@ class UniqueSlugField(UniqueNameField, models.SlugField):
 
     Args:
         populate_from: The attribute with the title. None: an empty slug becomes a short SHA.
-        **kwargs: As for `UniqueNameField`. `blank` is True by default.
+        **kwargs: As for `UniqueNameField`. `blank` is True by default, and `max_length` must be at
+            least 16.
     """
 
     non_db_attrs = (*UniqueNameField.non_db_attrs, "populate_from")

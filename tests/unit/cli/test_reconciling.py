@@ -131,6 +131,8 @@ def test_a_name_that_a_row_takes_after_the_comparison_stays(
 def test_rows_that_were_read_already_need_their_time(store: ObservedStore) -> None:
     with pytest.raises(InvalidRequest, match="as_of"):
         reconcile(store.names, "user", [("ann", "1")], release=True)
+    with pytest.raises(InvalidRequest, match="time zone"):
+        reconcile(store.names, "user", [("ann", "1")], as_of=AFTER.replace(tzinfo=None))
 
 
 @pytest.mark.parametrize(

@@ -60,6 +60,8 @@ class Command(BaseCommand):
         """Reconciles each namespace. Exits with 3 if the registry does not answer."""
         if options["release"] and not options["fix"]:
             raise CommandError("--release needs --fix", returncode=2)
+        if isinstance(options["skip_schema"], str):  # from call_command
+            options["skip_schema"] = [options["skip_schema"]]
         tables: dict[str, list[tuple[UniqueNameField, str]]] = {}
         for model in apps.get_models():
             for field in () if model._meta.proxy else name_fields(model):
