@@ -27,6 +27,7 @@ from namestore.rpc import requests, responses
 from namestore.rpc.refusals import NOT_TRIED, Refusal
 from namestore.server.http import problems
 from namestore.v1 import registry_pb2 as pb
+from tests.support.observed_store import observed_store, run_cli
 from tests.support.registry_driver import RegistryDriver
 
 _BASE: dict[str, Any] = {"name": "user:a", "owner": "ann", "request_id": b"r"}
@@ -226,6 +227,10 @@ def _register_many(names: testing.MemoryStore, name: str, **given: Any) -> Any:
     return names.register_many(["user:other", NewName(name, **given)])[-1].record
 
 
+def _register_all(names: testing.MemoryStore, name: str, **given: Any) -> Any:
+    return names.register_many(["user:other", name], **given)[-1].record
+
+
 def _register_first(names: testing.MemoryStore, name: str, **given: Any) -> Any:
     return names.register_first([name, "user:other"], **given).record
 
@@ -256,6 +261,7 @@ _ARGUMENTS = {"ttl": "expire_time", "new_owner": "owner"}
         (_register_together, testing.MemoryStore.register),
         (_register_traced, testing.MemoryStore.register),
         (_register_many, NewName),
+        (_register_all, testing.MemoryStore.register_many),
         (_register_first, testing.MemoryStore.register_first),
         (_register_slug, testing.MemoryStore.register_slug),
         (_reserve, testing.MemoryStore.reserve),
@@ -273,7 +279,42 @@ def test_every_argument_of_the_client_is_stored_in_the_record(
             continue  # it says which name is meant, or is about the call
         value = {str: "other", bytes: b"other"}.get(type(getattr(plain, field)), 60)
         with testing.registry() as names:
-            assert getattr(call(names, name, **{argument: value}), field) != getattr(plain, field)
+            record = call(names, name, **{argument: value})
+            assert getattr(record, field) != getattr(plain, field)
+            # The client fills a short answer in from its request, so ask the registry too.
+            if (call, field) != (_reserve, "expire_time"):  # the block has confirmed the name
+                assert getattr(names.lookup(name), field) == getattr(record, field)
+
+
+_TEXTS = [field.name for field in fields(NewName) if field.name not in ("name", "ttl")]
+
+
+@pytest.mark.parametrize("field", _TEXTS)
+@pytest.mark.parametrize("words", ("register user:b", "register user:b --first", "update user:a"))
+def test_the_command_line_sets_every_field(words: str, field: str) -> None:
+    if words.startswith("update") and field not in _CHANGED:
+        return
+    with observed_store() as store:
+        store.holds("user:a")
+        assert run_cli(store, *words.split(), f"--{field}", "other").exit_code == 0
+        assert getattr(store.records[words.split()[1]], field) in ("other", b"other")
+
+
+def test_every_field_stays_with_its_owner_through_renames_and_claims() -> None:
+    given: dict[str, Any] = dict.fromkeys(_TEXTS, "other") | {"payload": b"other"}
+    with testing.registry() as names:
+        names.register("user:a", ttl=60, **given)
+        records = [names.rename("user:a", "user:b", "other").record]
+        for old, new in ((None, "user:b"), ("user:b", "user:c")):
+            names.claims.claim(new[-1], "eu", "other", names=[new], old_name=old)
+            names.claims.settle("eu", committed=[new[-1]])
+            records.append(names.lookup(new))
+        names.claims.claim("leave", "eu", "other", old_name="user:c")
+        names.claims.claim("take", "eu", "bob", names=["user:c"], follows=["leave"])
+        names.claims.settle("eu", committed=["leave", "take"])
+        assert "other" not in repr(names.lookup("user:c"))
+    for record in records:
+        assert {field: getattr(record, field) for field in given} == given
 
 
 def test_an_exported_name_is_imported_with_every_field() -> None:
