@@ -20,13 +20,13 @@ from demo import CALL_SECONDS, CLONE, NotAsPromised, promise, say, title
 from sign_ups import Stream
 
 from namestore import NameStore
+from namestore._terminal import end_process, table
 from namestore.errors import NamestoreError
 from namestore.localcluster import LocalCluster
+from namestore.localcluster._regions import THREE_CONTINENTS, Regions
 from namestore.localcluster.process import interrupts_held, termination_interrupts
-from namestore.localcluster.regions import THREE_CONTINENTS, Regions
 from namestore.monitor.run import Event, Monitor
 from namestore.monitor.settings import Replicas, Settings
-from namestore.terminal import end_process, table
 
 CALLS = 7
 # Far shorter than monitor.toml allows, so that the demonstration takes about a minute.

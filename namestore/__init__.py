@@ -1,10 +1,13 @@
 """namestore: a replicated registry of unique names.
 
-from namestore import NameStore
+    from namestore import NameStore
 
-with NameStore("127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103") as names:
-    if not names.register("user:alice", owner="account-17"):
-        print("taken")
+    with NameStore("127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103") as names:
+        if not names.register("user:alice", owner="account-17"):
+            print("taken")
+
+Public are the names below, the modules without an underscore, and the packages `contrib`,
+`localcluster`, `policy` and `v1`; see docs/public-api.md. The other packages are private.
 """
 
 from __future__ import annotations
@@ -120,3 +123,8 @@ def __getattr__(name: str) -> Any:
         modules = map(import_module, _MODULES)
         return next(getattr(module, name) for module in modules if hasattr(module, name))
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    """Lists the public names, also before they are loaded."""
+    return __all__

@@ -7,8 +7,8 @@ from importlib import import_module
 
 import click
 
+from namestore._terminal import end_process
 from namestore.errors import NotInstalled
-from namestore.terminal import end_process
 
 _COMMANDS = {
     "server": "namestore.server.main",
@@ -52,7 +52,7 @@ def _run(command: str, program: str | None = None) -> None:
         # A thread of obstore may still need the interpreter. If Python shuts down meanwhile, the
         # process aborts and loses its exit code.
         if "obstore" in sys.modules and isinstance(ended.code, int):
-            import_module("namestore.logs").flush()
+            import_module("namestore._logs").flush()
             end_process(ended.code)
         raise
 

@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from namestore._config import TlsConfig
 from namestore.client.values import Seconds, seconds_of, several
-from namestore.config import TlsConfig
 from namestore.errors import ConfigError
 from namestore.raft.transport.tls import node_uri
 

@@ -22,7 +22,7 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple, overload
 from uuid import uuid4
 
-from namestore.claims_table import (
+from namestore._claims_table import (
     TABLE,
     VENDORS,
     Connection,
@@ -112,7 +112,7 @@ def check_table(connection: Connection, table: str, schema: str | None = None) -
 def copying(source: str, target: str) -> Iterator[set[tuple[str, str]]]:
     """In this block, new rows in the database `target` are copies of rows in `source`.
 
-    Their claims keep the names of their originals. `namestore.moves` takes all steps of a move.
+    Their claims keep the names of their originals.
 
     Yields:
         The owners and names that the block has claimed so far.

@@ -24,14 +24,14 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from namestore import needs_server  # noqa: F401
+from namestore import _needs_server  # noqa: F401
+from namestore._config import BackupConfig, ClusterConfig, NodeConfig, RaftConfig
+from namestore._engine import Engine
 from namestore.client import async_client
 from namestore.client.local import LocalNetwork, SessionStream
 from namestore.client.portal import portal
 from namestore.client.sync_client import NameStore
 from namestore.client.values import Seconds
-from namestore.config import BackupConfig, ClusterConfig, NodeConfig, RaftConfig
-from namestore.engine import Engine
 from namestore.errors import (
     ClientMisuse,
     InvalidRequest,

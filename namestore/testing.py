@@ -23,20 +23,9 @@ from pathlib import Path
 from random import Random
 from typing import Any, Literal, NoReturn
 
-from namestore import needs_server  # noqa: F401
-from namestore.client import async_client
-from namestore.client.batcher import Register
-from namestore.client.channel import Channel, Opened
-from namestore.client.connection import Failure, NoAnswer, Silence
-from namestore.client.endpoints import Endpoints
-from namestore.client.retry import Attempts
-from namestore.client.sync_client import NameStore
-from namestore.config import ClusterConfig, NodeConfig
-from namestore.core.commands import Entry
-from namestore.core.state_machine import apply_entry
-from namestore.core.values import StateMeta
-from namestore.embedded import network_to
-from namestore.engine import (
+from namestore import _needs_server  # noqa: F401
+from namestore._config import ClusterConfig, NodeConfig
+from namestore._engine import (
     BarrierDone,
     Changed,
     EngineStatus,
@@ -45,6 +34,17 @@ from namestore.engine import (
     Role,
     Step,
 )
+from namestore.client import async_client
+from namestore.client.batcher import Register
+from namestore.client.channel import Channel, Opened
+from namestore.client.connection import Failure, NoAnswer, Silence
+from namestore.client.endpoints import Endpoints
+from namestore.client.retry import Attempts
+from namestore.client.sync_client import NameStore
+from namestore.core.commands import Entry
+from namestore.core.state_machine import apply_entry
+from namestore.core.values import StateMeta
+from namestore.embedded import network_to
 from namestore.errors import InvalidRequest, InvariantViolation, NoQuorum
 from namestore.rpc import methods
 from namestore.rpc.methods import Method

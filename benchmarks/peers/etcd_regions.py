@@ -14,7 +14,7 @@ import grpc
 from benchmarks.peers import etcd_client
 from benchmarks.peers.etcd import SERVERS, Etcd
 from benchmarks.peers.etcd_client import Api, key_of, pb
-from namestore.localcluster.regions import Link, Network
+from namestore.localcluster._regions import Link, Network
 
 
 class RegionalEtcd(Etcd):

@@ -27,8 +27,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from namestore._config import VOTERS_MAX, Table, read_toml, unusable_node_id
 from namestore.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE, issue_certificate
-from namestore.config import VOTERS_MAX, Table, read_toml, unusable_node_id
 from namestore.errors import ConfigError, NamestoreError
 
 _USAGE = "usage: hosts.py FILE list | create ID REGION | destroy ID"

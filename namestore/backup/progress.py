@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from time import monotonic
 
-from namestore.logs import get_logger
+from namestore._logs import get_logger
 
 _EVERY_S = 10.0
 # Checking this many names takes seconds, and cannot report meanwhile.

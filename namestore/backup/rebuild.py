@@ -16,6 +16,7 @@ from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
+from namestore._logs import get_logger
 from namestore.backup.archive import Archive, Log, Moment, archives, pieces_of
 from namestore.backup.progress import Progress
 from namestore.core import backup, integrity, keys
@@ -36,7 +37,6 @@ from namestore.core.integrity import Row
 from namestore.core.state_machine import Applied, apply_entry, apply_nothing
 from namestore.core.values import StateMeta, encode_meta
 from namestore.errors import ConfigError, DiskDamaged, InvariantViolation
-from namestore.logs import get_logger
 from namestore.raft.raft import KIND_COMMANDS, KIND_MEMBERSHIP, KIND_NOTHING
 from namestore.storage.interfaces import LogEntry
 from namestore.storage.state_store import RocksState

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import click
 
+from namestore._terminal import Progress, tell
 from namestore.cli.options import Session, command
 from namestore.cli.output import DONE, time_text
 from namestore.client.values import time_from_ms
 from namestore.core.names import counted
 from namestore.errors import ConfigError, Unavailable
-from namestore.terminal import Progress, tell
 
 if TYPE_CHECKING:
+    from namestore._config import BackupConfig
     from namestore.backup.archive import Moment
-    from namestore.config import BackupConfig
     from namestore.core.values import StateMeta
 
 T = TypeVar("T")
@@ -204,7 +204,7 @@ def _place(session: Session, url: str | None) -> str:
     Raises:
         NotInstalled: The packages for backups are missing.
     """
-    from namestore import needs_server  # noqa: F401
+    from namestore import _needs_server  # noqa: F401
 
     if url is not None:
         return url
@@ -219,7 +219,7 @@ def _place(session: Session, url: str | None) -> str:
 
 def _key(session: Session, key_file: Path | None) -> bytes:
     """Returns the key in the given file, or else in that of the configuration; empty if none."""
-    from namestore.config import backup_key
+    from namestore._config import backup_key
 
     if key_file is None and (settings := _settings(session)) is not None:
         key_file = settings.key_file
@@ -227,7 +227,7 @@ def _key(session: Session, key_file: Path | None) -> bytes:
 
 
 def _settings(session: Session) -> BackupConfig | None:
-    from namestore.config import load
+    from namestore._config import load
 
     return None if session.config is None else load(session.config).backup
 
@@ -238,7 +238,7 @@ def _run(work: Coroutine[Any, Any, T]) -> T:
 
 
 def _log_warnings_and_progress() -> None:
-    from namestore import logs
+    from namestore import _logs as logs
     from namestore.backup import progress
 
     logs.configure(level="warning", stream=sys.stderr)  # standard output is for results

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import click
 
+from namestore._terminal import tell
 from namestore.cli.options import Session, command, limit_option, limited
 from namestore.cli.output import DONE, REFUSED, fields_of, shown, shown_owner, time_text
 from namestore.client.values import OpenClaim
 from namestore.core.limits import BATCH_REQUESTS_MAX
-from namestore.terminal import tell
 
 
 @click.group("claims")

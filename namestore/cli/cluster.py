@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from namestore._terminal import Progress, emit, table, tell
 from namestore.cli.options import Session, command
 from namestore.cli.output import (
     DONE,
@@ -36,7 +37,6 @@ from namestore.errors import (
     Unavailable,
     Unreachable,
 )
-from namestore.terminal import Progress, emit, table, tell
 
 if TYPE_CHECKING:
     from namestore import NameStore

@@ -15,6 +15,7 @@ import click
 from click.shell_completion import BashComplete, FishComplete, ZshComplete
 
 from namestore import __version__
+from namestore._terminal import SafeGroup, emit, end_process, show_usage, tell
 from namestore.cli import (
     backup,
     claims,
@@ -37,7 +38,6 @@ from namestore.cli.output import (
     exit_code,
 )
 from namestore.errors import NamestoreError
-from namestore.terminal import SafeGroup, emit, end_process, show_usage, tell
 
 
 class CommandLine(SafeGroup):

@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
+from namestore._terminal import Progress, emit, tell, writing_output
 from namestore.cli.options import (
     DamagedFile,
     Session,
@@ -59,7 +60,6 @@ from namestore.client.values import (
 from namestore.core.limits import BATCH_REQUESTS_MAX, CLAIM_LABEL, OWNER_BYTES_MAX
 from namestore.core.names import counted, normalized_name
 from namestore.errors import InvalidName, NamestoreError, Unavailable
-from namestore.terminal import Progress, emit, tell, writing_output
 
 if TYPE_CHECKING:
     from namestore import NameStore

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from namestore._terminal import tell
 from namestore.cli.options import (
     Session,
     WholeNumber,
@@ -51,7 +52,6 @@ from namestore.client.values import (
 )
 from namestore.core.names import normalized_name
 from namestore.errors import InvalidRequest, NamestoreError, NameTaken, PermissionDenied, Refused
-from namestore.terminal import tell
 
 if TYPE_CHECKING:
     from namestore import NameStore

@@ -12,6 +12,7 @@ from typing import Any, BinaryIO, Final
 
 import click
 
+from namestore._terminal import tell
 from namestore.cli.name_files import (
     Row,
     file_argument,
@@ -33,7 +34,6 @@ from namestore.cli.output import DONE, REFUSED, fields_of, shown
 from namestore.client.values import ConflictKind, NamespaceState, PolicyConflict, PutResult
 from namestore.core.names import counted
 from namestore.core.policy import PRESETS, Policy, policy_from, policy_to, read_words
-from namestore.terminal import tell
 
 # A policy key: the path of a file with reserved words, relative to the policy's file.
 _WORDS_FILE: Final = "reserved_file"

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar
 
 import click
 
+from namestore._terminal import OutputLost, PipeClosed, SafeCommand, emit, tell
 from namestore.cli.output import PROGRAM, advice, json_line, reason, shown
 from namestore.client.credentials import Credentials
 from namestore.core.names import namespace_problem
 from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
-from namestore.terminal import OutputLost, PipeClosed, SafeCommand, emit, tell
 
 if TYPE_CHECKING:
     from namestore import NameStore
@@ -136,7 +136,8 @@ def open_store(session: Session, timeout: float, *, only: str = "") -> NameStore
         StorageError: The data directory cannot be used.
     """
     if session.data_dir is not None:
-        from namestore import embedded, logs
+        from namestore import _logs as logs
+        from namestore import embedded
 
         # Standard output is for results.
         logs.configure(level="warning", stream=sys.stderr)
@@ -151,7 +152,7 @@ def connection(session: Session) -> tuple[str, dict[str, Any]]:
     """Returns the endpoints of the selected cluster, and the credentials for `NameStore`."""
     endpoints, tls = session.endpoints or "", False
     if session.config is not None:
-        from namestore.config import load
+        from namestore._config import load
 
         config = load(session.config)
         endpoints = ",".join(node.grpc for node in config.nodes)

@@ -20,11 +20,11 @@ from enum import Enum
 from typing import Any, Final, TypeVar
 
 from namestore import errors
+from namestore._terminal import tell
 from namestore.client.values import CheckResult, EndpointStatus, NameRecord, NotGranted, Refusal
 from namestore.core.names import visible
 from namestore.errors import NamestoreError
 from namestore.policy import Policy, policy_to
-from namestore.terminal import tell
 
 T = TypeVar("T")
 

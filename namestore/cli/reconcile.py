@@ -10,6 +10,7 @@ from typing import BinaryIO, Final
 
 import click
 
+from namestore._terminal import tell
 from namestore.cli.name_files import (
     database_option,
     file_argument,
@@ -23,7 +24,6 @@ from namestore.cli.name_files import (
 from namestore.cli.options import DamagedFile, Session, command, owner_option
 from namestore.cli.output import DONE, REFUSED, fields_of, time_text
 from namestore.core.names import NAMESPACE
-from namestore.terminal import tell
 
 # Timeout of each call; long enough for one or two elections.
 _CALL_SECONDS: Final = 60.0

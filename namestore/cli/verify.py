@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from namestore._terminal import tell
 from namestore.cli.cluster import STATUS_SECONDS, leader_view, require_answer
 from namestore.cli.options import DEFAULT_TIMEOUT, Session, command, open_store
 from namestore.cli.output import DONE, REFUSED, UNAVAILABLE, fields_of, shown
 from namestore.client.values import EndpointStatus, NameRecord, record_from
 from namestore.core.names import counted
 from namestore.errors import NoLeader
-from namestore.terminal import tell
 
 if TYPE_CHECKING:
     from namestore import NameStore

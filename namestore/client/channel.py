@@ -16,7 +16,7 @@ from contextvars import Context
 from random import Random
 from typing import Any
 
-from namestore import tracing
+from namestore import _tracing as tracing
 from namestore.client.batcher import Batcher
 from namestore.client.connection import (
     CONNECT_SECONDS,

@@ -47,7 +47,8 @@ from h2.events import (
 from h2.exceptions import H2Error, NoAvailableStreamIDError
 from h2.settings import SettingCodes, Settings
 
-from namestore import errors, tracing
+from namestore import _tracing as tracing
+from namestore import errors
 from namestore.rpc.errors import DETAILS_KEY, Code, error_from_details
 from namestore.rpc.methods import Method
 

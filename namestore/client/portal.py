@@ -19,7 +19,7 @@ from contextvars import Context
 from functools import partial
 from typing import Any, Generic, ParamSpec, TypeVar
 
-from namestore import tracing
+from namestore import _tracing as tracing
 from namestore.errors import ClientMisuse, Unavailable
 
 ResultT = TypeVar("ResultT")

@@ -27,7 +27,9 @@ from sqlalchemy import event, orm
 from sqlalchemy.sql import visitors
 from sqlalchemy.util import await_only, greenlet_spawn
 
-from namestore import aio, errors, moves
+from namestore import _moves as moves
+from namestore import aio, errors
+from namestore._schemas import schemas_with
 from namestore.claims import (
     TABLE,
     Claims,
@@ -51,7 +53,6 @@ from namestore.contrib.rows import (
 from namestore.core.names import NAMESPACE
 from namestore.errors import ConfigError
 from namestore.reconcile import Report, reconcile
-from namestore.schemas import schemas_with
 
 if TYPE_CHECKING:  # it needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -670,7 +671,7 @@ def _fields_of(mapper: Any) -> list[_Field]:
 
 
 class _Place(Generic[T]):
-    """A `namestore.moves.Place`."""
+    """A `namestore._moves.Place`."""
 
     def __init__(self, engine: sa.Engine, kind: type[T], own: _Field, owner: Any) -> None:
         self.database: str = engine.get_execution_options()[_KEY].database

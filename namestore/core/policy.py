@@ -62,7 +62,7 @@ EXCLUSION_GROUP = re.compile(r"[a-z0-9-]{1,32}")
 
 
 class Profile(StrEnum):
-    """The rule for the canonical form of labels."""
+    """The rule for the canonical form of labels: `EXACT`, `SLUG`, `USERNAME` or `EMAIL`."""
 
     # The values are stored: never reuse one.
     EXACT = "exact"

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any
 
-from namestore.engine import Step
+from namestore._engine import Step
 from namestore.errors import NamestoreError, OutcomeUnknown, ShuttingDown
 
 

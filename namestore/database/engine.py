@@ -20,7 +20,15 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TypeVar
 
-from namestore.config import ClusterConfig, DatabaseConfig
+from namestore._config import ClusterConfig, DatabaseConfig
+from namestore._engine import (
+    BarrierDone,
+    Changed,
+    DatabaseInfo,
+    EngineStatus,
+    ProposalDone,
+    Step,
+)
 from namestore.core.values import StateMeta
 from namestore.database.calls import Call, Calls
 from namestore.database.connections import Connection, Failed, Pool
@@ -29,14 +37,6 @@ from namestore.database.snapshot import Snapshot, for_callers
 from namestore.database.state import Lost, State, log_time_ms
 from namestore.database.tables import Head
 from namestore.database.writer import Writer
-from namestore.engine import (
-    BarrierDone,
-    Changed,
-    DatabaseInfo,
-    EngineStatus,
-    ProposalDone,
-    Step,
-)
 from namestore.errors import NoDatabase
 from namestore.storage.interfaces import StateView
 

@@ -14,7 +14,7 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from namestore.config import DatabaseConfig
+from namestore._config import DatabaseConfig
 from namestore.database.connections import Connection, Failed
 from namestore.database.servers import Server, examine
 from namestore.database.url import connection_parameters

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 
-from namestore.config import ClusterConfig, DatabaseConfig
+from namestore._config import ClusterConfig, DatabaseConfig
 from namestore.database.connections import Connection, Failed, Pool
 from namestore.database.hosts import Hosts
 from namestore.database.servers import examine

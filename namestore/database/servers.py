@@ -6,7 +6,7 @@ import json
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from namestore.config import DatabaseConfig
+from namestore._config import DatabaseConfig
 from namestore.database.connections import Connection, Failed
 
 # With another value, PostgreSQL can lose rows after it has confirmed their commit. A session cannot

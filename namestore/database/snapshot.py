@@ -6,12 +6,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Self
 
+from namestore._logs import get_logger
 from namestore.core.values import StateMeta
 from namestore.database.connections import Connection, Failed, Pool
 from namestore.database.state import State
 from namestore.database.tables import Row, Span
 from namestore.errors import NoDatabase
-from namestore.logs import get_logger
 
 _log = get_logger(__name__)
 

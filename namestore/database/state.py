@@ -17,6 +17,8 @@ from typing import TypeVar
 
 from msgspec import structs
 
+from namestore._engine import Changed
+from namestore._logs import get_logger
 from namestore.core.closing import CAUSES
 from namestore.core.commands import (
     Claim,
@@ -36,8 +38,6 @@ from namestore.database.connections import Connection, Failed
 from namestore.database.hosts import Hosts
 from namestore.database.rounds import Rounds, Rows
 from namestore.database.tables import Fetched, Head, Span, Tables
-from namestore.engine import Changed
-from namestore.logs import get_logger
 
 T = TypeVar("T")
 Position = tuple[int, int]

@@ -9,7 +9,7 @@ from typing import Any
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from namestore.config import DATABASE_URL_VARIABLE, DatabaseConfig, is_loopback
+from namestore._config import DATABASE_URL_VARIABLE, DatabaseConfig, is_loopback
 from namestore.errors import ConfigError
 
 # With an unescaped @ or / in the password, libpq takes a part of it for the host or the database,

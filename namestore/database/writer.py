@@ -16,13 +16,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from itertools import islice
 
+from namestore._engine import Durations, Step
 from namestore.core.commands import names_asked
 from namestore.core.state_machine import Applied
 from namestore.database.calls import Call, Calls
 from namestore.database.connections import CONFLICTS, Connection, Failed
 from namestore.database.state import Overtaken, State
 from namestore.database.tables import TURN, WRITER, Head
-from namestore.engine import Durations, Step
 from namestore.errors import InvalidRequest, NoDatabase
 
 _BATCH_NAMES_MAX = 2000

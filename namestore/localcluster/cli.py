@@ -13,12 +13,12 @@ from typing import Any, NoReturn, TypeVar
 
 import click
 
+from namestore._config import VOTERS_MAX, NodeConfig
+from namestore._terminal import SafeGroup, emit, show_usage, table, tell
 from namestore.client.values import NodeStatus
-from namestore.config import VOTERS_MAX, NodeConfig
 from namestore.errors import ConfigError, NamestoreError
 from namestore.localcluster.cluster import BASE_PORT_DEFAULT, NODES_DEFAULT, LocalCluster
 from namestore.localcluster.process import LocalClusterError, termination_interrupts
-from namestore.terminal import SafeGroup, emit, show_usage, table, tell
 
 _DIRECTORY_DEFAULT = Path(".namestore")
 _EXIT_NOT_SERVING = 1

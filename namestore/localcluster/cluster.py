@@ -18,11 +18,12 @@ from pathlib import Path
 from typing import Self
 
 from namestore import NameStore
+from namestore._config import load, unusable_node_id
 from namestore.certificates import AUTHORITY_FILE, make_authority
 from namestore.client.credentials import Credentials
 from namestore.client.values import NodeStatus, Seconds, seconds_of, several
-from namestore.config import load, unusable_node_id
 from namestore.errors import ConfigError, NamestoreError
+from namestore.localcluster._in_region import GATEWAY_FILE, command_in
 from namestore.localcluster.files import (
     DATABASE_URL,
     TLS,
@@ -34,7 +35,6 @@ from namestore.localcluster.files import (
     with_replica,
     without_node,
 )
-from namestore.localcluster.in_region import GATEWAY_FILE, command_in
 from namestore.localcluster.process import (
     CONFIG,
     SERVER_COMMAND,

@@ -14,8 +14,8 @@ from hashlib import sha256
 from itertools import islice
 from pathlib import Path
 
+from namestore._config import HTTP_PORT_OFFSET, ClusterConfig, TlsConfig
 from namestore.certificates import AUTHORITY_FILE, issue_certificate
-from namestore.config import HTTP_PORT_OFFSET, ClusterConfig, TlsConfig
 from namestore.localcluster.process import CONFIG, HOST, free_ports
 
 TLS = "tls"

@@ -16,8 +16,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from namestore._config import is_address, unusable_node_id
 from namestore.client.values import MemberState
-from namestore.config import is_address, unusable_node_id
 from namestore.errors import NamestoreError
 from namestore.monitor.plan import Host
 

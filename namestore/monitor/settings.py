@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from namestore.config import REPLICAS_MAX, Table, read_toml, unusable_node_id
+from namestore._config import REPLICAS_MAX, Table, read_toml, unusable_node_id
 
 # One place stays free for the replacement of a voter.
 _SCALED_MAX = REPLICAS_MAX - 1

@@ -1,3 +1,3 @@
 """Replication: the Raft algorithm, its transport, and `Engine`, the interface for the server."""
 
-from namestore import needs_server  # noqa: F401
+from namestore import _needs_server  # noqa: F401

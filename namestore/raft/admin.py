@@ -20,7 +20,8 @@ from dataclasses import dataclass, replace
 
 from msgspec import structs
 
-from namestore.config import REPLICAS_MAX, VOTERS_MAX, is_address, unusable_node_id
+from namestore._config import REPLICAS_MAX, VOTERS_MAX, is_address, unusable_node_id
+from namestore._logs import get_logger
 from namestore.core.values import Value, decoder, encode
 from namestore.errors import (
     ChangeUnderWay,
@@ -33,7 +34,6 @@ from namestore.errors import (
     Overloaded,
     ShuttingDown,
 )
-from namestore.logs import get_logger
 from namestore.raft.membership import Member, Membership, decode_membership, encode_membership
 from namestore.raft.messages import AdminForward, AdminResult, RequestNumbers
 from namestore.raft.proposals import why_unavailable

@@ -16,12 +16,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
+from namestore._engine import Changed
+from namestore._logs import get_logger
 from namestore.core.commands import decode_entry
 from namestore.core.state_machine import Applied, apply_entry, apply_nothing
 from namestore.core.values import StateMeta
-from namestore.engine import Changed
 from namestore.errors import InvariantViolation
-from namestore.logs import get_logger
 from namestore.raft.checksums import Checksums
 from namestore.raft.membership import Membership, decode_membership
 from namestore.raft.proposals import Proposals

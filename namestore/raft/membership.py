@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 
 from msgspec import structs
 
-from namestore.config import seat_of
+from namestore._config import seat_of
 from namestore.core.values import Value, decoder, encode
 
 MEMBERSHIP_FORMAT = 1

@@ -26,9 +26,8 @@ from typing import Any, NoReturn
 import pysyncobj
 from pysyncobj.node import Node
 
-from namestore.config import ClusterConfig
-from namestore.core.values import StateMeta
-from namestore.engine import (
+from namestore._config import ClusterConfig
+from namestore._engine import (
     BarrierDone,
     Changed,
     Durations,
@@ -39,6 +38,8 @@ from namestore.engine import (
     ProposalDone,
     Step,
 )
+from namestore._logs import get_logger
+from namestore.core.values import StateMeta
 from namestore.errors import (
     DiskDamaged,
     DiskFailed,
@@ -50,7 +51,6 @@ from namestore.errors import (
     StateDiverged,
     StorageError,
 )
-from namestore.logs import get_logger
 from namestore.raft.admin import (
     Add,
     AddReplica,
@@ -288,7 +288,7 @@ class RaftNode(pysyncobj.SyncObj):
     # -- the methods of `SyncObj`, which would describe or change its unused Raft -------------
 
     def _unsupported(self, *_args: object, **_kwargs: object) -> NoReturn:
-        raise NotImplementedError("PySyncObj's own Raft does not run here; use namestore.engine")
+        raise NotImplementedError("PySyncObj's own Raft does not run here; use namestore._engine")
 
     getStatus = printStatus = getCodeVersion = setCodeVersion = _unsupported
     addNodeToCluster = removeNodeFromCluster = transferLeadership = _unsupported

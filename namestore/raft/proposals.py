@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from math import inf
 
+from namestore._engine import ProposalDone, Step
+from namestore._logs import get_logger
 from namestore.core.commands import (
     Entry,
     MalformedCommand,
@@ -26,7 +28,6 @@ from namestore.core.commands import (
     weight,
 )
 from namestore.core.values import Decision, decode_decision, encode_decision
-from namestore.engine import ProposalDone, Step
 from namestore.errors import (
     InvalidRequest,
     NamestoreError,
@@ -36,7 +37,6 @@ from namestore.errors import (
     Overloaded,
     ShuttingDown,
 )
-from namestore.logs import get_logger
 from namestore.raft.messages import (
     Forward,
     ForwardResult,

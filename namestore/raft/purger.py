@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable
 from functools import partial
 
-from namestore.logs import get_logger
+from namestore._logs import get_logger
 from namestore.raft.settings import Settings
 
 # Pauses while readers keep old files, and after an error.

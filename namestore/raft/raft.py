@@ -24,9 +24,9 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple, Protocol
 
-from namestore.engine import Role
+from namestore._engine import Role
+from namestore._logs import get_logger
 from namestore.errors import InvariantViolation, StorageError
-from namestore.logs import get_logger
 from namestore.raft import bootstrap
 from namestore.raft.cluster_time import ClusterTime
 from namestore.raft.membership import (

@@ -16,9 +16,9 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from namestore.engine import BarrierDone
+from namestore._engine import BarrierDone
+from namestore._logs import get_logger
 from namestore.errors import NamestoreError, Overloaded, ShuttingDown
-from namestore.logs import get_logger
 from namestore.raft.messages import ReadRequest, ReadResult, RequestNumbers, Status
 from namestore.raft.raft import Raft
 

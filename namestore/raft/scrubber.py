@@ -11,8 +11,8 @@ import math
 from collections.abc import Callable
 from functools import partial
 
+from namestore._logs import get_logger
 from namestore.errors import DiskDamaged
-from namestore.logs import get_logger
 from namestore.raft.settings import Settings
 
 # For the log and for the state, on average: each file is read at once, and a pause follows.

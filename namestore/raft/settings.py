@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from namestore.config import ClusterConfig
+from namestore._config import ClusterConfig
 from namestore.core.commands import ENTRY_VERSION
 from namestore.raft.membership import Member, Membership
 from namestore.storage.data_dir import KnownMember

@@ -15,8 +15,8 @@ import math
 import zlib
 from collections.abc import Callable
 
+from namestore._logs import get_logger
 from namestore.errors import InvariantViolation
-from namestore.logs import get_logger
 from namestore.raft.messages import (
     SnapshotChunk,
     SnapshotDamaged,

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 
-from namestore.logs import get_logger
+from namestore._logs import get_logger
 from namestore.raft.messages import (
     AdminForward,
     AppendResult,

@@ -31,8 +31,9 @@ from typing import TYPE_CHECKING, NoReturn, cast
 
 import click
 
-from namestore import __version__, logs
-from namestore.config import (
+from namestore import __version__
+from namestore import _logs as logs
+from namestore._config import (
     DEV_GRPC_ADDRESS,
     HTTP_PORT_OFFSET,
     ClusterConfig,
@@ -43,6 +44,7 @@ from namestore.config import (
     on_database,
     split_address,
 )
+from namestore._terminal import SafeCommand, emit, hush, tell
 from namestore.errors import (
     ConfigError,
     DirectoryInUse,
@@ -62,7 +64,6 @@ from namestore.server import (
     EXIT_STORAGE,
     EXIT_USAGE,
 )
-from namestore.terminal import SafeCommand, emit, hush, tell
 
 # Other modules are imported where they are used, so that --help is fast.
 if TYPE_CHECKING:
@@ -359,7 +360,7 @@ def _join(config: ClusterConfig, node_id: str) -> int:
 def _rejoin(config: ClusterConfig, node_id: str, *, dev: bool, yes: bool) -> int:
     if dev:
         raise click.UsageError("--dev has no cluster to rejoin; remove its data directory instead")
-    from namestore.engine import Role
+    from namestore._engine import Role
     from namestore.server.recovery.rejoin import join, leave_and_wipe
 
     role = leave_and_wipe(config, node_id, partial(_confirm, yes=yes))

@@ -20,10 +20,10 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Protocol
 
-from namestore import logs
-from namestore.config import ClusterConfig, NodeConfig, load, needs_restart
+from namestore import _logs as logs
+from namestore._config import ClusterConfig, NodeConfig, load, needs_restart
+from namestore._engine import Engine, MemberTokens
 from namestore.core.values import Cause
-from namestore.engine import Engine, MemberTokens
 from namestore.errors import ConfigError, DiskDamaged, MemberRemoved, NamestoreError, StateDiverged
 from namestore.server import EXIT_DONE, EXIT_FAILED, EXIT_FATAL, EXIT_REMOVED, EXIT_STORAGE
 from namestore.server.access.callers import Callers

@@ -1,3 +1,3 @@
 """A node's storage: the Raft log (WAL), the state in RocksDB, and the data directory of both."""
 
-from namestore import needs_server  # noqa: F401
+from namestore import _needs_server  # noqa: F401

@@ -34,9 +34,9 @@ from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-from namestore.config import is_address, unusable_node_id
+from namestore._config import is_address, unusable_node_id
+from namestore._logs import get_logger
 from namestore.errors import DirectoryInUse, DiskDamaged, StateDiverged, StorageError
-from namestore.logs import get_logger
 from namestore.storage.errors import (
     REMEDY,
     damaged,

@@ -30,6 +30,7 @@ from typing import Self
 
 from rocksdict import Rdict, Snapshot
 
+from namestore._logs import get_logger
 from namestore.core.keys import META_KEY, OUTCOME_PREFIX
 from namestore.core.values import StateMeta, decode_meta
 from namestore.errors import (
@@ -39,7 +40,6 @@ from namestore.errors import (
     Overloaded,
     StorageError,
 )
-from namestore.logs import get_logger
 from namestore.storage import rocksdb
 from namestore.storage.errors import damaged, failed, newer_format, release_frames, unusable
 from namestore.storage.file_checksums import FileChecksums

@@ -9,7 +9,8 @@ from uuid import UUID
 from sqlalchemy import NullPool, String, create_engine, event, select, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from namestore import NameStore, claims, claims_table
+from namestore import NameStore, claims
+from namestore import _claims_table as claims_table
 from namestore.contrib.sqlalchemy import attach, unique_name
 from tests.applications.scenarios import BUSY_SECONDS, TIMEOUT_SECONDS, Settings
 

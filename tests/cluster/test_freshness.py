@@ -8,7 +8,7 @@ import pytest
 
 from namestore import errors
 from namestore.localcluster import LocalCluster
-from namestore.localcluster.regions import Regions
+from namestore.localcluster._regions import Regions
 from tests.support.cluster import SERVE_SECONDS, logs_of_failures
 from tests.support.eventually import eventually
 

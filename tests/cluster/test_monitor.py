@@ -16,8 +16,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from namestore.localcluster import LocalCluster
+from namestore.localcluster._regions import Regions
 from namestore.localcluster.process import HOST, free_ports
-from namestore.localcluster.regions import Regions
 from namestore.monitor.metrics import METRICS
 from tests.support.callers import Load, in_thread
 from tests.support.cluster import SERVE_SECONDS, judge, logs_of_failures

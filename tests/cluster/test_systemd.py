@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from namestore import NameStore
-from namestore.config import dev_config
+from namestore._config import dev_config
 from namestore.errors import DiskDamaged, MemberRemoved
 from namestore.raft.node import open_engine
 from namestore.server.process import ServerProcess

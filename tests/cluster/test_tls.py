@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 from namestore import NameStore
-from namestore.config import TlsConfig
+from namestore._config import TlsConfig
 from namestore.errors import Unavailable
 from namestore.localcluster import LocalCluster
 from namestore.localcluster.files import tls_files

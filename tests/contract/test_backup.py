@@ -13,12 +13,12 @@ import pytest
 from click.testing import CliRunner
 
 from namestore import NameStore, embedded
+from namestore._config import dev_config
 from namestore.backup.archive import Archive
 from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST
 from namestore.cli.main import cli
 from namestore.client.values import Refusal
-from namestore.config import dev_config
 from namestore.core.backup import encode_chunk, read_chunk
 from namestore.core.keys import name_count_key
 from namestore.core.policy import HoldBack, Policy
@@ -95,7 +95,7 @@ def test_only_long_commands_show_their_progress(
     with embedded.open(tmp_path / "old") as names:
         use(names)
     assert (told("old", "create"), told("old", "verify")) == ("", "")
-    monkeypatch.setattr("namestore.terminal.PROGRESS_SECONDS", 0)
+    monkeypatch.setattr("namestore._terminal.PROGRESS_SECONDS", 0)
     monkeypatch.setattr("namestore.backup.progress._MANY_NAMES", 2)
     assert "MB from the registry" in told("old", "create")
     assert "restore.checking" in told("old", "verify")

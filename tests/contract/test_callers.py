@@ -19,10 +19,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from namestore import NameStore, aio, errors
-from namestore.certificates import issue_certificate
-from namestore.cli.main import cli
-from namestore.client import connection
-from namestore.config import (
+from namestore._config import (
     CallersConfig,
     CertificateConfig,
     IssuerConfig,
@@ -30,6 +27,9 @@ from namestore.config import (
     TokenConfig,
     load,
 )
+from namestore.certificates import issue_certificate
+from namestore.cli.main import cli
+from namestore.client import connection
 from namestore.policy import Policy
 from namestore.server.access.callers import Callers
 from namestore.server.grpc import server as grpc_server

@@ -13,8 +13,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from namestore import NameStore, errors
+from namestore._config import CallersConfig, TokenConfig
 from namestore.cli.main import cli
-from namestore.config import CallersConfig, TokenConfig
 from namestore.policy import Policy
 from namestore.reconcile import reconcile
 from tests.support.certificates import Authority

@@ -17,8 +17,8 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from namestore import errors
-from namestore.config import LimitsConfig, dev_config
-from namestore.engine import PeerInfo
+from namestore._config import LimitsConfig, dev_config
+from namestore._engine import PeerInfo
 from namestore.errors import NamestoreError
 from namestore.localcluster.process import free_ports
 from namestore.rpc.methods import BY_NAME

@@ -15,7 +15,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from namestore import NameStore
-from namestore.config import (
+from namestore._config import (
     CallersConfig,
     CertificateConfig,
     ClusterConfig,

@@ -15,9 +15,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from namestore import NameStore
+from namestore._config import BackupConfig
 from namestore.backup.objects import ObjectStore
 from namestore.cli.main import cli
-from namestore.config import BackupConfig
 from namestore.localcluster.process import SERVER_COMMAND, free_ports
 from tests.support.eventually import eventually
 from tests.support.programs import run_program

@@ -18,7 +18,7 @@ from urllib.request import urlopen
 import pytest
 
 from namestore import NameStore, errors
-from namestore.config import CallersConfig, IssuerConfig
+from namestore._config import CallersConfig, IssuerConfig
 from namestore.localcluster.process import free_ports
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually

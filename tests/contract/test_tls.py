@@ -13,8 +13,8 @@ from unittest.mock import Mock
 import pytest
 
 from namestore import NameStore
+from namestore._config import TlsConfig
 from namestore.certificates import issue_certificate, make_authority
-from namestore.config import TlsConfig
 from namestore.errors import ConfigError
 from namestore.raft.transport import tls
 from namestore.raft.transport.tls import load_contexts, node_certificate, node_uri

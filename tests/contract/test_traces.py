@@ -18,8 +18,8 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from namestore import NameStore, aio
+from namestore._config import NodeConfig
 from namestore.client.connection import Silence
-from namestore.config import NodeConfig
 from namestore.localcluster.process import free_ports
 from tests.support.scripted_nodes import Scene
 from tests.support.served_node import ServedNode, served_node

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from pysyncobj.node import Node
 
-from namestore.config import TlsConfig
+from namestore._config import TlsConfig
 from namestore.errors import ConfigError
 from namestore.raft.messages import SnapshotChunk, TimeoutNow
 from namestore.raft.transport.connection import TransportLimits

@@ -17,7 +17,7 @@ import httpx
 import pytest
 
 from namestore import NameStore, aio
-from namestore.config import CallersConfig, ClusterConfig, IssuerConfig, NodeConfig, TokenConfig
+from namestore._config import CallersConfig, ClusterConfig, IssuerConfig, NodeConfig, TokenConfig
 from namestore.localcluster import LocalCluster
 from namestore.policy import Policy, Profile
 from namestore.server.console.cluster_view import ClusterView

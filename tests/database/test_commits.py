@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from namestore import NameStore, aio
-from namestore.config import DatabaseConfig
+from namestore._config import DatabaseConfig
 from namestore.core import keys
 from namestore.core.commands import KeepEvents
 from namestore.core.values import Verdict, encode_meta

@@ -12,8 +12,8 @@ import pytest
 from click.testing import CliRunner
 
 from namestore import NameStore, errors
+from namestore._config import DatabaseConfig
 from namestore.cli.main import cli
-from namestore.config import DatabaseConfig
 from namestore.core.keys import name_key
 from namestore.core.values import Cause, Verdict
 from namestore.database.engine import DatabaseEngine

@@ -14,9 +14,9 @@ import pytest
 from click.testing import CliRunner
 
 from namestore import NameStore, embedded, errors
+from namestore._config import DatabaseConfig, dev_config, load
 from namestore.backup.rebuild import NEWEST
 from namestore.cli.main import cli
-from namestore.config import DatabaseConfig, dev_config, load
 from namestore.core.backup import restore_command
 from namestore.core.values import Verdict
 from namestore.database.opening import check_database, initialize

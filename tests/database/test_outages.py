@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from namestore import NameStore, errors
-from namestore.config import DatabaseConfig
+from namestore._config import DatabaseConfig
 from namestore.core.commands import Open
 from namestore.core.keys import META_KEY
 from namestore.core.values import Verdict, encode_meta

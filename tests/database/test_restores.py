@@ -9,9 +9,9 @@ import pytest
 from click.testing import CliRunner
 
 from namestore import NameStore, embedded, errors
+from namestore._config import load
 from namestore.backup.rebuild import NEWEST
 from namestore.cli.main import cli
-from namestore.config import load
 from namestore.core.commands import Open
 from namestore.core.keys import META_KEY, name_key
 from namestore.core.values import Cause, Verdict, encode_meta

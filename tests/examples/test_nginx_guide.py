@@ -17,8 +17,8 @@ from urllib.parse import quote
 import httpx
 import pytest
 
+from namestore._config import CallersConfig, TlsConfig, TokenConfig
 from namestore.certificates import issue_certificate
-from namestore.config import CallersConfig, TlsConfig, TokenConfig
 from namestore.localcluster.process import free_ports
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually

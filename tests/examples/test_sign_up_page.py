@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from namestore import NameStore
-from namestore.config import CallersConfig, TokenConfig
+from namestore._config import CallersConfig, TokenConfig
 from namestore.policy import Policy, Profile
 from tests.support.certificates import Authority
 from tests.support.served_node import served_node

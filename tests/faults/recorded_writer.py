@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from namestore import NameStore, embedded
-from namestore.config import ClusterConfig
+from namestore._config import ClusterConfig
 from namestore.storage import wal
 from namestore.storage.wal import WalLimits
 

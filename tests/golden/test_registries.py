@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from namestore import NameStore, Refusal, embedded
+from namestore._config import BackupConfig, DatabaseConfig, NodeConfig
 from namestore.backup.archive import ARCHIVE_FORMAT
-from namestore.config import BackupConfig, DatabaseConfig, NodeConfig
 from namestore.database.tables import SCHEMA_VERSION
 from namestore.policy import PRESETS
 from namestore.raft.membership import MEMBERSHIP_FORMAT

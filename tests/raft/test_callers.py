@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from namestore._engine import Step
 from namestore.core.commands import encode_command
-from namestore.engine import Step
 from namestore.errors import OutcomeUnknown, Overloaded, Unavailable
 from namestore.raft.messages import Forward
 from namestore.raft.proposals import Proposal

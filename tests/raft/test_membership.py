@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 from msgspec import structs
 
-from namestore.engine import Role
+from namestore._engine import Role
 from namestore.errors import ChangeUnderWay, NoLeader, NoQuorum, OutcomeUnknown
 from namestore.raft.admin import Add, Remove
 from namestore.raft.membership import Member, Membership

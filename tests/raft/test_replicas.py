@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from namestore.engine import Role
+from namestore._engine import Role
 from namestore.errors import InvalidRequest
 from namestore.raft import admin
 from namestore.raft.admin import AddReplica, AdminRequest, Promote, Remove, Roles

@@ -13,9 +13,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from namestore._config import seat_of
+from namestore._engine import MemberInfo
 from namestore.client.values import NodeStatus, status_from
-from namestore.config import seat_of
-from namestore.engine import MemberInfo
 from namestore.errors import NamestoreError, OutcomeUnknown
 from namestore.monitor.hosts import HostsFailed
 from namestore.monitor.plan import Action, Host, Planner, Verb, View, leader_in

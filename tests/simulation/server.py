@@ -18,10 +18,10 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
-from namestore.config import ClusterConfig, HistoryConfig, LimitsConfig, NodeConfig
+from namestore._config import ClusterConfig, HistoryConfig, LimitsConfig, NodeConfig
+from namestore._engine import BarrierDone
 from namestore.core.commands import EVERY_CLAIM, Reach
 from namestore.core.limits import PAGE_SIZE_MAX
-from namestore.engine import BarrierDone
 from namestore.errors import DiskDamaged, DiskFailed, NamestoreError
 from namestore.raft.node import NodeCalls
 from namestore.rpc.errors import STATUS_OF_ERROR

@@ -24,8 +24,8 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+from namestore._engine import Role
 from namestore.core.values import StateMeta
-from namestore.engine import Role
 from namestore.errors import DiskDamaged, DiskFailed
 from namestore.raft.membership import decode_membership
 from namestore.raft.messages import AppendEntries, AppendResult, Message, RequestVote, VoteResult

@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from namestore.config import ClusterConfig, DatabaseConfig, dev_config, on_database
+from namestore._config import ClusterConfig, DatabaseConfig, dev_config, on_database
 from namestore.core.commands import Command, Wanted, encode_command, register
 from namestore.core.values import Verdict
 from namestore.database.connections import Connection

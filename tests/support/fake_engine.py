@@ -13,9 +13,7 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
-from namestore.core.commands import Entry, encode_entry
-from namestore.core.values import StateMeta
-from namestore.engine import (
+from namestore._engine import (
     BarrierDone,
     EngineStatus,
     MemberInfo,
@@ -24,6 +22,8 @@ from namestore.engine import (
     ProposalDone,
     Role,
 )
+from namestore.core.commands import Entry, encode_entry
+from namestore.core.values import StateMeta
 from namestore.errors import NamestoreError, NoLeader, NoQuorum, Overloaded, ShuttingDown
 from namestore.storage.interfaces import StateView
 from tests.support.registry_driver import RegistryDriver
@@ -74,7 +74,7 @@ class Calls:
 
 
 class FakeEngine:
-    """Implements `Engine` and `RaftControls` of `namestore.engine`.
+    """Implements `Engine` and `RaftControls` of `namestore._engine`.
 
     Attributes:
         before: Called once, before the next proposal is processed.

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from namestore.localcluster import LocalCluster
-from namestore.localcluster.in_region import GATEWAY_FILE, redirect
+from namestore.localcluster._in_region import GATEWAY_FILE, redirect
 from namestore.monitor.run import Event, Monitor
 from namestore.monitor.settings import Replicas, Settings
 from tests.support.eventually import eventually

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from namestore import NameStore, embedded
-from namestore.config import (
+from namestore._config import (
     CallersConfig,
     ClusterConfig,
     DatabaseConfig,
@@ -23,9 +23,9 @@ from namestore.config import (
     load,
     on_database,
 )
+from namestore._engine import Engine
 from namestore.database.engine import DatabaseEngine
 from namestore.database.opening import initialize
-from namestore.engine import Engine
 from namestore.errors import NoDatabase
 from namestore.localcluster.process import SERVER_COMMAND
 from namestore.raft.node import open_engine

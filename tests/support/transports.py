@@ -8,7 +8,7 @@ from typing import Any
 
 from pysyncobj.node import Node
 
-from namestore.config import TlsConfig
+from namestore._config import TlsConfig
 from namestore.errors import ConfigError
 from namestore.raft.messages import Hello, TimeoutNow
 from namestore.raft.transport.connection import TransportLimits

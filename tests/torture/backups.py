@@ -21,13 +21,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from namestore import NameStore
+from namestore._config import ClusterConfig
+from namestore._engine import Engine
 from namestore.backup.archive import Moment, archives, pieces_of
 from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST, RebuiltState, load, rebuild
 from namestore.cli.backup import found
-from namestore.config import ClusterConfig
 from namestore.core.values import StateMeta
-from namestore.engine import Engine
 from namestore.localcluster import LocalCluster
 from namestore.server import main
 from namestore.server.recovery import archiver

@@ -35,8 +35,9 @@ import httpx
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 
-from namestore import NameStore, logs
-from namestore.config import CallersConfig, ClusterConfig, TokenConfig, dev_config
+from namestore import NameStore
+from namestore import _logs as logs
+from namestore._config import CallersConfig, ClusterConfig, TokenConfig, dev_config
 from namestore.core.names import normalized_name
 from namestore.core.policy import Policy, Profile
 from namestore.errors import InvalidName

@@ -23,7 +23,7 @@ from statistics import median
 
 from namestore.errors import NamestoreError
 from namestore.localcluster import LocalCluster
-from namestore.localcluster.regions import Regions
+from namestore.localcluster._regions import Regions
 from tests.support.cluster import SERVE_SECONDS, judge, repair, run_in_new_directory
 from tests.support.history import History
 from tests.support.linearizability import Violation

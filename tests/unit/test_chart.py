@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from namestore import __version__
-from namestore.config import ClusterConfig, DatabaseConfig, check_node, load
+from namestore._config import ClusterConfig, DatabaseConfig, check_node, load
 from namestore.server.access.memory import BYTES_PER_NAME
 from namestore.server.main import main as server
 from tests.support.chart import CHART, CUSTOM, Objects, guide_values, helm, objects_of, rendered

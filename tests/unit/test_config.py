@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from namestore.config import (
+from namestore._config import (
     BackupConfig,
     HistoryConfig,
     LimitsConfig,

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from namestore.config import DATABASE_URL_VARIABLE, ClusterConfig, DatabaseConfig, load
+from namestore._config import DATABASE_URL_VARIABLE, ClusterConfig, DatabaseConfig, load
 from namestore.monitor.metrics import METRICS as MONITOR_METRICS
 from namestore.server import EXIT_REMOVED, EXIT_STORAGE, EXIT_USAGE
 from namestore.server.http.monitoring import METRICS

@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 import pytest
 
-from namestore import config
+from namestore import _config as config
 from namestore.errors import OutcomeUnknown
 from namestore.rpc.errors import STATUS_OF_ERROR
 from namestore.server.http.operations import OPERATIONS

@@ -1,11 +1,18 @@
-"""What an application can import with nothing but the packages of the client."""
+"""What an application may import, and what works with only the packages of the client."""
 
 from __future__ import annotations
 
+import re
+from importlib import import_module
 from pathlib import Path
+from pkgutil import iter_modules
 
+import pytest
+
+import namestore
 from tests.support.programs import run_python
 
+PUBLIC_PAGE = Path(__file__).parents[2] / "docs" / "public-api.md"
 WITHOUT = """
 import os, signal, sys
 from importlib import import_module
@@ -59,3 +66,31 @@ def test_an_embedded_registry_loads_no_network_server(tmp_path: Path) -> None:
     """gRPC would cost the application memory, and start threads of its own."""
     result = run_python(EMBEDDED, str(tmp_path))
     assert result.returncode == 0, result.stderr
+
+
+def _public() -> dict[str, set[str]]:
+    rows = re.findall(r"^\| `(\S+)` \| (.*) \|$", PUBLIC_PAGE.read_text(), re.MULTILINE)
+    return {module: set(re.findall(r"`(\w+)`", names)) for module, names in rows}
+
+
+@pytest.mark.parametrize("name", _public())
+def test_a_public_module_exports_the_names_on_its_page(name: str) -> None:
+    module = import_module(name)
+    own = [key for key, each in vars(module).items() if getattr(each, "__module__", "") == name]
+    exported = getattr(module, "__all__", [key for key in own if not key.startswith("_")])
+    assert set(exported) == _public()[name]
+    assert all(hasattr(module, each) for each in exported)
+
+
+def test_the_page_accounts_for_the_whole_top_level() -> None:
+    """A private module begins with an underscore. A private package is named as such."""
+    public, _, private = PUBLIC_PAGE.read_text().partition("Everything else is private")
+    for each in iter_modules(namestore.__path__):
+        is_private = each.name.startswith("_") or (each.ispkg and f"`{each.name}`" in private)
+        assert is_private != (f"`namestore.{each.name}" in public), each.name
+
+
+def test_the_guides_import_only_public_names() -> None:
+    for page in (PUBLIC_PAGE.parent.parent / "README.md", *PUBLIC_PAGE.parent.rglob("*.md")):
+        for module, names in re.findall(r"from (namestore\S*) import ([\w, ]+)", page.read_text()):
+            assert set(names.split(", ")) <= _public().get(module, set()), page

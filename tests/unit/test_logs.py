@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from namestore import logs
+from namestore import _logs as logs
 
 pytestmark = pytest.mark.usefixtures("logging_as_it_was")
 

@@ -13,6 +13,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from enum import Enum
 from pathlib import Path
 
 import click
@@ -21,6 +22,7 @@ from google.protobuf import descriptor_pb2 as pb
 import namestore
 from namestore import policy
 from namestore.cli.main import cli
+from namestore.client.sync_client import Items
 from namestore.localcluster.cli import cli as local_cluster
 from namestore.monitor.metrics import METRICS as MONITOR_METRICS
 from namestore.server.http.monitoring import METRICS
@@ -237,9 +239,9 @@ def _type(full_name: str) -> str:
 # -- Python -------------------------------------------------------------------------------------
 
 
-def python(kind: str, name: str, *members: str) -> Lines:
+def python(kind: str, name: str, *members: str, option: str = "") -> Lines:
     """The docstrings of a module or class, and of its members: those named, or all public ones."""
-    directive = (f".. auto{kind}:: {name}", f"   :members: {', '.join(members)}")
+    directive = (f".. auto{kind}:: {name}", f"   :members: {', '.join(members)}", f"   {option}")
     yield from ("```{eval-rst}", *directive, "```")
 
 
@@ -247,8 +249,14 @@ def results() -> Lines:
     """The docstrings of the types that the client returns."""
     for name in namestore.__all__:
         is_elsewhere = name in ("NameStore", "ClusterCalls", "ClaimCalls", *policy.__all__)
-        if inspect.isclass(getattr(namestore, name)) and not is_elsewhere:
-            yield from python("class", f"namestore.{name}")
+        kind = getattr(namestore, name)
+        if not inspect.isclass(kind) or is_elsewhere:
+            continue
+        if issubclass(kind, Items):  # only the client creates them
+            yield from python("class", f"namestore.{name}()", option=":inherited-members:")
+        else:
+            option = ":undoc-members:" if issubclass(kind, Enum) else ""
+            yield from python("class", f"namestore.{name}", option=option)
 
 
 GENERATORS: dict[str, Callable[..., Lines]] = {

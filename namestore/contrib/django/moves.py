@@ -1,4 +1,4 @@
-"""Moves a row to another database; `namestore.moves` takes the steps."""
+"""Moves a row to another database; `namestore._moves` takes the steps."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from django.db import connections, router, transaction
 from django.db.models import Model
 from django.db.models.deletion import Collector
 
-from namestore import moves
+from namestore import _moves as moves
 from namestore.claims import lock_sqlite
 from namestore.contrib.django.connections import Database, database_names
 from namestore.contrib.django.errors import InvalidRequest
@@ -76,7 +76,7 @@ def _key(instance: Model) -> dict[str, Any]:
 
 
 class _Place(Generic[M]):
-    """A `namestore.moves.Place`."""
+    """A `namestore._moves.Place`."""
 
     def __init__(self, model: type[M], key: dict[str, Any], alias: str) -> None:
         self._claims = Database(alias)

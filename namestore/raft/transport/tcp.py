@@ -21,8 +21,8 @@ from typing import Any
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from namestore.config import TlsConfig, split_address
-from namestore.logs import get_logger
+from namestore._config import TlsConfig, split_address
+from namestore._logs import get_logger
 from namestore.raft.messages import Hello, MalformedMessage, Message, encode
 from namestore.raft.transport.connection import (
     Connection,

@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Generic, TypeVar
 from urllib.parse import quote
 
-from namestore.config import TlsConfig
+from namestore._config import TlsConfig
+from namestore._logs import get_logger
 from namestore.errors import ConfigError
-from namestore.logs import get_logger
 
 T = TypeVar("T")
 

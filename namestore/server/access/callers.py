@@ -16,8 +16,9 @@ from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from namestore.config import CallersConfig, IssuerConfig, check_issuers, load
-from namestore.engine import MemberTokens
+from namestore._config import CallersConfig, IssuerConfig, check_issuers, load
+from namestore._engine import MemberTokens
+from namestore._logs import get_logger
 from namestore.errors import (
     ConfigError,
     NotInstalled,
@@ -25,7 +26,6 @@ from namestore.errors import (
     PermissionDenied,
     Unauthenticated,
 )
-from namestore.logs import get_logger
 from namestore.server.access.limits import RateLimit, RefusalLog
 from namestore.server.access.rights import Caller, GuardedNode, Rights
 from namestore.server.service.node import Node

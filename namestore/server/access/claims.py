@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from namestore.config import IssuerConfig
+from namestore._config import IssuerConfig
 from namestore.core.names import shown
 from namestore.errors import Unauthenticated
 from namestore.server.access.rights import Caller, Rights, capped

@@ -25,10 +25,10 @@ from joserfc.errors import JoseError
 from joserfc.jwk import Key, import_key
 from joserfc.jws import JWSRegistry
 
-from namestore.config import IssuerConfig
+from namestore._config import IssuerConfig
+from namestore._logs import get_logger
 from namestore.core.names import shown
 from namestore.errors import Overloaded, Unauthenticated
-from namestore.logs import get_logger
 from namestore.server.access.claims import caller_of, valid_text
 from namestore.server.access.providers import Read, discover, fetch, in_own_thread
 from namestore.server.access.rights import Caller

@@ -17,8 +17,8 @@ from contextlib import contextmanager
 from math import inf
 from typing import Any
 
+from namestore._logs import get_logger
 from namestore.errors import Overloaded
-from namestore.logs import get_logger
 from namestore.rpc.methods import Method
 from namestore.server.access.memory import MemoryGuard, finished
 from namestore.server.service.wait import Wait

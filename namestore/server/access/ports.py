@@ -7,7 +7,7 @@ import hashlib
 import socket
 from contextlib import ExitStack, suppress
 
-from namestore.config import NodeConfig, split_address
+from namestore._config import NodeConfig, split_address
 from namestore.errors import ConfigError, Unavailable
 
 _NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)

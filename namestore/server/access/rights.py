@@ -22,7 +22,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from namestore.config import VERBS, CertificateConfig, IssuerConfig, TokenConfig, unusable_right
+from namestore._config import VERBS, CertificateConfig, IssuerConfig, TokenConfig, unusable_right
+from namestore._logs import get_logger
 from namestore.core.commands import Reach, Register, register, rows, sent_by
 from namestore.core.limits import BATCH_REQUESTS_MAX, REQUEST_ID_BYTES_MAX
 from namestore.core.names import shown
@@ -32,7 +33,6 @@ from namestore.errors import (
     NamestoreError,
     PermissionDenied,
 )
-from namestore.logs import get_logger
 from namestore.rpc.errors import call_error
 from namestore.rpc.methods import METHODS
 from namestore.rpc.requests import checked_name, checked_prefix, freshness_fields, list_page

@@ -12,7 +12,7 @@ from typing import Any
 
 import grpc
 
-from namestore.config import CallersConfig, ClusterConfig
+from namestore._config import CallersConfig, ClusterConfig
 from namestore.errors import ConfigError
 from namestore.raft.transport.tls import ReloadedFiles, load_contexts
 

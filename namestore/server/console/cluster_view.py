@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from typing import Any
 
+from namestore._config import ClusterConfig
 from namestore.client.async_client import NameStore
 from namestore.client.values import (
     DatabaseStatus,
@@ -25,7 +26,6 @@ from namestore.client.values import (
     members_from,
     status_from,
 )
-from namestore.config import ClusterConfig
 from namestore.errors import NamestoreError, Unreachable
 from namestore.server.access.callers import Callers
 from namestore.v1 import cluster_pb2 as pb

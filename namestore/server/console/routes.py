@@ -21,7 +21,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from namestore.config import VERBS, ClusterConfig
+from namestore._config import VERBS, ClusterConfig
 from namestore.policy import PRESETS
 from namestore.policy.confusables import script_name
 from namestore.server.access.callers import Callers

@@ -17,9 +17,9 @@ from urllib.error import HTTPError
 
 from starlette.requests import Request
 
-from namestore.config import IssuerConfig, is_secure_url
+from namestore._config import IssuerConfig, is_secure_url
+from namestore._logs import get_logger
 from namestore.errors import InvalidRequest, Overloaded, Unauthenticated
-from namestore.logs import get_logger
 from namestore.server.access.limits import RefusalLog
 from namestore.server.access.providers import discover, fetch, in_own_thread
 from namestore.server.http.calls import read_body

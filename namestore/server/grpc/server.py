@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
-from namestore.config import LimitsConfig
+from namestore._config import LimitsConfig
 from namestore.errors import Overloaded
 from namestore.rpc.methods import SERVICES
 from namestore.server.access.callers import Callers

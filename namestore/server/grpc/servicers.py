@@ -23,7 +23,7 @@ from typing import Any, Protocol, cast
 import grpc
 from google.protobuf.message import Message
 
-from namestore import tracing
+from namestore import _tracing as tracing
 from namestore.errors import InvalidRequest, OutcomeUnknown, Overloaded, Unauthenticated
 from namestore.rpc import errors
 from namestore.rpc.decoding import decode_request

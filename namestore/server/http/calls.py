@@ -31,8 +31,8 @@ from starlette.responses import Response
 from starlette.routing import Match, Route
 from starlette.types import Scope
 
-from namestore import tracing
-from namestore.config import LimitsConfig
+from namestore import _tracing as tracing
+from namestore._config import LimitsConfig
 from namestore.core.limits import REQUEST_ID_BYTES_MAX
 from namestore.core.names import shown
 from namestore.errors import InvalidName, InvalidRequest

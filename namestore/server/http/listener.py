@@ -24,7 +24,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
-from namestore.logs import get_logger
+from namestore._logs import get_logger
 from namestore.server.access.limits import HTTP_CONNECTIONS_MAX
 from namestore.server.access.ports import claim, not_served, with_port
 from namestore.server.access.tls import CertificateFiles

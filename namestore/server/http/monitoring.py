@@ -28,9 +28,9 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from namestore.config import ClusterConfig
+from namestore._config import ClusterConfig
+from namestore._engine import BUCKETS_S, Durations, EngineStatus, Role
 from namestore.core.keys import NAME_COUNT_PREFIX, read_number
-from namestore.engine import BUCKETS_S, Durations, EngineStatus, Role
 from namestore.errors import NamestoreError
 from namestore.server.access.callers import Callers
 from namestore.server.access.limits import CallerLimits

@@ -17,15 +17,15 @@ from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
+from namestore._config import BackupConfig, ClusterConfig, backup_key
+from namestore._engine import Engine, Role
+from namestore._logs import get_logger
 from namestore.backup.archive import Archive, Moment
 from namestore.backup.log_reader import EntriesGone, LogReader
 from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import describe
-from namestore.config import BackupConfig, ClusterConfig, backup_key
 from namestore.core.values import StateMeta
-from namestore.engine import Engine, Role
 from namestore.errors import ConfigError, DiskDamaged, NamestoreError
-from namestore.logs import get_logger
 from namestore.server.service.node import Node
 from namestore.server.service.status import BackupStatus
 from namestore.storage.interfaces import LogEntry

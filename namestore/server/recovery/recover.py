@@ -20,14 +20,14 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
+from namestore._config import BackupConfig, ClusterConfig, backup_key
+from namestore._logs import get_logger
 from namestore.backup.archive import Moment, archives
 from namestore.backup.rebuild import RebuiltState, Until, describe, rebuild
-from namestore.config import BackupConfig, ClusterConfig, backup_key
 from namestore.core.backup import chunks, read_chunk
 from namestore.core.names import counted
 from namestore.core.values import Cause
 from namestore.errors import ConfigError, DiskDamaged, StateDiverged, StorageError, Unavailable
-from namestore.logs import get_logger
 from namestore.raft.apply import MEMBERSHIP_KEY
 from namestore.raft.membership import Membership, decode_membership
 from namestore.raft.raft import KIND_MEMBERSHIP

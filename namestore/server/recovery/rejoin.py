@@ -14,11 +14,11 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 
+from namestore._config import ClusterConfig, seat_of
+from namestore._engine import Role
+from namestore._logs import get_logger
 from namestore.client.values import MemberState
-from namestore.config import ClusterConfig, seat_of
-from namestore.engine import Role
 from namestore.errors import MemberRemoved, NamestoreError, NoQuorum, Unavailable
-from namestore.logs import get_logger
 from namestore.server.recovery.others import Others
 from namestore.storage.data_dir import check_wipeable, wipe
 

@@ -17,8 +17,8 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum
 
-from namestore import logs
-from namestore.config import ClusterConfig
+from namestore import _logs as logs
+from namestore._config import ClusterConfig
 from namestore.errors import (
     DiskDamaged,
     NamestoreError,

@@ -23,17 +23,18 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
+from namestore._config import BackupConfig, ClusterConfig, backup_key
+from namestore._engine import Engine
+from namestore._logs import get_logger
 from namestore.backup.archive import Moment, archives
 from namestore.backup.objects import ObjectStore
 from namestore.backup.progress import Progress
 from namestore.backup.rebuild import NEWEST, RebuiltState, Until, choose, describe, rebuild
-from namestore.config import BackupConfig, ClusterConfig, backup_key
 from namestore.core.backup import restore_command
 from namestore.core.commands import KeepEvents, decode_command, decode_entry, encode_command
 from namestore.core.keys import RESTORE_KEY
 from namestore.core.transaction import Transaction
 from namestore.core.values import Cause, Verdict, encode_meta
-from namestore.engine import Engine
 from namestore.errors import (
     ConfigError,
     NamestoreError,
@@ -41,7 +42,6 @@ from namestore.errors import (
     StorageError,
     Unavailable,
 )
-from namestore.logs import get_logger
 from namestore.raft.messages import PREDECESSORS_MAX
 from namestore.raft.node import open_engine
 from namestore.raft.raft import KIND_COMMANDS

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from namestore.config import LimitsConfig
+from namestore._config import LimitsConfig
 from namestore.errors import Overloaded, ShuttingDown
 
 # The namestore client tries another node after a second without an answer.

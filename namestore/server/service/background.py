@@ -21,13 +21,13 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from namestore.config import DAY_MS, HOUR_MS, HistoryConfig
+from namestore._config import DAY_MS, HOUR_MS, HistoryConfig
+from namestore._engine import Engine, Role
+from namestore._logs import get_logger
 from namestore.core.commands import Expire, KeepEvents, encode_command
 from namestore.core.queries import due_expirations, namespaces, next_expiration
 from namestore.core.values import NamespaceState, Verdict
-from namestore.engine import Engine, Role
 from namestore.errors import NamestoreError
-from namestore.logs import get_logger
 from namestore.rpc.request_ids import draw_request_id
 from namestore.server.service import policy_rollout
 from namestore.storage.interfaces import StateView

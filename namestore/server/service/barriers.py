@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 
-from namestore.engine import Engine
+from namestore._engine import Engine
 from namestore.errors import NamestoreError
 from namestore.server.service.callbacks import CallbackQueue, PendingFuture
 

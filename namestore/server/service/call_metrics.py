@@ -14,8 +14,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from namestore._engine import Durations
 from namestore.core.keys import count_by_namespace, namespace_of
-from namestore.engine import Durations
 from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
 from namestore.rpc.errors import Code, status_code
 from namestore.v1 import registry_pb2 as pb

@@ -17,10 +17,10 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from namestore._engine import Engine
 from namestore.core.commands import ERASED_ROWS_MAX, Erase, encode_command, sent_by
 from namestore.core.erasure import search
 from namestore.core.values import Outcome
-from namestore.engine import Engine
 from namestore.errors import (
     ChangeUnderWay,
     InvalidRequest,

@@ -20,8 +20,8 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack
 from typing import Any, Generic, Protocol, TypeVar
 
+from namestore._engine import Engine
 from namestore.core import backup, queries
-from namestore.engine import Engine
 from namestore.errors import NamestoreError, Overloaded, StorageError
 from namestore.rpc import requests, responses
 from namestore.server.service.admission import shutting_down

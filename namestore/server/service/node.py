@@ -20,7 +20,9 @@ from functools import partial
 from math import inf
 from typing import Any, TypeVar
 
-from namestore.config import ClusterConfig
+from namestore._config import ClusterConfig
+from namestore._engine import Engine, EngineStatus, RaftControls, Role
+from namestore._logs import get_logger
 from namestore.core import queries
 from namestore.core.commands import (
     EVERY_CLAIM,
@@ -33,7 +35,6 @@ from namestore.core.commands import (
 )
 from namestore.core.limits import BATCH_REQUESTS_MAX, CANDIDATES_MAX
 from namestore.core.values import Cause, Decision, Verdict
-from namestore.engine import Engine, EngineStatus, RaftControls, Role
 from namestore.errors import (
     DiskDamaged,
     DiskFailed,
@@ -42,7 +43,6 @@ from namestore.errors import (
     ShuttingDown,
     StaleFence,
 )
-from namestore.logs import get_logger
 from namestore.rpc import requests, responses
 from namestore.rpc.columns import without
 from namestore.rpc.errors import STATUS_OF_ERROR, Code

@@ -19,6 +19,7 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import Protocol, TypeVar
 
+from namestore._logs import get_logger
 from namestore.core.commands import (
     AbandonPolicy,
     IndexNames,
@@ -51,7 +52,6 @@ from namestore.errors import (
     StaleFence,
     Unavailable,
 )
-from namestore.logs import get_logger
 from namestore.policy.check import Conflict, Finding, check_held
 from namestore.policy.judge import Judge, Refusal
 from namestore.rpc import responses

@@ -20,11 +20,11 @@ from itertools import islice, repeat
 from math import inf
 from typing import TypeVar
 
+from namestore._engine import Engine, RemoteState
 from namestore.core import queries
 from namestore.core.keys import name_keys
 from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.core.values import Record, StateMeta
-from namestore.engine import Engine, RemoteState
 from namestore.errors import InvalidRequest, NoDatabase, Overloaded
 from namestore.rpc import responses
 from namestore.rpc.requests import Freshness, Page, claims_token, write_token

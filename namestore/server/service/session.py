@@ -22,7 +22,7 @@ from typing import Any, Protocol
 
 from google.protobuf.message import Message
 
-from namestore import tracing
+from namestore import _tracing as tracing
 from namestore.core.commands import Register
 from namestore.errors import InvalidRequest, NamestoreError, Overloaded
 from namestore.rpc import requests

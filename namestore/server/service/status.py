@@ -10,10 +10,10 @@ from math import inf
 from google.protobuf.duration_pb2 import Duration
 
 from namestore import __version__
-from namestore.config import ClusterConfig
+from namestore._config import ClusterConfig
+from namestore._engine import EngineStatus, MemberInfo, PeerInfo, Role
 from namestore.core.closing import CAUSES
 from namestore.core.values import Restored
-from namestore.engine import EngineStatus, MemberInfo, PeerInfo, Role
 from namestore.rpc.responses import timestamp
 from namestore.server.service.call_metrics import CallFigures
 from namestore.v1 import cluster_pb2 as pb

@@ -20,17 +20,17 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Protocol, TypeVar
 
+from namestore._engine import Engine, RemoteState, Role
+from namestore._logs import get_logger
 from namestore.core import queries
 from namestore.core.closing import CAUSES
 from namestore.core.queries import latest
 from namestore.core.values import Event, EventKind, StateMeta
-from namestore.engine import Engine, RemoteState, Role
 from namestore.errors import (
     NamestoreError,
     Overloaded,
     RevisionCompacted,
 )
-from namestore.logs import get_logger
 from namestore.rpc.requests import Feed, watch_feed
 from namestore.rpc.responses import event_message, gathered, progress_message
 from namestore.server.service.callbacks import CallbackQueue

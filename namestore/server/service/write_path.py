@@ -24,7 +24,9 @@ from itertools import chain, islice, repeat
 from math import inf
 from typing import Any, NamedTuple, Protocol, TypeGuard, TypeVar, cast
 
-from namestore import tracing
+from namestore import _tracing as tracing
+from namestore._engine import Engine, Step
+from namestore._logs import get_logger
 from namestore.core.closing import needs_open_registry
 from namestore.core.commands import (
     Command,
@@ -45,7 +47,6 @@ from namestore.core.commands import (
 from namestore.core.limits import SMALL_CALL_NAMES_MAX
 from namestore.core.queries import decided_before
 from namestore.core.values import Decision, Outcome, Restored, Verdict
-from namestore.engine import Engine, Step
 from namestore.errors import (
     ClusterClosed,
     InvalidRequest,
@@ -53,7 +54,6 @@ from namestore.errors import (
     OutcomeUnknown,
     Overloaded,
 )
-from namestore.logs import get_logger
 from namestore.rpc.responses import Result, Results
 from namestore.server.service import policy_check
 from namestore.server.service.admission import Admission, Ticket

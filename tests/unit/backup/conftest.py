@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from namestore._config import BackupConfig, ClusterConfig, RaftConfig, dev_config
 from namestore.backup.archive import Archive, Moment, archives, pieces_of
 from namestore.backup.log_reader import EntriesGone, LogReader
-from namestore.config import BackupConfig, ClusterConfig, RaftConfig, dev_config
 from namestore.core import backup
 from namestore.errors import Refused
 from namestore.raft.node import open_engine

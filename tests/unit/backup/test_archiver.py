@@ -16,13 +16,13 @@ import pytest
 from obstore.exceptions import GenericError
 
 from namestore import NameStore
+from namestore._config import BackupConfig, ClusterConfig
 from namestore.backup import objects
 from namestore.backup.archive import Archive, Log, Moment, archives, pieces_of
 from namestore.backup.log_reader import LogReader
 from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST, Until, load, rebuild, verify
 from namestore.cli.backup import found
-from namestore.config import BackupConfig, ClusterConfig
 from namestore.core.commands import Close, encode_command
 from namestore.errors import ConfigError, DiskDamaged
 from namestore.raft.raft import KIND_NOTHING

@@ -13,10 +13,10 @@ from unittest.mock import Mock
 import pytest
 
 from namestore import embedded
+from namestore._config import ClusterConfig, RaftConfig, dev_config
 from namestore.backup.archive import Archive
 from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST, Until, choose, rebuild
-from namestore.config import ClusterConfig, RaftConfig, dev_config
 from namestore.core import backup
 from namestore.core.commands import encode_command
 from namestore.core.values import StateMeta

@@ -87,10 +87,9 @@ def test_only_the_stale_option_requests_stale_reads(run: Run, store: ObservedSto
     assert store.sent("stale") == [False, False, True, True, False, True]  # lookup also checks
 
 
-def test_a_bound_on_freshness_implies_a_stale_read(run: Run, store: ObservedStore) -> None:
+def test_a_bound_on_freshness_reaches_the_client(run: Run, store: ObservedStore) -> None:
     run("list", "--max-staleness", "1.5s")
     run("history", "--min-revision", "0", "user:a")
-    assert store.sent("stale") == [True, True]
     assert (store.sent("max_staleness"), store.sent("min_revision")) == ([1.5, None], [None, 0])
     assert "newest revision of this cluster" in run("check", "--min-revision=99", "user:a").stderr
 

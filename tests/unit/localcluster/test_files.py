@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from namestore.config import check_node, load
+from namestore._config import check_node, load
 from namestore.errors import ConfigError
 from namestore.localcluster import LocalCluster, LocalClusterError
 from namestore.localcluster.files import choose_addresses

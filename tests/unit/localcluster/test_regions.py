@@ -10,9 +10,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from namestore.config import split_address
+from namestore._config import split_address
 from namestore.errors import ConfigError
-from namestore.localcluster.regions import Network
+from namestore.localcluster._regions import Network
 
 
 class _Echo(socketserver.BaseRequestHandler):

@@ -205,9 +205,12 @@ def registers(**fields: Any) -> pb.SessionRequest.Registers:
     return pb.SessionRequest.Registers(**(whole | fields))
 
 
-@pytest.mark.parametrize("column", ("names", "owners", "request_ids", "payloads", "ttls_ms", "ids"))
+@pytest.mark.parametrize(
+    "column",
+    [each.name for each in pb.SessionRequest.Registers.DESCRIPTOR.fields if each.is_repeated],
+)
 def test_columns_of_different_lengths_are_refused(column: str) -> None:
-    one = {"names": "user:a", "owners": "a", "request_ids": b"r", "payloads": b"p"}.get(column, 7)
+    one = {"ids": 7, "ttls_ms": 7}.get(column, b"a")
     with pytest.raises(InvalidRequest, match="different lengths"):
         requests.check_columns(pb.SessionRequest(registers=registers(**{column: [one]})))
 

@@ -9,7 +9,7 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
-from namestore.config import LimitsConfig, dev_config
+from namestore._config import LimitsConfig, dev_config
 from namestore.server.service.node import Node
 from tests.support.fake_engine import FakeEngine
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from namestore.config import LimitsConfig
+from namestore._config import LimitsConfig
 from namestore.errors import Overloaded
 from namestore.server.access.limits import RateLimit
 from namestore.server.service.admission import NAMES_ALWAYS, WAIT_S_MAX, Admission

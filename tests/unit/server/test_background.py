@@ -12,14 +12,14 @@ from typing import Any
 import pytest
 
 from namestore import errors
-from namestore.config import HistoryConfig, dev_config
+from namestore._config import HistoryConfig, dev_config
+from namestore._engine import PeerInfo
 from namestore.core.commands import IndexNames, PutNamespace
 from namestore.core.commands import decode_command as decoded
 from namestore.core.keys import EXPIRY_PREFIX, expiry_key
 from namestore.core.policy import Policy, Profile
 from namestore.core.queries import events, namespace_state
 from namestore.core.values import NamespaceState, encode_policy
-from namestore.engine import PeerInfo
 from namestore.server.service import background, policy_rollout
 from namestore.server.service.background import EXPIRED_AT_ONCE, PAUSE_S, Housekeeping
 from namestore.server.service.node import Node

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from namestore import errors
-from namestore.engine import BarrierDone
+from namestore._engine import BarrierDone
 from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2
 from namestore.v1 import registry_pb2 as pb

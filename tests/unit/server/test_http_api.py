@@ -17,7 +17,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from openapi_spec_validator import validate
 
 from namestore import errors
-from namestore.config import LimitsConfig, dev_config
+from namestore._config import LimitsConfig, dev_config
 from namestore.core.policy import PRESETS
 from namestore.rpc.errors import STATUS_OF_ERROR
 from namestore.rpc.methods import BY_NAME

@@ -13,7 +13,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, StreamingResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from namestore.config import CallersConfig
+from namestore._config import CallersConfig
 from namestore.errors import ConfigError
 from namestore.server.access.tls import CertificateFiles
 from namestore.server.http import listener

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from namestore.config import IssuerConfig, RuleConfig
+from namestore._config import IssuerConfig, RuleConfig
 from namestore.errors import Overloaded, Unauthenticated
 from namestore.server.access.rights import Caller
 from tests.support.running_node import until

@@ -17,7 +17,7 @@ import pytest
 from click.testing import CliRunner
 
 from namestore import __version__
-from namestore.config import ClusterConfig
+from namestore._config import ClusterConfig
 from namestore.errors import (
     ConfigError,
     DirectoryInUse,

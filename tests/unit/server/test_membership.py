@@ -6,7 +6,7 @@ import pytest
 from google.protobuf.message import Message
 
 from namestore import errors
-from namestore.engine import MemberInfo, PeerInfo
+from namestore._engine import MemberInfo, PeerInfo
 from namestore.server.service.node import Node
 from namestore.v1 import cluster_pb2 as pb
 from tests.support.fake_engine import FakeEngine

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from namestore import errors
-from namestore.config import LimitsConfig, dev_config
+from namestore._config import LimitsConfig, dev_config
 from namestore.core.commands import Close
 from namestore.server.service.node import Node, stated_error
 from namestore.v1 import cluster_pb2

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from namestore.config import dev_config
+from namestore._config import dev_config
 from namestore.core.commands import PutNamespace
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import encode_policy

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from namestore.config import dev_config
+from namestore._config import dev_config
 from namestore.core.commands import PutNamespace
 from namestore.core.policy import HoldBack, Policy, Profile
 from namestore.core.values import encode_policy

@@ -13,8 +13,8 @@ import pytest
 from click.testing import CliRunner
 
 from namestore import embedded
+from namestore._config import load
 from namestore.cli.main import cli
-from namestore.config import load
 from namestore.errors import Unauthenticated
 
 pytest.importorskip("joserfc")

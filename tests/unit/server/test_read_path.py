@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from namestore import errors
+from namestore._engine import BarrierDone
 from namestore.core import keys as st
 from namestore.core.commands import PutNamespace
 from namestore.core.policy import Policy
 from namestore.core.queries import history
 from namestore.core.values import EventKind, Holding, encode, encode_policy
-from namestore.engine import BarrierDone
 from namestore.rpc import responses
 from namestore.server.service import policy_check, read_path
 from namestore.server.service.barriers import ReadBarriers

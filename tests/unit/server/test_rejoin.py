@@ -8,9 +8,9 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from namestore._config import ClusterConfig, NodeConfig, dev_config
+from namestore._engine import Role
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, PeerState
-from namestore.config import ClusterConfig, NodeConfig, dev_config
-from namestore.engine import Role
 from namestore.errors import ConfigError, MemberRemoved, NoQuorum, OutcomeUnknown, Unavailable
 from namestore.raft.node import open_engine
 from namestore.server.recovery import others as others_module

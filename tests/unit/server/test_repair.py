@@ -12,7 +12,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from namestore.config import ClusterConfig, NodeConfig
+from namestore._config import ClusterConfig, NodeConfig
 from namestore.errors import DiskDamaged, OutcomeUnknown, PermissionDenied, StateDiverged
 from namestore.server.recovery import others, rejoin
 from namestore.server.recovery.repair import SelfRepair

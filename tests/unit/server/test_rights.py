@@ -18,7 +18,7 @@ import httpx
 import pytest
 from google.protobuf.message import Message
 
-from namestore.config import (
+from namestore._config import (
     VERBS,
     CallersConfig,
     CertificateConfig,

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from namestore.config import IssuerConfig
+from namestore._config import IssuerConfig
 from namestore.errors import Overloaded
 from namestore.server.console import sign_in
 

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from namestore import certificates
+from namestore._config import BackupConfig, CallersConfig, ClusterConfig, NodeConfig, TlsConfig
+from namestore._engine import MemberInfo, PeerInfo
 from namestore.certificates import issue_certificate, make_authority
 from namestore.client.values import status_from
-from namestore.config import BackupConfig, CallersConfig, ClusterConfig, NodeConfig, TlsConfig
-from namestore.engine import MemberInfo, PeerInfo
 from namestore.errors import NoLeader
 from namestore.server.access.tls import CertificateWarnings
 from namestore.server.process import WarningLog

@@ -12,11 +12,11 @@ from django.core.management import BaseCommand, CommandError, CommandParser
 from django.db import DatabaseError, connections, router, transaction
 from django.db.models import Count
 
+from namestore._schemas import schemas_with
 from namestore.contrib.django.connections import Database, client, database_names
 from namestore.contrib.django.fields import UniqueNameField, all_rows, name_fields
 from namestore.errors import NamestoreError
 from namestore.reconcile import Kind, reconcile
-from namestore.schemas import schemas_with
 
 T = TypeVar("T")
 

@@ -1,4 +1,4 @@
-"""Runs a command of namestore as if it were in a simulated region; see `regions`.
+"""Runs a command of namestore as if it were in a simulated region; see `_regions`.
 
 Each TCP connection of the process goes to the gateway instead, and begins with a line that names
 its target and the region.
@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from namestore.__main__ import main
-from namestore.config import split_address
+from namestore._config import split_address
 
 # Exists in a cluster's directory while its regions are simulated, and contains host:port.
 GATEWAY_FILE = "gateway"

@@ -1,7 +1,7 @@
 """Simulated regions for a local cluster: links that delay, lose and hold back TCP traffic.
 
 The links are proxies on loopback, so they need no privileges. Nodes learn each other's real
-addresses, so a proxy in their configuration is not enough: they run under `in_region`, which sends
+addresses, so a proxy in their configuration is not enough: they run under `_in_region`, which sends
 all their connections through one gateway.
 
 Not simulated: TCP's slow start and congestion control. A proxy accepts every connection, so a
@@ -19,10 +19,10 @@ from dataclasses import dataclass
 from itertools import combinations
 from typing import Self
 
-from namestore.config import load, split_address
+from namestore._config import load, split_address
 from namestore.errors import ConfigError
+from namestore.localcluster._in_region import GATEWAY_FILE
 from namestore.localcluster.cluster import LocalCluster
-from namestore.localcluster.in_region import GATEWAY_FILE
 from namestore.localcluster.process import HOST
 
 # Typical round trips between Virginia, Ireland and Singapore, in seconds.

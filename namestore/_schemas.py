@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from namestore.claims_table import TABLE, Connection
+from namestore._claims_table import TABLE, Connection
 from namestore.client.values import several
 
 __all__ = ["schemas_with"]
