@@ -63,7 +63,12 @@ _OWNER = {
     "maxLength": limits.OWNER_BYTES_MAX,
     "description": f"At most {limits.OWNER_BYTES_MAX} bytes of UTF-8.",
 }
-_FENCE = {"description": "A fence: the record must have this revision, which is at least 1."}
+_FENCE = {
+    "minimum": 1,
+    "pattern": "^0*[1-9][0-9]*$",
+    "maxLength": 20,
+    "description": "A fence: the record must have this revision, which is at least 1.",
+}
 _BATCH = {"maxItems": limits.BATCH_REQUESTS_MAX}
 _CLAIM_IDS = {**_BATCH, "items": _LABEL}
 _LENGTH, _PERIOD = {"maximum": LABEL_BYTES_MAX}, {"maximum": policy.SECONDS_MAX}
@@ -79,6 +84,7 @@ LIMITS: dict[str, _Schema] = {
     **dict.fromkeys(("committed", "rolled_back", "follows"), _CLAIM_IDS),
     **dict.fromkeys(("owner", "new_owner"), _OWNER),
     "EraseRequest.owner": {**_OWNER, "minLength": 1},
+    "ttl": {"description": 'More than 0 seconds, such as "60s". Absent: permanent.'},
     "payload": _bytes(PAYLOAD_BYTES_MAX),
     "request_id": _bytes(limits.REQUEST_ID_BYTES_MAX),
     **dict.fromkeys(("create_revision", "mod_revision"), _FENCE),
@@ -111,6 +117,7 @@ REQUIRED = {
     *("ClaimRequest.database", "SettleRequest.database"),
     *("Event.revision", "Event.kind", "Event.time", "Holding.from_time", "OpenClaim.create_time"),
     *("PutNamespaceResponse.namespace", "PolicyConflict.kind"),
+    *("StatusResponse.uptime", "RaftStatus.role"),
 }
 # The answers whose fields become members of a problem, and the numbers in the metadata of errors.
 _REFUSED = (
@@ -288,7 +295,7 @@ def _request(message: Any, schemas: dict[str, _Schema], without: Collection[str]
     for field in fields:
         schema = _limited(field, schemas, is_required=field.json_name in required)
         if field.type in (FieldDescriptor.TYPE_UINT32, FieldDescriptor.TYPE_UINT64):
-            schema |= {**_DIGITS, "type": ["integer", "string"], "minimum": 0}
+            schema = {**_DIGITS, "minimum": 0, **schema, "type": ["integer", "string"]}
         properties[field.json_name] = schema
     if message is namespaces_pb2.Policy.DESCRIPTOR:
         about = "Absent fields have the values of this preset."
