@@ -8,7 +8,7 @@ PYTHON := $(VENV)/bin/python
 PROCESSES := 3
 PYTEST = mkdir -p .pytest_tmp && $(PYTHON) -m pytest -n $(PROCESSES) --dist loadfile --no-loadscope-reorder \
 	--basetemp=.pytest_tmp/$$$$
-FAST_TESTS := $(wildcard tests/contract tests/properties tests/golden tests/benchmarks tests/unit)
+FAST_TESTS := $(wildcard tests/contract tests/database tests/properties tests/golden tests/benchmarks tests/unit)
 # For `simulate`: number of seeds, first seed, number of processes.
 SEEDS ?= 200
 FIRST_SEED ?= 1

@@ -1,7 +1,7 @@
 """Connections to the database: a bounded number, each with a time limit for every statement.
 
-Connections keep no state between transactions, so that a pooler such as PgBouncer can be in
-between. Errors of the driver do not leave this module.
+Connections need no state between transactions, so that a pooler such as PgBouncer can be in
+between. Only direct ones prepare their statements. Errors of the driver do not leave this module.
 
 Invariant: a connection is closed after every error but a conflict. Its server may no longer be the
 right one, and the next connection chooses anew.
@@ -41,6 +41,17 @@ _ON_COCKROACH = """
     SELECT set_config(name, 'on', false) FROM pg_settings
     WHERE name = 'enable_multiple_modifications_of_table'
 """
+
+# Parsing and planning are half of PostgreSQL's work for a write, so a session keeps its plans. They
+# must use the index even while a table is still small. A pooler makes up the pid that it tells its
+# clients, and gets no settings.
+_IF_DIRECT = """
+    SELECT set_config('plan_cache_mode', 'force_generic_plan', false),
+        set_config('enable_seqscan', 'off', false), set_config('enable_bitmapscan', 'off', false),
+        set_config('jit', 'off', false)
+    WHERE pg_backend_pid() = %(pid)s
+"""
+_RUNS_BEFORE_PREPARING = 5
 
 
 class Failed(Exception):
@@ -104,6 +115,8 @@ class Connection:
         self.address = f"{info.host}:{info.port}/{info.dbname}"
         if self.is_cockroach:
             self.run(_ON_COCKROACH)
+        elif self.run(_IF_DIRECT, {"pid": info.backend_pid}):
+            driver.prepare_threshold = _RUNS_BEFORE_PREPARING
 
     def run(self, statement: str, values: Mapping[str, Any] | None = None) -> list[Any]:
         """Runs a statement in one round trip, and returns its rows. Never connects.

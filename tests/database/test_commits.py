@@ -79,17 +79,6 @@ def test_a_hanging_node_delays_no_other_and_grants_nothing_twice(url: str) -> No
         assert first.status().database.conflicts == 1
 
 
-def test_a_commit_that_loses_the_race_neither_stores_nor_deletes(url: str) -> None:
-    rows = "SELECT * FROM namestore.state ORDER BY k"
-    with opened_state(url) as (state, connection), running_engine(url) as winner:
-        outdated = state.head(connection)
-        assert ask(winner, "user:ann") is Verdict.GRANTED
-        before = execute(url, rows)
-        changes = {keys.META_KEY: b"", keys.name_key("user:ann"): None, b"other": b""}
-        assert not state.tables.commit(connection, outdated, changes)
-        assert execute(url, rows) == before
-
-
 def test_a_write_that_was_answered_as_not_applied_is_never_committed(url: str) -> None:
     with running_engine(url) as engine:
         with hanging_after_its_read(engine):

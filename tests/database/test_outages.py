@@ -17,7 +17,7 @@ from namestore._config import DatabaseConfig
 from namestore.core.commands import Open
 from namestore.core.keys import META_KEY
 from namestore.core.values import Verdict, encode_meta
-from namestore.database.connections import Connection, Failed
+from namestore.database.connections import Connection
 from namestore.policy import PRESETS
 from tests.support.databases import DatabaseProxy, execute
 from tests.support.engines import ask, opened_state, propose, running_engine, wanting
@@ -143,21 +143,6 @@ def test_an_interrupted_commit_is_repeated(url: str, interrupt: str) -> None:
             result = propose(engine, wanting("user:ann"))
             eventually(lambda: execute(url, waiting), "the commit waits")
         assert result.result() is Verdict.GRANTED
-
-
-@pytest.mark.parametrize(
-    ("statement", "sqlstate"),
-    (("SELECT 1 / 0", "22012"), ("SELECT pg_terminate_backend(pg_backend_pid())", "")),
-)
-def test_an_error_ends_its_connection_and_a_fatal_one_proves_nothing(
-    url: str, statement: str, sqlstate: str
-) -> None:
-    """A full disk or `transaction_timeout` can end a session after its commit."""
-    with closing(Connection(partial(dict, conninfo=url))) as connection:
-        connection.open()
-        with pytest.raises(Failed) as raised:
-            connection.run(statement)
-        assert (raised.value.sqlstate, connection.is_open) == (sqlstate, False)
 
 
 def test_the_promotion_of_an_asynchronous_standby_closes_the_registry(

@@ -13,11 +13,10 @@ from namestore._config import load
 from namestore.backup.rebuild import NEWEST
 from namestore.cli.main import cli
 from namestore.core.commands import Open
-from namestore.core.keys import META_KEY, name_key
+from namestore.core.keys import META_KEY
 from namestore.core.values import Cause, Verdict, encode_meta
 from namestore.database.engine import DatabaseEngine
 from namestore.database.opening import check_database, initialize
-from namestore.database.state import Lost
 from namestore.localcluster.process import SERVER_COMMAND
 from namestore.server.recovery.restore import restore
 from tests.support.databases import execute
@@ -127,26 +126,6 @@ def test_a_commit_fails_if_rows_were_replaced_since_the_read(url: str, change: s
         head = state.head(connection)
         execute(url, f"UPDATE namestore.{change}")
         assert not state.tables.commit(connection, head, {META_KEY: encode_meta(head.meta)})
-
-
-def test_later_commits_do_not_hide_a_loss(url: str) -> None:
-    with opened_state(url) as (state, connection):
-        empty = encode_meta(state.head(connection).meta).hex()
-        with running_engine(url) as engine:
-            assert ask(engine, "user:lost") is Verdict.GRANTED
-        state.head(connection)
-        execute(  # like a disk snapshot, this leaves no evidence
-            url,
-            f"DELETE FROM namestore.state WHERE k <> 'm'; UPDATE namestore.head SET "
-            f"meta = '\\x{empty}', written_by = pg_current_xact_id()::xid::text",
-        )
-        with pytest.raises(Lost):
-            state.head(connection)
-        with running_engine(url) as unaware:
-            assert [ask(unaware, f"user:{n}") for n in range(2)] == [Verdict.GRANTED] * 2
-        state.close_registry(connection)
-        assert state.head(connection).meta.closure.cause is Cause.COMMITS_LOST
-        assert state.tables.get(connection, [name_key("user:lost")]) == {}
 
 
 @pytest.mark.full

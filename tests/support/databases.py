@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -20,6 +21,9 @@ from namestore.localcluster.process import HOST, free_ports
 from tests.support.eventually import eventually
 from tests.support.postgres import USER, Postgres, own_directory
 from tests.support.proxy import Proxy
+
+# Only a commit has the head's place as a parameter. A prepared statement is sent without its text.
+_COMMIT = re.compile(rb"\0\0\0.[0-9a-f-]+/\d+/\d", re.DOTALL)
 
 
 def execute(url: str, statement: str) -> list[tuple[Any, ...]]:
@@ -166,7 +170,7 @@ class DatabaseProxy(Proxy):
         with suppress(OSError):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while (data := source.recv(65536)) and source not in self._doomed:
-                if self.answers_to_lose and b"WITH moved" in data:
+                if self.answers_to_lose and _COMMIT.search(data):
                     self.answers_to_lose -= 1
                     self._doomed.add(sink)
                 sink.sendall(data)
