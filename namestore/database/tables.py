@@ -112,6 +112,8 @@ class _Dialect:
         schemas: The catalogue of what `schema` names, and its column.
         kind: What `schema` names.
         table: Identifies the table `head` within its system.
+        key: The constraint on the column `id` of `head`.
+        after_create: Completes the new table `head`.
         transaction: See `Head.written_by`.
         row_version: See `Head.row_version`.
         upsert: Stores the rows of a query.
@@ -122,6 +124,8 @@ class _Dialect:
     schemas: str
     kind: str
     table: str
+    key: str
+    after_create: str
     transaction: str
     row_version: str
     upsert: str
@@ -142,6 +146,10 @@ _POSTGRES = _Dialect(
     kind="SCHEMA",
     table="(SELECT oid FROM pg_database WHERE datname = current_database())::text || '/' || "
     "'{head}'::regclass::oid::text",
+    # pg_repack copies rows, which looks like a restore. It skips a table without a primary key.
+    # Logical replication then needs another way to identify the row.
+    key="UNIQUE",
+    after_create="ALTER TABLE {head} REPLICA IDENTITY FULL;",
     transaction="pg_current_xact_id()::xid::text",
     row_version="xmin::text",
     upsert="INSERT INTO {state} {rows} ON CONFLICT (k) DO UPDATE SET v = excluded.v",
@@ -157,6 +165,8 @@ _COCKROACH = _Dialect(
     schemas="pg_database WHERE datname",
     kind="DATABASE",  # release 19.2 has no schemas
     table="'{head}'::regclass::oid::int::text",
+    key="PRIMARY KEY",
+    after_create="",
     transaction="''::text",
     row_version="''::text",
     upsert="UPSERT INTO {state} {rows}",
@@ -390,10 +400,11 @@ class Tables:
         connection.run(f"""
             BEGIN; {create_schema}
             CREATE TABLE {self._head} (
-                id int PRIMARY KEY, version int NOT NULL, cluster text NOT NULL,
+                id int {self._dialect.key}, version int NOT NULL, cluster text NOT NULL,
                 cluster_id text NOT NULL, token bytea NOT NULL, meta bytea NOT NULL,
                 written_at text NOT NULL, written_by text NOT NULL
             );
+            {self._dialect.after_create.format(head=self._head)}
             CREATE TABLE {self._state} (k bytea PRIMARY KEY, v bytea NOT NULL);
             CREATE TABLE {self._lease} (
                 name text PRIMARY KEY, holder text NOT NULL, until timestamptz NOT NULL

@@ -100,12 +100,20 @@ def test_maintenance_keeps_the_registry_open(url: str) -> None:
             (
                 f"VACUUM FULL {TABLES}",
                 f"VACUUM (FREEZE, ANALYZE) {TABLES}",
-                "CLUSTER namestore.head USING head_pkey; CLUSTER namestore.state USING state_pkey",
+                "CLUSTER namestore.head USING head_id_key",
+                "CLUSTER namestore.state USING state_pkey",
+                "CREATE PUBLICATION everything FOR ALL TABLES",
                 "REINDEX SCHEMA CONCURRENTLY namestore",
             )
         ):
             execute(url, command)
             assert ask(engine, f"user:{number}") is Verdict.GRANTED, command
+
+
+def test_the_head_has_no_key_that_pg_repack_accepts(url: str) -> None:
+    """It needs a unique index on columns that are NOT NULL. Its copy would close the registry."""
+    initialize(config_for(url))
+    execute(url, "UPDATE namestore.head SET id = NULL")
 
 
 def test_nodes_wait_while_a_table_is_empty(url: str) -> None:
