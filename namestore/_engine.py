@@ -324,6 +324,7 @@ class RaftControls(Protocol):
         """Refuses proposals with `Overloaded` and this reason while this node is the leader.
 
         As a follower it still forwards proposals and applies entries. An empty reason ends this.
+        `Close` is never refused. This may be called before `start`.
         """
         ...
 

@@ -101,6 +101,15 @@ def skip_revisions(txn: Transaction, meta: StateMeta) -> StateMeta:
     )
 
 
+def was_lost(meta: StateMeta, revision: int) -> bool:
+    """Whether a revision is certainly that of a change which the last closure found missing."""
+    if (restored := meta.restored) is None:
+        return False
+    # `close` may have run several times in a row, and none continued below this.
+    skipped_to = restored.missing_after_ms * _REVISIONS_PER_MS
+    return restored.missing_after_revision < revision < skipped_to
+
+
 def reopen(txn: Transaction, command: Open) -> Outcome:
     """Lets the registry accept the writes of applications. Causes no event."""
     if txn.restored is not None and txn.restored.is_closed:

@@ -764,6 +764,7 @@ class RaftEngine(NodeCalls):
         self._workers = ThreadPoolExecutor(1, thread_name_prefix=f"raft-jobs-{node_id}")
         self._thread = threading.Thread(target=self._run, name=f"raft-{node_id}", daemon=True)
         self._disk_failed = False
+        self._refuses = ""
         self.member_token = secrets.token_hex(32)
         self._transport: TcpTransport | SingleNodeTransport
         self._directory: DataDirectory
@@ -804,11 +805,18 @@ class RaftEngine(NodeCalls):
             settings = Settings(identity, seams, timing(config), bounds(config))
             self._state = state
             self._raft_node = RaftNode(self._transport, settings)
+            self._raft_node.proposals.refuses = self._refuses
         except BaseException:
             with suppress(StorageError):  # the first error says more
                 self._directory.close()
             raise
         self._thread.start()
+
+    def refuse_proposals(self, reason: str) -> None:
+        """See `RaftControls.refuse_proposals`."""
+        self._refuses = reason
+        if self._thread.is_alive():
+            super().refuse_proposals(reason)
 
     def stop(self, timeout: float) -> None:
         """Answers all callers, flushes and closes the stores. Idempotent.

@@ -19,6 +19,7 @@ from math import inf
 from namestore._engine import ProposalDone, Step
 from namestore._logs import get_logger
 from namestore.core.commands import (
+    Close,
     Entry,
     MalformedCommand,
     Restore,
@@ -123,7 +124,7 @@ class Proposals:
 
     def put(self, proposal: Proposal) -> NamestoreError | None:
         """Accepts a proposal, or returns the error; it is not applied then. Thread-safe."""
-        if self.refuses and self._raft.is_leader:
+        if self.refuses and self._raft.is_leader and not _only_closes(proposal):
             return Overloaded(self.refuses)
         proposal.size = sum(map(len, proposal.commands))
         proposal.names = proposal.names or sum(map(names_asked, proposal.commands))
@@ -401,6 +402,10 @@ class Proposals:
             yield from batch
         for _, batch in self._forwarded.values():
             yield from batch
+
+
+def _only_closes(proposal: Proposal) -> bool:
+    return all(isinstance(decode_command(command), Close) for command in proposal.commands)
 
 
 def _names_forwarded(data: bytes) -> int:

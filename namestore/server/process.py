@@ -160,6 +160,8 @@ class ServerProcess:
             http.start(
                 application(access, config.limits, self._limits, config.allowed_origins, routes)
             )
+        if self._must_close:  # other nodes, such as read replicas, forward the writes of callers
+            node.refuse_as_leader("the leader is closing the cluster; retry")
         # In a thread, because signals must be handled while a long log is replayed.
         await asyncio.to_thread(engine.start)
         if self._callers is not None and isinstance(engine, MemberTokens):
@@ -198,6 +200,12 @@ class ServerProcess:
                 _log.warning("server.not_closed_yet", node=self._node_id, reason=error.message)
                 await asyncio.sleep(_CLOSE_PAUSE_S)
             else:
+                node.refuse_as_leader("")
+                warning = (
+                    f"{self._node_id} runs with --closed, which closes the cluster at every start; "
+                    "restart it without this option"
+                )
+                node.option_warnings = (warning,)
                 return True
         return False
 

@@ -58,6 +58,7 @@ class ServedNode:
         callers: CallersConfig | None = None,
         node_id: str = "dev",
         engine: str = "",
+        closed: bool = False,
         **settings: Any,
     ) -> None:
         self._served: Future[NodeConfig] = Future()
@@ -68,7 +69,7 @@ class ServedNode:
         if engine:
             schema = f"test_{secrets.token_hex(6)}"
             config = on_database(config, DatabaseConfig(url=engine, schema=schema))
-        self._node = ServerProcess(config, node_id, self._open, lambda code: None)
+        self._node = ServerProcess(config, node_id, self._open, lambda code: None, closed=closed)
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
         addresses = self._served.result(PATIENCE_SECONDS)
@@ -106,7 +107,7 @@ class ServedNode:
 def served_node(
     directory: Path, callers: CallersConfig | None = None, **settings: Any
 ) -> Iterator[ServedNode]:
-    """Runs a node. `settings`: `node_id`, the fixture `engine`, and fields of `ClusterConfig`."""
+    """Runs a node. `settings`: arguments of `ServedNode`, and fields of `ClusterConfig`."""
     node = ServedNode(directory, callers, **settings)
     try:
         yield node

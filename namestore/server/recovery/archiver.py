@@ -24,6 +24,7 @@ from namestore.backup.archive import Archive, Moment
 from namestore.backup.log_reader import EntriesGone, LogReader
 from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import describe
+from namestore.core.closing import was_lost
 from namestore.core.values import StateMeta
 from namestore.errors import ConfigError, DiskDamaged, NamestoreError
 from namestore.server.service.node import Node
@@ -159,6 +160,9 @@ class Archiver:
         """Finds the end of the archive.
 
         Continues there if this node's log reaches back that far.
+
+        Raises:
+            ConfigError: The disks went back in time. A restore would mix the entries of both pasts.
         """
         # In a thread, because a folder on another machine may hang.
         store = await asyncio.to_thread(ObjectStore.open, self._config.to, create=True)
@@ -166,11 +170,17 @@ class Archiver:
             store, self._engine.status().cluster_id, backup_key(self._config.key_file)
         )
         bases = await archive.bases()
+        ends = await _ends_of_log(archive, bases)
+        if any(was_lost(meta, end.revision) for end in ends):
+            raise ConfigError(
+                f"{archive.url} has changes that this cluster has lost, so nothing is added to it; "
+                "restore it, or set another location under [backup] on every node"
+            )
         self._pieces = {}
         try:
             if bases:
                 self._pieces = (await archive.read_base(bases[-1])).pieces
-            for end in await _ends_of_log(archive, bases):
+            for end in ends:
                 with suppress(EntriesGone):
                     await self._read_after(end)
                     self._base = bases[-1]

@@ -89,6 +89,8 @@ class Node:
         disk: The disk monitor, which `run_background` runs.
         metrics: Counts the calls.
         backup_status: The status of the continuous backup.
+        refuse_as_leader: See `RaftControls.refuse_proposals`. It does nothing on a database.
+        option_warnings: Warnings about the options of the process, for the status and the log.
         is_draining: True once the node refuses new calls, because it stops.
     """
 
@@ -119,6 +121,8 @@ class Node:
         self.writes = WritePath(engine, *limits, self.reads, callbacks, clock)
         self._repairs = WritePath(engine, *limits, self.reads, callbacks, clock, repairs=True)
         refuse = self._raft.refuse_proposals if self._raft else lambda _: None
+        self.refuse_as_leader: Callable[[str], None] = refuse
+        self.option_warnings: tuple[str, ...] = ()
         self.disk = background.DiskSpaceMonitor(config.node(node_id).data_dir, refuse)
         self.backup_status = BackupStatus()
         self.metrics = CallMetrics(clock)
@@ -405,7 +409,7 @@ class Node:
         serving = not self.is_draining and status.serving
         warnings = *self._certificate_warnings(), *self.disk.warnings, *self.backup_status.warnings
         delayed = delay_warnings(status, self.reads.barriers.delay_s)
-        return serving, (*self._report.warnings(status), *delayed, *warnings)
+        return serving, (*self._report.warnings(status), *delayed, *warnings, *self.option_warnings)
 
     async def run_background(self) -> None:
         """Runs the node's background tasks until it is cancelled."""

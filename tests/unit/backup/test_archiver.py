@@ -24,6 +24,7 @@ from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST, Until, load, rebuild, verify
 from namestore.cli.backup import found
 from namestore.core.commands import Close, encode_command
+from namestore.core.values import Cause, StateMeta
 from namestore.errors import ConfigError, DiskDamaged
 from namestore.raft.raft import KIND_NOTHING
 from namestore.raft.settings import timing
@@ -67,6 +68,39 @@ async def test_any_revision_and_any_time_can_be_restored(
     for moment in (Until(revision=newest.revision + 1), Until(time_ms=1)):
         with pytest.raises(ConfigError, match="the backup"):
             await rebuild(archive, moment, tmp_path / str(moment))
+
+
+async def test_a_node_from_a_disk_snapshot_does_not_mix_its_log_into_the_backup(
+    config: ClusterConfig, tmp_path: Path
+) -> None:
+    """The lost entries and the new ones have the same indexes."""
+    data, snapshot = config.node("dev").data_dir, tmp_path / "snapshot"
+
+    async def run(*, closed: bool = False) -> StateMeta:
+        registry = await asyncio.to_thread(Registry, config)
+        try:
+            await asyncio.to_thread(eventually, lambda: registry.replica.status().serving, "it")
+            archiver = registry.archiver()
+            if closed:
+                await registry.node.close_registry(Cause.REQUESTED, 60)
+            else:
+                await registry.use(10)
+                await registry.archive_state(archiver)
+                await registry.use(10)
+            await archiver.round()
+            await asyncio.wait([archiver._making or asyncio.create_task(asyncio.sleep(0))])
+            return registry.replica.meta
+        finally:
+            await asyncio.to_thread(registry.replica.stop, 60)
+
+    await run()
+    shutil.copytree(data, snapshot)
+    lost = await run()
+    shutil.rmtree(data)
+    snapshot.rename(data)
+    files = set((tmp_path / "backups").rglob("*"))
+    assert (await run(closed=True)).applied_index < lost.applied_index
+    assert set((tmp_path / "backups").rglob("*")) == files
 
 
 async def test_a_batch_is_restored_up_to_any_of_its_names(
