@@ -18,6 +18,9 @@ from logging.handlers import QueueHandler, QueueListener
 from queue import SimpleQueue
 from typing import Any, Literal, TextIO, cast
 
+from namestore import _needs_server  # noqa: F401
+
+# isort: split
 import structlog
 from structlog.typing import EventDict, Processor
 
