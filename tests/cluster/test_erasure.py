@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -15,7 +16,7 @@ from namestore.cli.main import cli
 from namestore.errors import InvalidRequest
 from namestore.localcluster import LocalCluster
 from namestore.policy import PRESETS
-from tests.support.cluster import SERVE_SECONDS
+from tests.support.cluster import SERVE_SECONDS, running_cluster
 from tests.support.eventually import eventually
 from tests.support.postgres import Postgres
 from tests.support.served_node import served_node
@@ -24,6 +25,13 @@ pytestmark = pytest.mark.cluster
 
 GUIDE = Path(__file__).parents[2] / "docs/guides/erasing-an-account.md"
 NAME = "email:ann@example.org"
+
+
+@pytest.fixture
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    """A new cluster for each test, because a node waits for hours after a purge."""
+    with running_cluster(tmp_path_factory.mktemp("cluster")) as made:
+        yield made
 
 
 def answers(names: NameStore, revision: int) -> str:
