@@ -98,7 +98,13 @@ def monitor(cluster: LocalCluster) -> Iterator[list[str]]:
         "--dir",
         str(cluster.path),
     )
-    settings = Settings(("us", "eu"), DEAD_AFTER, STABLE_FOR, command, {"ap": Replicas(1, 1)})
+    settings = Settings(
+        leader_regions=("us", "eu"),
+        dead_after=DEAD_AFTER,
+        stable_for=STABLE_FOR,
+        hosts=command,
+        replicas={"ap": Replicas(1, 1)},
+    )
     stop = threading.Event()
     done: list[str] = []
 
