@@ -222,6 +222,7 @@ class Session:
         task = asyncio.create_task(self._pacer.run(self._run(method, ids, names, work)))
         self._tasks.add(task)  # the event loop only keeps weak references
         task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(lambda _: work.close())  # it may be cancelled before its turn
 
     async def _run(self, method: Method, ids: Sequence[int], names: int, work: _Work) -> None:
         try:
