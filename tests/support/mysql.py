@@ -43,6 +43,8 @@ class MySQL:
         common = [
             "--no-defaults",
             f"--datadir={self.directory}/data",
+            # A server that starts deletes the temporary tables of all others in this directory.
+            f"--tmpdir={self.directory}",
             f"--user={getpass.getuser()}",
         ]
         common += ["--innodb-buffer-pool-size=32M", "--innodb-flush-log-at-trx-commit=2"]
@@ -52,7 +54,7 @@ class MySQL:
         else:
             common += ["--skip-log-bin", "--mysqlx=OFF"]
             create = [program, *common, "--initialize-insecure"]
-        subprocess.run(create, check=True, capture_output=True)
+        subprocess.run(create, check=True)
         address = [f"--bind-address={HOST}", f"--port={self.port}", f"--socket={self.directory}/s"]
         with (self.directory / "log").open("ab") as log:
             self._process = subprocess.Popen(
