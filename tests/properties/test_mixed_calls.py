@@ -80,6 +80,7 @@ def both(tmp_path: Path, postgres: Postgres, monkeypatch: pytest.MonkeyPatch) ->
         yield made
 
 
+@pytest.mark.timeout(900)  # for the further seeds, on a busy machine
 @pytest.mark.parametrize(
     "seeds", (range(1), pytest.param(range(1, 16), marks=pytest.mark.full)), ids=str
 )
