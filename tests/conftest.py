@@ -20,6 +20,8 @@ from hypothesis import HealthCheck, settings
 from tests.support.certificates import Authority
 from tests.support.databases import Cockroach, pgbouncer
 from tests.support.drawn import DRAWN
+from tests.support.dynamodb import DynamoDB, dynamodb_emulator
+from tests.support.mongodb import ReplicaSet, ShardedCluster
 from tests.support.postgres import Postgres
 from tests.support.skips import pytest_make_collect_report, pytest_runtest_makereport  # noqa: F401
 
@@ -108,6 +110,27 @@ def _pgbouncer_url(postgres: Postgres) -> Iterator[str]:
 def _cockroach_url() -> Iterator[str]:
     with Cockroach(in_memory=True) as cluster:
         yield cluster.url()
+
+
+@pytest.fixture(scope="session")
+def mongodb() -> Iterator[ReplicaSet]:
+    """A replica set with one member."""
+    with ReplicaSet() as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def sharded_mongodb() -> Iterator[ShardedCluster]:
+    """Two shards with one member each. Tests that harm a server start their own."""
+    with ShardedCluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="session")
+def dynamodb() -> Iterator[DynamoDB]:
+    """An emulator of DynamoDB."""
+    with dynamodb_emulator() as emulator:
+        yield emulator
 
 
 @pytest.fixture(autouse=True)
