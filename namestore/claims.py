@@ -34,7 +34,7 @@ from namestore._claims_table import (
     table_of,
 )
 from namestore.client import async_client, sync_client
-from namestore.client.values import NotGranted, OpenClaim, several
+from namestore.client.values import NotGranted, OpenClaim, batches, several
 from namestore.core.limits import BATCH_REQUESTS_MAX, CANDIDATES_MAX, CLAIM_LABEL
 from namestore.errors import ConfigError, InvalidName, NamestoreError, NameTaken
 from namestore.rpc.refusals import Refusal
@@ -51,6 +51,7 @@ __all__ = [
     "check_table",
     "check_vendor",
     "copying",
+    "leaving_to_sweep",
     "lock_sqlite",
 ]
 
@@ -122,6 +123,15 @@ def copying(source: str, target: str) -> Iterator[set[tuple[str, str]]]:
         yield block.claimed
     finally:
         _copying.reset(token)
+
+
+@contextmanager
+def leaving_to_sweep() -> Iterator[None]:
+    """Logs an error of the work after a transaction instead of raising it; see `Claims.finish`."""
+    try:
+        yield
+    except Exception as error:  # noqa: BLE001  # also those of any database driver
+        _log.warning("names stay pending until the next sweep: %s", error)
 
 
 class Claims:
@@ -239,12 +249,10 @@ class Claims:
         sweep settles the claims.
         """
         claim_ids = several(claim_ids, "claim_ids")
-        try:
+        with leaving_to_sweep():
             table = table_of(connection)
-            for part in _parts(claim_ids):
+            for part in batches(claim_ids, _IDS_MAX):
                 self._resolve(table, part, table.committed(part))
-        except Exception as error:  # noqa: BLE001  # also those of any database driver
-            _log.warning("names stay pending until the next sweep: %s", error)
 
     def sweep(self, connection: Connection) -> Swept:
         """Settles all claims of this database whose transactions have ended.
@@ -261,7 +269,7 @@ class Claims:
         listed = _ids(self._list())
         committed = dict.fromkeys(table.committed())
         found: dict[Transaction, list[str]] = {state: [] for state in Transaction}
-        for part in _parts(list(committed | dict.fromkeys(listed))):
+        for part in batches(list(committed | dict.fromkeys(listed)), _IDS_MAX):
             known = [claim_id for claim_id in part if claim_id in committed]
             for state, claim_ids in self._resolve(table, part, known).items():
                 found[state] += claim_ids
@@ -278,7 +286,7 @@ class Claims:
         self, table: Table, owner: str, new: Sequence[str], claim: Callable[[Sequence[str]], Change]
     ) -> Change:
         """Calls `claim` with the ids to follow, again after each obstacle that it has cleared."""
-        until = time.monotonic() + self._wait_seconds()
+        until = time.monotonic() + self._names.timeout
         probed: set[str] = set()
         visible: list[str] = []
         is_last = False
@@ -355,7 +363,7 @@ class Claims:
     ) -> dict[Transaction, list[str]]:
         """Settles only the claims that rolled back: the others may be the caller's own."""
         ids = table.probe(claim_ids, until)
-        for part in _parts(ids[Transaction.ROLLED_BACK]):
+        for part in batches(ids[Transaction.ROLLED_BACK]):
             self._wait(self._names.claims.settle(self.database, rolled_back=part))
         return ids
 
@@ -386,15 +394,6 @@ class Claims:
         claims: list[OpenClaim] = self._wait(self._names.claims.list(self.database, names=names))
         return claims
 
-    def _wait_seconds(self) -> float:
-        """Returns how long a change waits for open transactions: the client's timeout."""
-        names = self._names
-        return (names._names if isinstance(names, sync_client.NameStore) else names)._timeout
-
 
 def _ids(claims: Iterable[OpenClaim]) -> list[str]:
     return [claim.claim_id for claim in claims]
-
-
-def _parts(claim_ids: Sequence[str]) -> Iterator[Sequence[str]]:
-    return (claim_ids[start : start + _IDS_MAX] for start in range(0, len(claim_ids), _IDS_MAX))

@@ -16,17 +16,24 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from namestore.client.sync_client import NameStore
-from namestore.client.values import CheckResult, Closure, NameRecord, NewName, Refusal, several
-from namestore.core.limits import BATCH_REQUESTS_MAX, CLAIM_LABEL
+from namestore.client.values import (
+    CheckResult,
+    Closure,
+    NameRecord,
+    NewName,
+    Refusal,
+    batches,
+    several,
+)
+from namestore.core.limits import CLAIM_LABEL
 from namestore.core.names import counted, normalized_name, shown
 from namestore.errors import InvalidName, InvalidRequest, Refused, RevisionCompacted
 
 __all__ = ["Difference", "Kind", "Report", "reconcile"]
 
-T = TypeVar("T")
 _Rows = Iterable[tuple[str, str | None] | tuple[str, str | None, str | None]]
 
 # Lost machines may never answer.
@@ -225,7 +232,7 @@ def reconcile(
             _confirm(names, difference)
         _register(names, [each for each in missing if each.record is None])
         with ThreadPoolExecutor(_UPDATES_AT_ONCE) as threads:
-            for part in _parts(repairable(Kind.WRONG_DATABASE)):
+            for part in batches(repairable(Kind.WRONG_DATABASE)):
                 list(threads.map(partial(_correct, names), part))
     return report
 
@@ -308,7 +315,7 @@ class _Comparison:
             else:
                 unknown.append(row)
         # Only the registry knows the canonical form of the other names.
-        for part in _parts(unknown):
+        for part in batches(unknown):
             for row, check in zip(part, self._names.check_many(r.name for r in part), strict=True):
                 name = check.canonical or row.name
                 by_name.setdefault(name, []).append(row)
@@ -411,7 +418,7 @@ def _skip_changed_names(names: NameStore, report: Report) -> None:
     exported = [each.record for each in report.differences if each.record and each.kind in doubted]
     changed = {
         before
-        for part in _parts(exported)
+        for part in batches(exported)
         for before, now in zip(part, names.lookup_many(each.name for each in part), strict=True)
         if now is None or now.mod_revision != before.mod_revision
     }
@@ -506,7 +513,7 @@ def _register(names: NameStore, missing: Sequence[Difference]) -> None:
         if _is_name(each.name):  # otherwise, the registry would refuse its whole batch
             by_database.setdefault(each.row_database, []).append(each)
     for database, differences in by_database.items():
-        for part in _parts(differences):
+        for part in batches(differences):
             wanted = [NewName(each.name, each.row_owner) for each in part]
             results = names.register_many(wanted, database=database, reconciling=True, repair=True)
             for difference, result in zip(part, results, strict=True):
@@ -519,9 +526,3 @@ def _is_name(text: str) -> bool:
     except InvalidName:
         return False
     return True
-
-
-def _parts(items: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Splits items into batches, so that each call has its own timeout."""
-    for start in range(0, len(items), BATCH_REQUESTS_MAX):
-        yield items[start : start + BATCH_REQUESTS_MAX]

@@ -7,8 +7,7 @@ import click
 from namestore._terminal import tell
 from namestore.cli.options import Session, command, limit_option, limited
 from namestore.cli.output import DONE, REFUSED, fields_of, shown, shown_owner, time_text
-from namestore.client.values import OpenClaim
-from namestore.core.limits import BATCH_REQUESTS_MAX
+from namestore.client.values import OpenClaim, batches
 
 
 @click.group("claims")
@@ -65,8 +64,7 @@ def settle_claims(
             )
             return REFUSED
         wanted, count = list(dict.fromkeys(claim_ids) or claims), 0
-        for start in range(0, len(wanted), BATCH_REQUESTS_MAX):
-            part = wanted[start : start + BATCH_REQUESTS_MAX]
+        for part in batches(wanted):
             lists = (part, ()) if committed else ((), part)
             for claim_id in store.claims.settle(database, committed=lists[0], rolled_back=lists[1]):
                 claim, count = claims[claim_id], count + 1

@@ -732,6 +732,11 @@ class NameStore:
     # -- the client ---------------------------------------------------------------------------
 
     @property
+    def timeout(self) -> float:
+        """The seconds that a call may take unless it has its own `timeout`."""
+        return self._timeout
+
+    @property
     def cluster(self) -> ClusterCalls:
         """The calls for operators, such as `names.cluster.status()`."""
         return ClusterCalls(self)

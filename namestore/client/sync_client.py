@@ -864,6 +864,11 @@ class NameStore:
     # -- the client ---------------------------------------------------------------------------
 
     @property
+    def timeout(self) -> float:
+        """The seconds that a call may take unless it has its own `timeout`."""
+        return self._names.timeout
+
+    @property
     def cluster(self) -> ClusterCalls:
         """The calls for operators, such as `names.cluster.status()`."""
         return ClusterCalls(self._names.cluster)

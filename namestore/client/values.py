@@ -6,7 +6,7 @@ servers.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import Enum, StrEnum
@@ -18,6 +18,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.policy import Policy, PolicyReason
 from namestore.errors import InvalidRequest, NamestoreError
 from namestore.rpc.policies import fill_policy, policy_of
@@ -92,6 +93,11 @@ def several(items: Iterable[_T], field: str = "names") -> list[_T]:
     if isinstance(items, (str, bytes)) or not isinstance(cast("object", items), Iterable):
         raise InvalidRequest(f"{field} is one {type(items).__name__}; give a list", field=field)
     return list(items)
+
+
+def batches(items: Sequence[_T], size: int = BATCH_REQUESTS_MAX) -> Iterator[Sequence[_T]]:
+    """Splits items into parts of at most `size`: by default, as many as one call can have."""
+    return (items[start : start + size] for start in range(0, len(items), size))
 
 
 # -- names --------------------------------------------------------------------------------------

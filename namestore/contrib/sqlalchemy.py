@@ -10,7 +10,6 @@ of a flush. On any other engine, such a flush fails.
 from __future__ import annotations
 
 import asyncio
-import logging
 import re
 import sys
 import warnings
@@ -37,6 +36,7 @@ from namestore.claims import (
     check_schema,
     check_table,
     check_vendor,
+    leaving_to_sweep,
     lock_sqlite,
 )
 from namestore.client.sync_client import NameStore
@@ -69,8 +69,6 @@ _KEY = "namestore"
 _WRITES = re.compile("INSERT|UPDATE|DELETE")
 # The execution option with the schema of the table of claims.
 _SCHEMA = "namestore_schema"
-
-_log = logging.getLogger("namestore.claims")
 
 
 # Applications catch these by their classes in `namestore.errors`, or by those of SQLAlchemy.
@@ -560,11 +558,8 @@ def _finish(session: orm.Session, transaction: orm.SessionTransaction) -> None:
         # A session can be bound to a connection whose own transaction continues.
         if used.in_transaction():
             continue
-        try:
-            with used.engine.connect() as connection:
-                used.get_execution_options()[_KEY].finish(_Connection(connection), claim_ids)
-        except (sa.exc.SQLAlchemyError, OSError) as error:  # the transaction's result stands
-            _log.warning("names stay pending until the next sweep: %s", error)
+        with leaving_to_sweep(), used.engine.connect() as connection:
+            used.get_execution_options()[_KEY].finish(_Connection(connection), claim_ids)
 
 
 def _refuse_bulk(
