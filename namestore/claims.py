@@ -344,7 +344,7 @@ class Claims:
     ) -> list[str] | None:
         """Returns this database's claims that may cause a refusal; None if no claim can."""
         if refused.refusal is Refusal.OWNER_LIMIT:
-            return _ids(each for each in self._list() if each.owner == owner)
+            return _ids(self._list(owner=owner))
         pending = [record.name] if (record := refused.record) and record.pending else []
         names = [*pending, *new[1:]]  # a refusal shows only what prevents the first candidate
         return _ids(self._list(names[:CANDIDATES_MAX])) if names else None
@@ -390,8 +390,9 @@ class Claims:
             Transaction.ROLLED_BACK: [each for each in rolled_back if each in settled],
         }
 
-    def _list(self, names: Sequence[str] = ()) -> list[OpenClaim]:
-        claims: list[OpenClaim] = self._wait(self._names.claims.list(self.database, names=names))
+    def _list(self, names: Sequence[str] = (), owner: str = "") -> list[OpenClaim]:
+        call = self._names.claims.list(self.database, names=names, owner=owner)
+        claims: list[OpenClaim] = self._wait(call)
         return claims
 
 

@@ -970,7 +970,12 @@ class ClaimCalls:
         return list((await self._names._call(request, self._names._seconds(timeout))).settled)
 
     async def list(
-        self, database: str = "", *, names: Iterable[str] = (), timeout: Seconds | None = None
+        self,
+        database: str = "",
+        *,
+        names: Iterable[str] = (),
+        owner: str = "",
+        timeout: Seconds | None = None,
     ) -> builtins.list[OpenClaim]:
         """Returns the claims that are not settled; see `namestore.ClaimCalls.list`."""
         found: list[OpenClaim] = []
@@ -980,8 +985,11 @@ class ClaimCalls:
             self._names._seconds(timeout),
         )
         only = [_checked_name(name) for name in several(names)]
+        owner = _checked_text(owner, "owner")
         while True:
-            request = registry.ListClaimsRequest(database=database, names=only, page_token=token)
+            request = registry.ListClaimsRequest(
+                database=database, names=only, owner=owner, page_token=token
+            )
             response = await self._names._call(request, seconds)
             found += map(claim_from, response.claims)
             token = response.next_page_token

@@ -1158,7 +1158,12 @@ class ClaimCalls:
         )
 
     def list(
-        self, database: str = "", *, names: Iterable[str] = (), timeout: Seconds | None = None
+        self,
+        database: str = "",
+        *,
+        names: Iterable[str] = (),
+        owner: str = "",
+        timeout: Seconds | None = None,
     ) -> builtins.list[OpenClaim]:
         """Returns the claims of a database that are not settled, oldest first.
 
@@ -1167,10 +1172,12 @@ class ClaimCalls:
         Args:
             database: As for `claim`. Empty: all databases.
             names: Up to 100 names, in any spelling. Lists only the claims that take or give up one
-                of them, which is fast however many others there are. Empty: all names.
+                of them, or a name that excludes one, such as a look-alike. That is fast however
+                many others there are. Empty: all names.
+            owner: Lists only the claims of this owner. Empty: all owners.
             timeout: Seconds for each page of 1000 claims. None: the client's timeout.
         """
-        return _run(self._calls.list, database, names=several(names), timeout=timeout)
+        return _run(self._calls.list, database, names=several(names), owner=owner, timeout=timeout)
 
 
 class Reserving:

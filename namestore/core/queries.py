@@ -23,7 +23,7 @@ from namestore.core.idempotency import (
     id_of,
 )
 from namestore.core.keys import StateReader
-from namestore.core.lifecycle import holder
+from namestore.core.lifecycle import holder, names_with
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.policy_rollout import WALK_MAX, lacks_keys
 from namestore.core.transaction import Transaction
@@ -39,6 +39,7 @@ from namestore.core.values import (
     Outcome,
     Record,
     StateMeta,
+    UniqueKey,
     decode_chunk,
     decode_events,
     decode_held_back,
@@ -177,6 +178,12 @@ def open_claims(view: View, after: tuple[int, str] = (0, "")) -> Iterator[OpenCl
         start = keys.claim_time_key(*max(after, (view.meta.oldest_claim_ms, ""))) + b"\0"
         for _, data in view.scan(start, keys.CLAIM_TIME_PREFIX):
             yield decode_open_claim(data)
+
+
+def sharing_keys(view: View, namespace: str, own_keys: Sequence[UniqueKey]) -> list[str]:
+    """The held and the held-back names that have one of these unique keys of a namespace."""
+    txn = Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)
+    return [name for key in own_keys for name in names_with(txn, namespace, key)]
 
 
 def claims_on(view: View, names: Sequence[str], after: tuple[int, str]) -> list[OpenClaim]:
@@ -356,6 +363,8 @@ def names_to_index(
 
 def other_spellings(view: View, record: Record) -> list[str]:
     """The names as claims have written them, if they differ from the record's."""
+    if not record.pending:
+        return []
     txn = Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)
     return sorted(each or record.name for each in spellings(txn, record) - {record.written})
 

@@ -1334,14 +1334,17 @@ class ListClaimsRequest(_message.Message):
     DATABASE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     NAMES_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
     database: _builtins.str
     """Empty: all databases."""
     page_token: _builtins.str
     """From the previous page. Empty: the first page."""
+    owner: _builtins.str
+    """Lists only the claims of this owner. Empty: all owners."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Up to 100 names, in any spelling. Lists only the claims that take or give up one of them, and
-        reads no others. Empty: all names.
+        """Up to 100 names, in any spelling. Lists only the claims that take or give up one of them, or a
+        name that excludes one, such as a look-alike. It reads no others. Empty: all names.
         """
 
     def __init__(
@@ -1350,10 +1353,11 @@ class ListClaimsRequest(_message.Message):
         database: _builtins.str = ...,
         page_token: _builtins.str = ...,
         names: _abc.Iterable[_builtins.str] | None = ...,
+        owner: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "names", b"names", "page_token", b"page_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "names", b"names", "owner", b"owner", "page_token", b"page_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

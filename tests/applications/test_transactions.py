@@ -14,6 +14,7 @@ import sqlalchemy as sa
 from namestore.claims import Claims, Swept
 from namestore.contrib.sqlalchemy import _Connection
 from namestore.errors import NameRefused, NoQuorum
+from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications.databases import MYSQLS, SERVERS, Databases
 from tests.applications.pages import Page, Post, Site
@@ -97,6 +98,16 @@ def test_rolled_back_claims_cost_no_candidate_and_are_found_by_name(
     site.crash(Post(), Post(), Page(name="home"))
     site.begin(Post(), Post(), Page(name="home")).commit()
     assert site.held() == ["page:home", "post:hello", "post:hello-2", "post:hello-3"]
+
+
+def test_a_rolled_back_claim_on_a_look_alike_costs_no_candidate(
+    open_site: Callable[..., Site],
+) -> None:
+    site = open_site("sqlite")
+    site.names.put_namespace("post", policy_from({"profile": "slug", "look_alikes": True}))
+    site.crash(Post(slug="he11o"))
+    site.begin(Post()).commit()
+    assert site.held() == ["post:hello"]
 
 
 @pytest.mark.parametrize("vendor", SERVERS)

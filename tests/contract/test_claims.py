@@ -260,6 +260,7 @@ def test_claims_are_listed_by_their_names_in_any_spelling(
     listed = names.claims.list("eu", names=["nick:ANN", "nick:anna", "nick:Cid", "nick:free"])
     assert [claim.claim_id for claim in listed] == ["c2", "c5"]
     assert [claim.claim_id for claim in names.claims.list(names=["nick:ANN"])] == ["c2"]
+    assert [claim.claim_id for claim in names.claims.list(owner="ann")] == ["c2", "c3"]
 
 
 def test_claims_survive_a_restart_and_the_status_shows_the_oldest(tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ def hold_back(names: NameStore, name: str, owner: str = "ann") -> None:
     names.release(name, owner)
 
 
-def test_what_a_hold_back_kept_closed_stays_closed(
+def test_a_new_policy_keeps_held_back_names_and_their_look_alikes_closed(
     names: NameStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The new policy has other keys, or another canonical form. The last owner still returns."""
@@ -69,6 +69,8 @@ def test_a_policy_checks_the_spelling_that_a_claim_may_commit(names: NameStore) 
     put(names)
     names.register_many([("user:paypal", "ann"), ("user:paypai", "bob")])
     names.claims.claim("1", "eu", "bob", names=["user:paypaI"], old_name="user:paypai")
+    stricter = policy_from({"profile": "username", "look_alikes": True})
+    assert names.put_namespace("user", stricter, dry_run=True).conflict_count == 1
     assert not put(names, look_alikes=True)
     names.claims.settle("eu", rolled_back=["1"])
     assert put(names, look_alikes=True)

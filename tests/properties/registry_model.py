@@ -761,9 +761,9 @@ class RegistryModel:
             return self._say("POLICY_BUSY")
         if space.pending_version:
             return Answer("POLICY_PENDING", space.pending_version)
-        nobody = not any(name.startswith(f"{namespace}:") for name in self.held)
-        nobody = nobody and not self.held_back_in(namespace)
-        if nobody or _judging(policy) == _judging(space.in_force):
+        has_names = any(name.startswith(f"{namespace}:") for name in self.held)
+        is_empty = not (has_names or self.held_back_in(namespace))
+        if is_empty or _judging(policy) == _judging(space.in_force):
             self._tell("POLICY_ACTIVE", namespace)
             self.spaces[namespace] = Space(self.revision, policy)
             return self._say("POLICY_ACTIVE")

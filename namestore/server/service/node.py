@@ -340,7 +340,10 @@ class Node:
         with self.calls("ListClaims"):
             database, after = requests.claims_page(request)
             names = await normalizing(request.names, requests.claimed_names, request)
-            read = partial(read_path.list_claims, database=database, names=names, after=after)
+            owner = requests.checked_owner(request.owner, "owner")
+            read = partial(
+                read_path.list_claims, database=database, owner=owner, names=names, after=after
+            )
             return await self.reads.read(read, requests.LINEARIZABLE, timeout)
 
     async def history(self, request: pb.HistoryRequest, timeout: float) -> pb.HistoryResponse:

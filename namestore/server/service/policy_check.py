@@ -420,6 +420,12 @@ def _judge(
     return f"{namespace}:{canonical}", "" if canonical == original else written or name, judgements
 
 
+def unique_keys(book: Rulebook, name: str) -> Keys:
+    """Returns the unique keys that a name in NFC would get; none if its policies refuse it."""
+    judged = _judge(book, name, "")
+    return () if isinstance(judged, Refusal) else tuple(k for each in judged[2] for k in each.keys)
+
+
 def spelled(book: Rulebook, command: Command) -> Command:
     """Returns a register with its names in the form that existing names have in the state."""
     if not isinstance(command, Register):

@@ -12,7 +12,7 @@ only if an existing name cannot be kept under it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
@@ -412,9 +412,16 @@ def _put_command(request: pb.PutNamespaceRequest) -> PutNamespace:
 
 
 def _labels(view: StateView, namespace: str) -> Iterator[tuple[str, str]]:
-    """Yields the canonical label and the display label of each name in a namespace."""
-    for record in records(view, f"{namespace}:"):
-        yield record.name.partition(":")[2], record.display_name.partition(":")[2]
+    """Yields the canonical label of each name in a namespace, with each of its display labels."""
+    for record, spelling in _spelled(view, records(view, f"{namespace}:")):
+        yield record.name.partition(":")[2], spelling.partition(":")[2]
+
+
+def _spelled(view: StateView, held: Iterable[Record]) -> Iterator[tuple[Record, str]]:
+    """Yields each record with its spelling, and with those that its claims may give it."""
+    for record in held:
+        for spelling in (record.display_name, *other_spellings(view, record)):
+            yield record, spelling
 
 
 def _is_kept(view: StateView, command: PutNamespace, finding: Finding) -> bool:
@@ -424,19 +431,19 @@ def _is_kept(view: StateView, command: PutNamespace, finding: Finding) -> bool:
     if command.keep_look_alikes:
         return True
     judge = _compiled_for_held(command.policy)
-
-    def has_its_keys(record: Record | None) -> bool:
-        return record is not None and set(_keys(judge, record)).issubset(record.keys)
-
     names = [f"{command.namespace}:{label}" for label in (finding.name, finding.other)]
-    return all(map(has_its_keys, lookup(view, names)))
+    held = [record for record in lookup(view, names) if record is not None]
+    return len(held) == len(names) and all(
+        set(_keys(judge, record, spelling)).issubset(record.keys)
+        for record, spelling in _spelled(view, held)
+    )
 
 
 def _excluded(view: StateView, command: PutNamespace) -> Iterator[Finding]:
     """Finds the names that names in other namespaces of the exclusion group exclude."""
     judge, keeps = _compiled_for_held(command.policy), command.keep_look_alikes
-    for record in records(view, f"{command.namespace}:"):
-        keys = _keys(judge, record)
+    for record, spelling in _spelled(view, records(view, f"{command.namespace}:")):
+        keys = _keys(judge, record, spelling)
         if not isinstance(keys, Finding):
             shared = [key for key in keys if key[0] == KeyKind.GROUP and key not in record.keys]
             txn = Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)

@@ -22,7 +22,7 @@ from typing import TypeVar
 
 from namestore._engine import Engine, RemoteState
 from namestore.core import queries
-from namestore.core.keys import name_keys
+from namestore.core.keys import name_keys, namespace_of
 from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.core.values import Record, StateMeta
 from namestore.errors import InvalidRequest, NoDatabase, Overloaded
@@ -37,6 +37,7 @@ from namestore.server.service.policy_check import (
     canonical_name,
     canonical_prefix,
     rulebook,
+    unique_keys,
 )
 from namestore.storage.interfaces import StateView
 from namestore.v1 import namespaces_pb2 as ns
@@ -388,15 +389,22 @@ def list_page(view: StateView, *, page: Page) -> pb.ListResponse:
 
 
 def list_claims(
-    view: StateView, *, database: str, names: Sequence[str], after: tuple[int, str]
+    view: StateView, *, database: str, owner: str, names: Sequence[str], after: tuple[int, str]
 ) -> pb.ListClaimsResponse:
-    """Returns a database's claims among the next thousand. Empty `database` or `names`: all."""
+    """Returns those of the next thousand claims that pass the filters. An empty one passes all."""
     response, book = pb.ListClaimsResponse(), rulebook(view, names)
-    names = [canonical_name(book, name) for name in names]
+    names = [
+        each
+        for name in names
+        for each in (
+            canonical_name(book, name),
+            *queries.sharing_keys(view, namespace_of(name), unique_keys(book, name)),
+        )
+    ]
     found = queries.claims_on(view, names, after) if names else queries.open_claims(view, after)
     claims = list(islice(found, PAGE_SIZE_MAX))
     for claim in claims:
-        if database in ("", claim.database):
+        if database in ("", claim.database) and owner in ("", claim.owner):
             responses.fill_claim(response.claims.add(), claim)
     if len(claims) == PAGE_SIZE_MAX:
         response.next_page_token = claims_token(database, claims[-1].time_ms, claims[-1].claim_id)
