@@ -150,7 +150,7 @@ class IssuerConfig:
         console_client_id: Client id of the console. Empty: not offered by the console.
         console_scope: Scope that the console requests.
         registers_per_second_max: Names that each caller may register or change at one node in
-            a second. 0: no limit.
+            a second. None: no limit.
     """
 
     issuer: str
@@ -164,7 +164,7 @@ class IssuerConfig:
     owner_claim: str = ""
     console_client_id: str = ""
     console_scope: str = "openid"
-    registers_per_second_max: int = 0
+    registers_per_second_max: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +177,7 @@ class TokenConfig:
     name: str
     sha256: bytes | None
     may: tuple[str, ...]
-    registers_per_second_max: int = 0
+    registers_per_second_max: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,7 +189,7 @@ class CertificateConfig:
 
     name: str
     may: tuple[str, ...]
-    registers_per_second_max: int = 0
+    registers_per_second_max: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -903,8 +903,9 @@ def _certificate(table: Table) -> CertificateConfig:
     return certificate
 
 
-def _registers_per_second_max(table: Table) -> int:
-    return table.integer("registers_per_second_max", 0, 0, 1_000_000)
+def _registers_per_second_max(table: Table) -> int | None:
+    key = "registers_per_second_max"
+    return table.integer(key, None, 1, 1_000_000) if table.has(key) else None
 
 
 def _rights(table: Table, key: str = "may") -> tuple[str, ...]:
@@ -1050,11 +1051,12 @@ class Table:
             self.refuse(key, "must not contain control characters")
         return text
 
-    def integer(self, key: str, default: int, low: int, high: int) -> int:
+    def integer(self, key: str, default: int | None, low: int, high: int) -> int:
         """A whole number; low <= number <= high."""
         value: int = self._get(key, int, default, f"write a whole number, {low} to {high}")
         if not low <= value <= high:
-            self.refuse(key, f"must be {low} to {high}; the default is {default}")
+            otherwise = ", or absent" if default is None else f"; the default is {default}"
+            self.refuse(key, f"must be {low} to {high}{otherwise}")
         return value
 
     def boolean(self, key: str, default: bool) -> bool:

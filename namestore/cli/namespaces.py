@@ -33,7 +33,7 @@ from namestore.cli.options import (
 from namestore.cli.output import DONE, REFUSED, fields_of, shown
 from namestore.client.values import ConflictKind, NamespaceState, PolicyConflict, PutResult
 from namestore.core.names import counted
-from namestore.core.policy import PRESETS, Policy, policy_from, policy_to, read_words
+from namestore.core.policy import PRESETS, UNLIMITED, Policy, policy_from, policy_to, read_words
 
 # A policy key: the path of a file with reserved words, relative to the policy's file.
 _WORDS_FILE: Final = "reserved_file"
@@ -97,8 +97,9 @@ def policy_toml(policy: Policy) -> str:
 
 
 def _toml(value: Any) -> str:
-    # Each JSON value is also valid TOML, except that TOML requires U+007F to be escaped.
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+    # Each JSON value but null is also valid TOML, except that TOML requires U+007F to be escaped.
+    text = json.dumps(UNLIMITED if value is None else value, ensure_ascii=False)
+    return text.replace("\x7f", "\\u007f")
 
 
 def _key(text: str) -> str:

@@ -310,18 +310,19 @@ def _hold_back(txn: Transaction, record: Record, to_name: str, to_revision: int)
         _keep_redirect(txn, name, left)
         return
     reconciled = _is_reconciled(txn, record)
+    most = None if reconciled else policy.held_back_per_owner_max
     left = replace(
         left,
         until_ms=until_ms,
         keys=record.keys,
         written=record.written,
         held_ms=max(held_ms, record.held_before_ms),
-        counts_for_owner=policy.held_back_per_owner_max > 0 and not reconciled,
+        counts_for_owner=most is not None,
         reconciled=reconciled,
     )
     _put_held_back(txn, name, left)
-    if left.counts_for_owner:
-        _limit_hold_backs(txn, name, record.owner, policy.held_back_per_owner_max)
+    if most is not None:
+        _limit_hold_backs(txn, name, record.owner, most)
 
 
 def _is_reconciled(txn: Transaction, record: Record) -> bool:
@@ -511,7 +512,7 @@ def owner_limit_reached(txn: Transaction, name: str, owner: str, more: int = 0) 
     if txn.restored is not None and txn.restored.is_closed:
         return False
     most = txn.namespace_of(name).in_force.names_per_owner_max
-    return most > 0 and _owner_count(txn, namespace_of(name), owner) + more >= most
+    return most is not None and _owner_count(txn, namespace_of(name), owner) + more >= most
 
 
 def is_full(txn: Transaction, name: str, more: int = 0) -> bool:
@@ -523,7 +524,7 @@ def is_full(txn: Transaction, name: str, more: int = 0) -> bool:
         more: Further names that the same command adds to this namespace.
     """
     most = txn.namespace_of(name).in_force.names_max
-    return most > 0 and txn.names_in(namespace_of(name)) + more >= most
+    return most is not None and txn.names_in(namespace_of(name)) + more >= most
 
 
 def _owner_count(txn: Transaction, namespace: str, owner: str) -> int:

@@ -24,11 +24,15 @@ from namestore.errors import InvalidRequest
 
 # A hundred years. Longer periods are mistakes; and log time in milliseconds fits into 64 bits.
 SECONDS_MAX = 100 * 366 * 24 * 3600
-NAMES_MAX = 1_000_000_000
-NAMES_PER_OWNER_MAX = 1_000_000
 HOLD_BACK_PERCENT_MAX = 1000
-# An owner's held-back names are stored as one list.
-HELD_BACK_PER_OWNER_MAX = 100
+# The fields that are limits, and their largest values.
+LIMITS = {
+    "names_max": 1_000_000_000,
+    "names_per_owner_max": 1_000_000,
+    "held_back_per_owner_max": 100,  # an owner's held-back names are stored as one list
+}
+# Stands for None in a limit, since TOML has no null.
+UNLIMITED = "unlimited"
 # The end of a hold-back that lasts forever: 9999-01-01. Protobuf has no later year.
 FOREVER_MS = 253_370_764_800_000
 
@@ -191,11 +195,11 @@ class Policy:
             with the profile `email`.
         hold_back: How long released names are held back.
         held_back_per_owner_max: The maximum number of names that are held back for one owner, up to
-            100; 0 means unlimited. The names that were held longest keep their hold-back.
+            100, or None for no limit. The names that were held longest keep their hold-back.
         redirect_after_rename: Whether a look-up of the old name leads to the new one, until the old
             name is registered again.
-        names_max: The maximum number of names in the namespace; 0 means unlimited.
-        names_per_owner_max: The maximum number of names per owner; 0 means unlimited.
+        names_max: The maximum number of names in the namespace, or None for no limit.
+        names_per_owner_max: The maximum number of names per owner, or None for no limit.
         index_owners: Whether an index leads from each owner to its names. Without it, listing or
             erasing the names of an owner reads the whole namespace.
         reservation_default_s: The duration of reservations with the `ttl` "default", in seconds.
@@ -227,10 +231,10 @@ class Policy:
     reserved: Sequence[str] = ()
     reserved_shipped: bool = False
     hold_back: HoldBack = field(default_factory=HoldBack)
-    held_back_per_owner_max: int = 0
+    held_back_per_owner_max: int | None = None
     redirect_after_rename: bool = False
-    names_max: int = 0
-    names_per_owner_max: int = 0
+    names_max: int | None = None
+    names_per_owner_max: int | None = None
     index_owners: bool = False
     reservation_default_s: int = 600
     reservation_longest_s: int = 7 * 24 * 3600
@@ -245,6 +249,7 @@ class Policy:
         _convert(self, _profile, "profile")
         _convert(self, _hold_back, "hold_back")
         _convert(self, _words, *_WORD_LISTS)
+        _convert(self, _limit, *LIMITS)
         _convert(self, _seconds, "reservation_default_s", "reservation_longest_s")
         if self.characters != "":
             _check_word("policy.characters", self.characters, CHARACTERS_CHARS_MAX)
@@ -253,16 +258,9 @@ class Policy:
                 _refuse(f"policy.{name}", f"{getattr(self, name)!r} is not true or false")
         _check_number("policy.length_max", self.length_max, 1, LABEL_BYTES_MAX)
         _check_number("policy.length_min", self.length_min, 1, self.length_max)
-        _check_number("policy.names_max", self.names_max, 0, NAMES_MAX)
-        _check_number(
-            "policy.names_per_owner_max", self.names_per_owner_max, 0, NAMES_PER_OWNER_MAX
-        )
-        _check_number(
-            "policy.held_back_per_owner_max",
-            self.held_back_per_owner_max,
-            0,
-            HELD_BACK_PER_OWNER_MAX,
-        )
+        for name, largest in LIMITS.items():
+            if (most := getattr(self, name)) is not None:
+                _check_number(f"policy.{name}", most, 0, largest)
         _check_number("policy.reservation_longest_s", self.reservation_longest_s, 1, SECONDS_MAX)
         _check_number(
             "policy.reservation_default_s",
@@ -302,6 +300,10 @@ def _convert(rule: object, convert: Callable[[str, Any], object], *names: str) -
 
 def _seconds(_: str, value: Any) -> Any:
     return ceil(value.total_seconds()) if isinstance(value, timedelta) else value
+
+
+def _limit(_: str, value: Any) -> Any:
+    return None if value == UNLIMITED else value
 
 
 def _check_number(where: str, value: Any, smallest: int, largest: int) -> None:
@@ -354,7 +356,7 @@ def _checking(policy: Policy) -> tuple[object, ...]:
         policy.look_alikes,
         *(getattr(policy, name) for name in EMAIL_FIELDS),
         policy.exclusion_group,
-        policy.names_per_owner_max > 0,
+        policy.names_per_owner_max is not None,
         policy.index_owners,
     )
 

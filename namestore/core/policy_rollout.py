@@ -77,7 +77,7 @@ def index_names(txn: Transaction, command: IndexNames) -> Outcome:
         return Outcome(Verdict.STALE_FENCE, txn.revision)
     checked, others = dict(command.names), dict(command.spellings)
     terms = decode_terms(space.pending)
-    counts = terms.names_per_owner_max > 0
+    counts = terms.names_per_owner_max is not None
     cursor = space.cursor
     names = txn.names_after(namespace, cursor, WALK_MAX, keys.NAME_PREFIX)
     reached_end = len(names) < WALK_MAX

@@ -528,10 +528,10 @@ class Terms(Struct, frozen=True):
     """The fields of `Policy` that the state machine needs."""
 
     hold_back: HoldBack = _NO_POLICY.hold_back
-    held_back_per_owner_max: int = _NO_POLICY.held_back_per_owner_max
+    held_back_per_owner_max: int | None = _NO_POLICY.held_back_per_owner_max
     redirect_after_rename: bool = _NO_POLICY.redirect_after_rename
-    names_max: int = _NO_POLICY.names_max
-    names_per_owner_max: int = _NO_POLICY.names_per_owner_max
+    names_max: int | None = _NO_POLICY.names_max
+    names_per_owner_max: int | None = _NO_POLICY.names_per_owner_max
     index_owners: bool = _NO_POLICY.index_owners
     reservation_default_s: int = _NO_POLICY.reservation_default_s
     reservation_longest_s: int = _NO_POLICY.reservation_longest_s
@@ -584,9 +584,8 @@ class NamespaceState(Value, frozen=True):
     @property
     def limits_owners(self) -> bool:
         """Whether the active or the pending policy limits the names of an owner."""
-        return bool(
-            self.in_force.names_per_owner_max or decode_terms(self.pending).names_per_owner_max
-        )
+        both = (self.in_force, decode_terms(self.pending))
+        return any(terms.names_per_owner_max is not None for terms in both)
 
     @property
     def indexes_owners(self) -> bool:

@@ -1,6 +1,7 @@
 """Converts policies between protobuf and the core.
 
-In a message, 0 stands for a number's default. In the core, every field has its actual value.
+In a message, a length or a duration of 0 is absent, and stands for the default. In the core, every
+field has its actual value.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import Any
 from namestore.core.policy import (
     EMAIL_DOMAINS_MAX,
     EMAIL_FIELDS,
+    LIMITS,
     RESERVED_WORDS_MAX,
     HoldBack,
     Policy,
@@ -37,7 +39,7 @@ _DEFAULT = Policy()
 _PLAIN = [
     field.name
     for field in fields(Policy)
-    if field.name not in ("profile", "hold_back", "reserved", *EMAIL_FIELDS)
+    if field.name not in ("profile", "hold_back", "reserved", *EMAIL_FIELDS, *LIMITS)
 ]
 
 
@@ -56,6 +58,7 @@ def policy_of(message: pb.Policy) -> Policy:
     values: dict[str, Any] = {
         name: getattr(message, name) or getattr(_DEFAULT, name) for name in _PLAIN
     }
+    values |= {field.name: most for field, most in message.ListFields() if field.name in LIMITS}
     if not message.reservation_default_s:
         longest_s = values["reservation_longest_s"]
         values["reservation_default_s"] = min(values["reservation_default_s"], longest_s)
@@ -71,15 +74,16 @@ def policy_of(message: pb.Policy) -> Policy:
 
 
 def fill_policy(message: pb.Policy, policy: Policy) -> None:
-    """Fills an empty message with a policy. Sets every field."""
+    """Fills an empty message with a policy. Sets every field that is not None."""
     message.profile = _PROFILE_NUMBERS[Profile(policy.profile)]
     message.hold_back.percent = policy.hold_back.percent
     message.hold_back.minimum_s = policy.hold_back.minimum_s
     message.hold_back.maximum_s = policy.hold_back.maximum_s
     for name in ("reserved", *EMAIL_FIELDS):
         getattr(message, name).extend(getattr(policy, name))
-    for name in _PLAIN:
-        setattr(message, name, getattr(policy, name))
+    for name in (*_PLAIN, *LIMITS):
+        if (value := getattr(policy, name)) is not None:
+            setattr(message, name, value)
 
 
 def _reserved(words: Sequence[str]) -> tuple[str, ...]:

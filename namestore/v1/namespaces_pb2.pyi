@@ -148,12 +148,12 @@ class Policy(_message.Message):
     """Also reserves the words of namestore's own list. Not with EMAIL."""
     held_back_per_owner_max: _builtins.int
     """Maximum number of names that are held back for one owner, up to 100. The names that were held
-    longest keep their hold-back. 0: no limit.
+    longest keep their hold-back. Absent: no limit.
     """
     redirect_after_rename: _builtins.bool
     """A look-up of a renamed name returns the new name, until the old one is registered again."""
     names_per_owner_max: _builtins.int
-    """Maximum number of names per owner, up to 1,000,000. 0: no limit."""
+    """Maximum number of names per owner, up to 1,000,000. Absent: no limit."""
     index_owners: _builtins.bool
     """Keeps an index from owners to their names, for List with `owner` and for Erase."""
     reservation_default_s: _builtins.int
@@ -166,8 +166,8 @@ class Policy(_message.Message):
     are email addresses are compared, whatever the profile.
     """
     names_max: _builtins.int
-    """Maximum number of names held in the namespace, up to 1,000,000,000. 0: no limit. Further names
-    are refused (NAMESPACE_FULL). Existing names stay.
+    """Maximum number of names held in the namespace, up to 1,000,000,000. Absent: no limit. Further
+    names are refused (NAMESPACE_FULL). Existing names stay.
     """
     @_builtins.property
     def reserved(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -214,9 +214,9 @@ class Policy(_message.Message):
         reserved: _abc.Iterable[_builtins.str] | None = ...,
         reserved_shipped: _builtins.bool = ...,
         hold_back: Global___HoldBack | None = ...,
-        held_back_per_owner_max: _builtins.int = ...,
+        held_back_per_owner_max: _builtins.int | None = ...,
         redirect_after_rename: _builtins.bool = ...,
-        names_per_owner_max: _builtins.int = ...,
+        names_per_owner_max: _builtins.int | None = ...,
         index_owners: _builtins.bool = ...,
         reservation_default_s: _builtins.int = ...,
         reservation_longest_s: _builtins.int = ...,
@@ -225,13 +225,24 @@ class Policy(_message.Message):
         email_any_dots_domains: _abc.Iterable[_builtins.str] | None = ...,
         email_domain_aliases: _abc.Iterable[_builtins.str] | None = ...,
         exclusion_group: _builtins.str = ...,
-        names_max: _builtins.int = ...,
+        names_max: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["hold_back", b"hold_back"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_held_back_per_owner_max", b"_held_back_per_owner_max", "_names_max", b"_names_max", "_names_per_owner_max", b"_names_per_owner_max", "held_back_per_owner_max", b"held_back_per_owner_max", "hold_back", b"hold_back", "names_max", b"names_max", "names_per_owner_max", b"names_per_owner_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["characters", b"characters", "email_any_dots_domains", b"email_any_dots_domains", "email_domain_aliases", b"email_domain_aliases", "email_dotless_domains", b"email_dotless_domains", "email_tag_domains", b"email_tag_domains", "exclusion_group", b"exclusion_group", "held_back_per_owner_max", b"held_back_per_owner_max", "hold_back", b"hold_back", "index_owners", b"index_owners", "length_max", b"length_max", "length_min", b"length_min", "living_letters_only", b"living_letters_only", "look_alikes", b"look_alikes", "names_max", b"names_max", "names_per_owner_max", b"names_per_owner_max", "profile", b"profile", "redirect_after_rename", b"redirect_after_rename", "require_letter", b"require_letter", "reservation_default_s", b"reservation_default_s", "reservation_longest_s", b"reservation_longest_s", "reserved", b"reserved", "reserved_shipped", b"reserved_shipped", "safe_start", b"safe_start", "scoped", b"scoped", "squeeze", b"squeeze"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_held_back_per_owner_max", b"_held_back_per_owner_max", "_names_max", b"_names_max", "_names_per_owner_max", b"_names_per_owner_max", "characters", b"characters", "email_any_dots_domains", b"email_any_dots_domains", "email_domain_aliases", b"email_domain_aliases", "email_dotless_domains", b"email_dotless_domains", "email_tag_domains", b"email_tag_domains", "exclusion_group", b"exclusion_group", "held_back_per_owner_max", b"held_back_per_owner_max", "hold_back", b"hold_back", "index_owners", b"index_owners", "length_max", b"length_max", "length_min", b"length_min", "living_letters_only", b"living_letters_only", "look_alikes", b"look_alikes", "names_max", b"names_max", "names_per_owner_max", b"names_per_owner_max", "profile", b"profile", "redirect_after_rename", b"redirect_after_rename", "require_letter", b"require_letter", "reservation_default_s", b"reservation_default_s", "reservation_longest_s", b"reservation_longest_s", "reserved", b"reserved", "reserved_shipped", b"reserved_shipped", "safe_start", b"safe_start", "scoped", b"scoped", "squeeze", b"squeeze"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__held_back_per_owner_max: _TypeAlias = _typing.Literal["held_back_per_owner_max"]  # noqa: Y015
+    _WhichOneofArgType__held_back_per_owner_max: _TypeAlias = _typing.Literal["_held_back_per_owner_max", b"_held_back_per_owner_max"]  # noqa: Y015
+    _WhichOneofReturnType__names_max: _TypeAlias = _typing.Literal["names_max"]  # noqa: Y015
+    _WhichOneofArgType__names_max: _TypeAlias = _typing.Literal["_names_max", b"_names_max"]  # noqa: Y015
+    _WhichOneofReturnType__names_per_owner_max: _TypeAlias = _typing.Literal["names_per_owner_max"]  # noqa: Y015
+    _WhichOneofArgType__names_per_owner_max: _TypeAlias = _typing.Literal["_names_per_owner_max", b"_names_per_owner_max"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__held_back_per_owner_max) -> _WhichOneofReturnType__held_back_per_owner_max | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__names_max) -> _WhichOneofReturnType__names_max | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__names_per_owner_max) -> _WhichOneofReturnType__names_per_owner_max | None: ...
 
 Global___Policy: _TypeAlias = Policy  # noqa: Y015
 

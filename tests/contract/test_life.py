@@ -119,6 +119,19 @@ async def test_a_full_namespace_has_room_again_after_a_release(names: aio.NameSt
     assert (await names.register("user:newer", "you")).refusal is Refusal.NAMESPACE_FULL
 
 
+@pytest.mark.parametrize(
+    ("limit", "refusal"),
+    (("names_max", Refusal.NAMESPACE_FULL), ("names_per_owner_max", Refusal.OWNER_LIMIT)),
+)
+async def test_a_limit_of_zero_allows_no_name(
+    names: aio.NameStore, limit: str, refusal: Refusal
+) -> None:
+    assert await names.put_namespace("user", Policy(**{limit: 0}))
+    assert (await names.register("user:a", "me")).refusal is refusal
+    assert await names.put_namespace("user", Policy(**{limit: None}))
+    assert await names.register("user:a", "me")
+
+
 async def test_an_owner_at_the_limit_has_room_again_after_a_release(names: aio.NameStore) -> None:
     """The limit applies to every way of getting a name, and does not affect other owners."""
     assert await names.register("user:old", "me")

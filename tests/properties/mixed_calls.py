@@ -128,8 +128,8 @@ class Driver:
             "reserved": choice(([], ["admin"])),
             "hold_back": choice(("none", 86400)),
             "redirect_after_rename": choice((True, False, False)),
-            "names_per_owner_max": choice((0, 1, 2)),
-            "names_max": choice((0, 0, 3)),
+            "names_per_owner_max": choice((None, 1, 2)),
+            "names_max": choice((None, None, 3)),
             "index_owners": choice((True, False)),
             "exclusion_group": choice(("", self._prefix + "group")),
         }
@@ -294,11 +294,8 @@ class Driver:
             policy = self._policies[namespace_of(name)]
             assert not (result and any(alike(policy, name, each) for each in closed)), name
         for (space, owner), count in self._counts.items():
-            if (
-                owner
-                and 0 < self._policies[space].names_per_owner_max <= count
-                and self._is_exact()
-            ):
+            most = self._policies[space].names_per_owner_max
+            if owner and most and most <= count and self._is_exact():
                 assert not self._names.check(split(self._name(space))[0] + "new", owner), owner
 
     def _is_exact(self) -> bool:

@@ -798,7 +798,7 @@ class RegistryModel:
                         verdict="POLICY_ABANDONED", revision=self.revision, in_way=name, held_for=""
                     )
                 self._give_keys(name, new)
-                if space.pending and space.pending.names_per_owner_max:
+                if space.pending and space.pending.names_per_owner_max is not None:
                     self.uncounted.discard(name)
                 if keeps:
                     self.excepted.add(name)
@@ -977,7 +977,7 @@ class RegistryModel:
     def _full(self, name: str, more: int) -> Answer | None:
         most = self.space(name).in_force.names_max
         has = sum(other.startswith(name.partition(":")[0] + ":") for other in self.held)
-        return self._say("NAMESPACE_FULL") if most and has + more >= most else None
+        return self._say("NAMESPACE_FULL") if most is not None and has + more >= most else None
 
     def _too_many(self, name: str, owner: str, more: int) -> Answer | None:
         most = self.space(name).in_force.names_per_owner_max
@@ -990,7 +990,9 @@ class RegistryModel:
         )
         has += sum(mark.counts and mark.claim.owner == owner for mark in marks)
         return (
-            self._say("OWNER_LIMIT") if most and has + more >= most and not self.is_closed else None
+            self._say("OWNER_LIMIT")
+            if most is not None and has + more >= most and not self.is_closed
+            else None
         )
 
     def _held(self, command: Change) -> Holding | Answer:
@@ -1062,9 +1064,9 @@ class RegistryModel:
             until_ms, held_ms = max(until_ms, before.until_ms), max(held_ms, before.held_ms)
         redirect = to_name if policy.redirect_after_rename else ""
         reconciled = bool(before and before.reconciled and before.until_ms > self.time_ms)
-        most = 0 if reconciled else policy.held_back_per_owner_max
+        most = None if reconciled else policy.held_back_per_owner_max
         if until_ms <= self.time_ms:
-            until_ms = most = 0
+            until_ms, most = 0, None
         if until_ms or redirect:
             to_revision = to_revision if redirect else 0
             self.left[name] = Left(
@@ -1074,7 +1076,7 @@ class RegistryModel:
                 redirect,
                 to_revision,
                 held_ms,
-                most > 0,
+                most is not None,
                 reconciled,
             )
         counted = [
@@ -1084,7 +1086,7 @@ class RegistryModel:
             if other.partition(":")[0] == name.partition(":")[0]
         ]
         counted.sort(key=lambda other: -self.left[other].held_ms)
-        for other in counted[most:] if most else ():
+        for other in counted[most:] if most is not None else ():
             self.left[other] = self.left[other]._replace(until_ms=0)
 
     def _replace(self, holding: Holding, kind: str, *, override: bool = False) -> Holding:
@@ -1217,7 +1219,7 @@ def as_holding(record: Record | None) -> Holding | None:
 
 
 def _judging(policy: Policy) -> tuple[object, ...]:
-    limits_owners = policy.names_per_owner_max > 0
+    limits_owners = policy.names_per_owner_max is not None
     lengths = (policy.length_min, policy.length_max)
     keys = policy.look_alikes, policy.squeeze, policy.exclusion_group
     return (policy.profile, lengths, keys, limits_owners, policy.index_owners)

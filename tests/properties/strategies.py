@@ -53,6 +53,7 @@ POLICIES = (
     Policy(names_per_owner_max=1, hold_back=HoldBack.fixed(60)),
     Policy(names_max=2, look_alikes=True, redirect_after_rename=True),
     Policy(hold_back=HoldBack.forever(), held_back_per_owner_max=1, index_owners=True),
+    Policy(hold_back=HoldBack.fixed(60), held_back_per_owner_max=0, names_per_owner_max=0),
     Policy(
         look_alikes=True,
         hold_back=HoldBack(100, 60, 7200),

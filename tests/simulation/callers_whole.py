@@ -474,7 +474,7 @@ class Wishes:
         request.namespace.name = namespace
         if self._lives.staff:
             rng = self._rng
-            most, indexes = rng.randrange(3), rng.random() < 0.7
+            most, indexes = rng.choice((None, 1, 2)), rng.random() < 0.7
             policy = replace(policy, held_back_per_owner_max=most, index_owners=indexes)
             request.keep_look_alikes = rng.random() < 0.3
         fill_policy(request.namespace.policy, policy)

@@ -411,11 +411,12 @@ class Judge:
         }
         if any(holding.name == name for holding in own):
             causes.add("TAKEN")
-        if 0 < policy.names_max <= len(own):
+        if policy.names_max is not None and policy.names_max <= len(own):
             causes.add("NAMESPACE_FULL")
         # The new name of a rename counts only once its claim has committed.
         counted = [holding for holding in own if not (is_sure and _is_claimed(holding))]
-        if 0 < policy.names_per_owner_max <= sum(holding.owner == owner for holding in counted):
+        most = policy.names_per_owner_max
+        if most is not None and most <= sum(holding.owner == owner for holding in counted):
             causes.add("OWNER_LIMIT")
         return causes
 

@@ -173,7 +173,7 @@ def test_load_lets_nodes_on_two_hosts_share_ports_and_paths(tmp_path: Path) -> N
         (GOOD + '[tls]\ncertificate = "c.pem"\nkey = "k.pem"\n', ["[tls] authority", "missing"]),
         (CALLERS.replace(TOKEN, ""), ["[callers] tokens", "no caller has access"]),
         (CALLERS.replace('key = "k.pem"', ""), ["[callers] key", "is missing"]),
-        (CALLERS + "registers_per_second_max = -1\n", ["registers_per_second_max", "0 to"]),
+        (CALLERS + "registers_per_second_max = 0\n", ["registers_per_second_max", "1 to"]),
         (
             CALLERS.replace("list:", "lst:"),
             ["[[tokens]] number 1 may", "'lst:user:' is not a right"],

@@ -189,7 +189,7 @@ class Callers:
         )
 
     def _count_writes(self, caller: Caller, names: int) -> None:
-        most = 0 if caller.source is None else caller.source.registers_per_second_max
+        most = None if caller.source is None else caller.source.registers_per_second_max
         if most and names:
             try:
                 self._rate_limit.take(caller.account, names, most)

@@ -100,9 +100,7 @@ LIMITS: dict[str, _Schema] = {
     **dict.fromkeys(("minimum_s", "maximum_s"), _PERIOD),
     **dict.fromkeys(("reservation_default_s", "reservation_longest_s"), _PERIOD),
     "percent": {"maximum": policy.HOLD_BACK_PERCENT_MAX},
-    "held_back_per_owner_max": {"maximum": policy.HELD_BACK_PER_OWNER_MAX},
-    "names_max": {"maximum": policy.NAMES_MAX},
-    "names_per_owner_max": {"maximum": policy.NAMES_PER_OWNER_MAX},
+    **{name: {"maximum": largest} for name, largest in policy.LIMITS.items()},
     "characters": {"maxLength": policy.CHARACTERS_CHARS_MAX},
     "exclusion_group": {"pattern": f"^{policy.EXCLUSION_GROUP.pattern}$"},
     "reserved": {

@@ -33,11 +33,11 @@ const FIELDS = [
   { name: "holdBack.percent", label: "Hold released names back for", kind: "number", unit: "% of the time they were held" },
   { name: "holdBack.minimumS", label: "but at least", kind: "seconds" },
   { name: "holdBack.maximumS", label: "and at most", kind: "seconds", hint: "Such as 90d, 12h, 30m or forever. With a maximum of 0, released names are free at once." },
-  { name: "heldBackPerOwnerMax", label: "Held-back names per owner", kind: "number", unit: "at most; 0 means no limit" },
+  { name: "heldBackPerOwnerMax", label: "Held-back names per owner", kind: "limit" },
   { name: "redirectAfterRename", label: "Redirect from the old name to the new one after a rename", kind: "flag" },
-  { name: "namesPerOwnerMax", label: "Names per owner", kind: "number", unit: "at most; 0 means no limit" },
+  { name: "namesPerOwnerMax", label: "Names per owner", kind: "limit" },
   { name: "indexOwners", label: "Find the names of an owner quickly", kind: "flag" },
-  { name: "namesMax", label: "Names in the namespace", kind: "number", unit: "at most; 0 means no limit" },
+  { name: "namesMax", label: "Names in the namespace", kind: "limit" },
   { name: "reservationDefaultS", label: "Reservations last", kind: "seconds" },
   { name: "reservationLongestS", label: "and at most", kind: "seconds" },
   { name: "exclusionGroup", label: "Exclusion group", kind: "text", hint: "A name held in one namespace of the group is refused in the others." },
@@ -146,6 +146,8 @@ function input(field, policy) {
       return h("div", { class: `${kind} short` }, label, h("input", { ...common, pattern: "\\d+[smhd]?|forever", required: true, value: shortDuration(Number(value ?? 0)) }), hint);
     case "number":
       return h("div", { class: `${kind} short` }, label, h("input", { ...common, inputmode: "numeric", pattern: "\\d+", required: true, value: value ?? 0 }), h("span", null, field.unit));
+    case "limit":
+      return h("div", { class: `${kind} short` }, label, h("input", { ...common, inputmode: "numeric", pattern: "\\d+", value: value ?? "" }), h("span", null, "at most; empty means no limit"));
     default:
       return h("div", { class: kind }, label, h("input", { ...common, value: value ?? "", spellcheck: "false" }), hint);
   }
@@ -171,6 +173,7 @@ function written(form, present) {
     if (field.kind === "flag") value = element.checked;
     else if (field.kind === "words") value = value.split("\n").map((word) => word.trim()).filter(Boolean);
     else if (field.kind === "number") value = Number(value);
+    else if (field.kind === "limit") value = value === "" ? null : Number(value);
     else if (field.kind === "seconds" && value === "forever") value = FOREVER_S;
     else if (field.kind === "seconds") value = parseInt(value, 10) * (SHORT.find(([unit]) => value.endsWith(unit))?.[1] ?? 1);
     if (inner) policy[outer][inner] = value;
