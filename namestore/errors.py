@@ -259,7 +259,7 @@ class ShuttingDown(Unavailable):
 
 
 class RegistryUnavailable(Unavailable):
-    """A row was not written or deleted, because the registry did not answer. Trying again is safe.
+    """A row was not written, deleted or found, because the registry did not answer. Retry.
 
     In Django and SQLAlchemy, it is also an `OperationalError`. `__cause__` is the client's error.
     """

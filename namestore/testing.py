@@ -23,7 +23,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Literal, NoReturn
 
-from namestore import _needs_server  # noqa: F401
+from namestore import _needs_server, _test_registries  # noqa: F401
 from namestore._config import ClusterConfig, NodeConfig
 from namestore._engine import (
     BarrierDone,
@@ -91,24 +91,24 @@ class MemoryStore(NameStore):
         self._names.planned.append((ending, applied))
 
 
-# The registries whose blocks have not ended, oldest first. The fields for Django use the last one.
-OPEN_REGISTRIES: list[MemoryStore] = []
-
-
 @contextmanager
 def registry() -> Iterator[MemoryStore]:
     """Provides an empty registry for a `with` block. The fields for Django use it meanwhile.
+
+    In a Django project, it begins with the policies in `NAMESTORE["POLICIES"]`.
 
     With unittest: `self.names = self.enterContext(namestore.testing.registry())`.
     """
     node = NodeConfig(id=_NODE_ID, grpc="127.0.0.1:0", raft="127.0.0.1:0", data_dir=Path("/"))
     network = network_to(_MemoryEngine(), ClusterConfig(name=_NODE_ID, nodes=(node,)))
     store = MemoryStore._wrapping(_Client._over(network, (_NODE_ID,), 5.0, Random()))
-    OPEN_REGISTRIES.append(store)
+    _test_registries.OPEN.append(store)
     try:
+        for prepare in _test_registries.PREPARATIONS:
+            prepare(store)
         yield store
     finally:
-        OPEN_REGISTRIES.remove(store)
+        _test_registries.OPEN.remove(store)
         network.stop()
 
 

@@ -13,7 +13,7 @@ import asyncio
 import re
 import sys
 import warnings
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -41,8 +41,10 @@ from namestore.claims import (
 )
 from namestore.client.sync_client import NameStore
 from namestore.client.values import several
+from namestore.contrib.lookups import OWNED_MAX, Finder
 from namestore.contrib.rows import (
     SLUG_CHARS_MIN,
+    Values,
     candidates,
     check_written,
     label_of,
@@ -55,7 +57,7 @@ from namestore.errors import ConfigError
 from namestore.reconcile import Report, reconcile
 
 if TYPE_CHECKING:  # it needs greenlet
-    from sqlalchemy.ext.asyncio import AsyncEngine
+    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
 
 __all__ = ["AsyncDatabase", "Database", "attach", "unique_name", "unique_slug"]
 
@@ -746,6 +748,69 @@ def _inherits(mapper: Any, columns: Any) -> bool:
     )
 
 
+# -- look-ups -----------------------------------------------------------------------------------
+
+
+def _get_by_name(
+    session: orm.Session,
+    finder: Callable[..., Finder],
+    rows: type[T] | sa.Select[Any],
+    name: str,
+    key: str | None,
+    scope: Any,
+    follow: bool,
+) -> T:
+    query = sa.select(rows) if isinstance(rows, type) else rows
+    entity = query.column_descriptions[0].get("entity")
+    known = {each.keys[0]: each for each in _fields_of(sa.inspect(entity).mapper)} if entity else {}
+    own = known.get(key or "") or (None if key or len(known) != 1 else next(iter(known.values())))
+    if own is None:
+        raise ConfigError(f"field must be a unique column of the class: {', '.join(known) or None}")
+    if (scope is ...) != (own.options.scope is None):
+        advice = "a scope, so pass it" if scope is ... else "no scope, so pass none"
+        raise ConfigError(f"{own.title} has {advice}")
+    row: T | None = None
+    if (values := () if scope is ... else _for_query(own.columns[2], scope)) is not None:
+        asking = finder(own.options.namespace, own.keys[0], _RegistryUnavailable)
+        row = asking.row(_Rows(session, query, entity, own), name, values, follow=follow)
+    if row is None:
+        raise sa.exc.NoResultFound(f"no row has this {own.title}")
+    return row
+
+
+def _for_query(column: Any, value: Any) -> Values | None:
+    """Returns a list with the value as the column's type. None: it cannot have that type."""
+    try:
+        typed = _as_stored(column.type, value)
+    except ValueError:
+        return None
+    return [typed if typed is None or getattr(column.type, "as_uuid", True) else str(typed)]
+
+
+@dataclass(frozen=True, slots=True)
+class _Rows:
+    """A `namestore.contrib.lookups.Rows`."""
+
+    session: orm.Session
+    query: sa.Select[Any]
+    entity: Any
+    own: _Field
+
+    def named(self, value: str, scope: Values) -> Any:
+        name, _, *scopes = (getattr(self.entity, key) for key in self.own.keys)
+        same = (column == each for column, each in zip(scopes, scope, strict=True))
+        found = self.session.scalars(self.query.where(name == value, *same)).unique().all()
+        return next((row for row in found if getattr(row, self.own.keys[0]) == value), None)
+
+    def owned(self, owner: str) -> Iterable[Values]:
+        name, column, *scope = self.own.columns
+        if (typed := _for_query(column, owner)) is None:
+            return ()
+        query = self.own.select().with_only_columns(name, *scope).where(column.in_(typed))
+        bind = {"mapper": self.own.mapper}
+        return self.session.execute(query.limit(OWNED_MAX), bind_arguments=bind).all()
+
+
 # -- databases ----------------------------------------------------------------------------------
 
 
@@ -765,6 +830,41 @@ class Database:
         """
         with self._engine.connect() as connection:
             return self._claims.sweep(_Connection(connection))
+
+    def get_by_name(
+        self,
+        session: orm.Session,
+        rows: type[T] | sa.Select[Any],
+        name: str,
+        *,
+        field: str | None = None,
+        scope: Any = ...,
+        follow_renames: bool = False,
+    ) -> T:
+        """Returns the row that has a name, in any spelling that the policy treats as the same name.
+
+        An exact match makes no call, so it works while the registry is down. A name that only looks
+        like the row's never matches. A retry is safe.
+
+        Args:
+            session: A session of this database, or of a replica of it.
+            rows: A mapped class. Or a query, such as `select(User).where(User.is_active)`; only its
+                rows are found.
+            name: The name without its namespace, such as "ALICE".
+            field: The attribute with the name. None: the only one of the class.
+            scope: The value of the column's scope, which may be None. Give it only, and always, for
+                a column that has a scope.
+            follow_renames: Also find the row by a former name, until that one is registered again.
+                The policy must have `redirect_after_rename`.
+
+        Raises:
+            sqlalchemy.exc.NoResultFound: None of the rows has the name.
+            namestore.errors.RegistryUnavailable: There is no exact match, and the registry is down.
+            PermissionDenied: The application lacks the right `read`.
+            ConfigError: `field` or `scope` does not fit the class.
+        """
+        finder = partial(Finder, self._names)
+        return _get_by_name(session, finder, rows, name, field, scope, follow_renames)
 
     def move(self, kind: type[T], owner: Any, *, to: Database, copy: _Copy[T] | None = None) -> T:
         """Moves a row and its names to another database, in transactions of its own.
@@ -832,6 +932,23 @@ class AsyncDatabase:
         """See `Database.sweep`."""
         async with self._engine.connect() as connection:
             return await connection.run_sync(lambda own: self._claims.sweep(_Connection(own)))
+
+    async def get_by_name(
+        self,
+        session: AsyncSession,
+        rows: type[T] | sa.Select[Any],
+        name: str,
+        *,
+        field: str | None = None,
+        scope: Any = ...,
+        follow_renames: bool = False,
+    ) -> T:
+        """See `Database.get_by_name`."""
+        finder = partial(Finder, self._names, wait=await_only)
+        found: T = await session.run_sync(
+            _get_by_name, finder, rows, name, field, scope, follow_renames
+        )
+        return found
 
     async def move(
         self, kind: type[T], owner: Any, *, to: AsyncDatabase, copy: _Copy[T] | None = None

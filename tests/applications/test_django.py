@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from io import StringIO
 from pathlib import Path
+from signal import SIG_DFL, SIGTERM, getsignal, raise_signal
 from typing import Any
 from uuid import uuid4
 
@@ -28,6 +29,7 @@ from django.forms import modelform_factory
 from django.test import override_settings
 
 from namestore.contrib.django import bypass
+from namestore.contrib.django.connections import Database
 from namestore.errors import ConfigError, InvalidRequest, NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
@@ -602,3 +604,41 @@ def test_commands_report_an_unavailable_registry(names: MemoryStore) -> None:
     for name in ("namestore_sweep", "namestore_reconcile"):
         names.fail_next("unavailable")
         assert "exit 3" in command(name)
+
+
+def test_repeated_sweeps_outlast_outages_and_end_on_sigterm(
+    names: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def crash() -> None:
+        with suppress(MailFailed), atomic("other"):
+            sign_up("alice", using="other")
+            raise MailFailed
+
+    def break_connection() -> None:
+        connections["default"].ensure_connection()
+        connections["default"].connection.close()
+
+    def sweep(database: Database) -> Any:
+        steps.pop(0)()
+        return real(database)
+
+    steps: list[Callable[[], object]] = [  # for `default` and `other` in turn
+        *(lambda: names.fail_next("unavailable"), crash),
+        *(break_connection, list),
+        *(list, list),
+        *(list, lambda: raise_signal(SIGTERM)),
+        *[list] * 100,  # the signal takes effect in a thread
+    ]
+    real, problems = Database.sweep, StringIO()
+    monkeypatch.setattr(Database, "sweep", sweep)
+    call_command("namestore_sweep", "--every=0.05", stdout=(output := StringIO()), stderr=problems)
+    assert problems.getvalue().count("default was not swept") == 2
+    assert [line[:33] for line in output.getvalue().splitlines()] == [
+        "other: committed 0, rolled back 1",
+        "other: committed 0, rolled back 0",
+        "default: committed 0, rolled back",
+        "other: committed 0, rolled back 0",
+    ]
+    assert (held(names), getsignal(SIGTERM)) == ([], SIG_DFL)
+    for seconds in ("0", "nan", "inf"):
+        assert "exit 2" in command("namestore_sweep", "--every", seconds)

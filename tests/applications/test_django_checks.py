@@ -18,6 +18,7 @@ from django.test import override_settings
 from django.test.utils import isolate_apps
 
 from namestore.contrib.django.fields import UniqueNameField, UniqueSlugField
+from namestore.policy import PRESETS
 from tests.applications.django_site.models import User
 from tests.support.programs import run_python
 
@@ -25,7 +26,10 @@ SETTINGS = {"ENDPOINTS": "127.0.0.1:1", "DATABASE": "eu"}
 
 
 def test_a_correct_project_passes_and_needs_no_migration() -> None:
-    assert checks.run_checks() == []
+    policies = {"user": "username", "post": PRESETS["slug"], "handle": {}, "code": {}}
+    policies |= {"note": {"preset": "slug", "scoped": True}, "folder": {"scoped": True}}
+    with override_settings(NAMESTORE=SETTINGS | {"POLICIES": policies}):
+        assert checks.run_checks() == []
     loader = MigrationLoader(None)
     detector = MigrationAutodetector(
         loader.project_state(), ProjectState.from_apps(User._meta.apps)
@@ -43,11 +47,16 @@ def test_a_correct_project_passes_and_needs_no_migration() -> None:
         (SETTINGS | {"DATABASE": "e u"}, "use 1 to 64"),
         (SETTINGS | {"DATABASE": {"defualt": "eu"}}, "not in DATABASES"),
         (SETTINGS | {"DATABASE": {"default": "eu", "other": "eu"}}, "the same name"),
+        (SETTINGS | {"POLICIES": "username"}, "must be a dict"),
+        (SETTINGS | {"POLICIES": {"User": "username"}}, "'User' is not a namespace"),
+        (SETTINGS | {"POLICIES": {"user": "usernames"}}, "use one of username, slug"),
+        (SETTINGS | {"POLICIES": {"user": None}}, "None is not a preset"),
+        (SETTINGS | {"POLICIES": {"user": {"scope": True}}}, "did you mean scoped?"),
     ),
 )
 def test_invalid_settings_are_reported(given: Any, advice: str) -> None:
     with override_settings(NAMESTORE=given):
-        (error,) = checks.run_checks()
+        (error,) = filter(checks.CheckMessage.is_serious, checks.run_checks())
     assert advice in error.msg
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,13 +12,14 @@ from pathlib import Path
 import pytest
 
 from namestore import NameStore
+from tests.support.eventually import eventually
 from tests.support.programs import run_program
 
 pytestmark = pytest.mark.cluster
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/guides/django.md").read_text()
-SET_UP = GUIDE.partition("## Slugs")[0]
+SET_UP = GUIDE.partition("## With django-allauth")[0]
 
 # What a visitor and an administrator do, through Django's whole stack.
 VISITS = """
@@ -79,6 +81,9 @@ class Tests:
 
     test_second = test_first
 
+    def test_the_policies(self):
+        self.assertRaisesMessage(Exception, "reserved", User.objects.create_user, "admin")
+
 class Flushed(Tests, TransactionTestCase):
     pass
 
@@ -94,6 +99,26 @@ class RolledBack(Tests, TestCase):
         User.objects.create_user("alice")
 
     test_another_commit = test_a_commit
+"""
+CRASH = """
+import os
+from django.db.transaction import atomic
+from accounts.models import User
+
+with atomic():
+    User.objects.create(username="crashed")
+    os._exit(0)
+"""
+# Celery's usual set-up for Django, with a broker that needs no server, and without the long wait.
+CELERY = """
+import os
+from celery import Celery
+
+os.environ.setdefault("DJANGO_SETTINGS_MODULE", "mysite.settings")
+app = Celery("mysite", broker="sqla+sqlite:///broker.sqlite3")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+app.autodiscover_tasks()
+app.conf.beat_schedule["sweep"]["schedule"] = 1
 """
 
 
@@ -120,6 +145,7 @@ def project(tmp_path_factory: pytest.TempPathFactory, endpoints: str) -> Path:
                 file.write(code.replace("127.0.0.1:7101", endpoints))
     with (folder / "mysite/settings.py").open("a") as file:
         file.write('NAMESTORE["TIMEOUT"] = 60  # for slow machines\n')
+        file.write('NAMESTORE["POLICIES"]["user"] = {"preset": "username", "hold_back": "none"}\n')
     (folder / "accounts/admin.py").write_text(ADMIN)
     shell(folder, "".join(blocks(SET_UP, "sh")), endpoints)
     return folder
@@ -149,14 +175,19 @@ def test_sign_ups_and_the_admin_use_the_registry(
     project: Path, names: NameStore, endpoints: str
 ) -> None:
     (project / "visits.py").write_text(VISITS)
+    (project / "exception.py").write_text(
+        blocks(GUIDE.partition("### A superuser")[2], "python")[0]
+    )
     commands = """
         python manage.py shell -c 'import visits'
         python manage.py makemigrations --check
+        python manage.py check --deploy
+        python manage.py shell -c 'import exception'
         python manage.py namestore_reconcile --shared
     """
     shell(project, commands, endpoints)
     held = [record.name for record in names.list() if not record.pending]
-    assert held == ["post:hello-world-2", "user:alice", "user:paypal", "user:the-boss"]
+    assert held == ["post:hello-world-2", "user:admin", "user:alice", "user:paypal"]
 
 
 def test_the_tests_of_the_project_never_reach_the_real_registry(
@@ -164,8 +195,31 @@ def test_the_tests_of_the_project_never_reach_the_real_registry(
 ) -> None:
     (project / "accounts/test_others.py").write_text(OTHER_TESTS)
     before = names.resolve("user:alice").revision
-    assert "Ran 8 tests" in shell(project, "python manage.py test", endpoints)
+    assert "Ran 10 tests" in shell(project, "python manage.py test", endpoints)
     assert names.resolve("user:alice").revision == before
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    "command",
+    ("manage.py namestore_sweep --every 0.2", "-m celery -A mysite.celery worker --beat -c 1"),
+)
+def test_a_sweeper_frees_the_names_of_crashes_until_it_is_stopped(
+    project: Path, names: NameStore, endpoints: str, command: str
+) -> None:
+    if "celery" in command:
+        pytest.importorskip("celery")
+        (project / "mysite/celery.py").write_text(CELERY)
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    with subprocess.Popen(
+        [sys.executable, *command.split()], cwd=project, env=environment
+    ) as sweeper:
+        try:
+            shell(project, f"python manage.py shell -c '{CRASH}'", endpoints)
+            eventually(lambda: "user:crashed" not in names, "a sweep frees the name")
+        finally:
+            sweeper.terminate()
+    assert sweeper.returncode == 0
 
 
 def test_an_existing_table_is_migrated_and_imported(project: Path, endpoints: str) -> None:

@@ -14,7 +14,7 @@ from uuid import UUID, uuid4
 import pytest
 import sqlalchemy as sa
 from sqlalchemy import orm
-from sqlalchemy.exc import IntegrityError, InvalidRequestError
+from sqlalchemy.exc import IntegrityError, InvalidRequestError, NoResultFound
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
 
@@ -22,7 +22,7 @@ from namestore import Refusal, testing
 from namestore.claims import TABLE, Swept
 from namestore.contrib.sqlalchemy import Database, attach, unique_name, unique_slug
 from namestore.errors import ConfigError, InvalidRequest, NameRefused, RegistryUnavailable
-from namestore.policy import Policy, Profile
+from namestore.policy import Policy, Profile, policy_from
 from namestore.testing import MemoryStore
 from tests.applications.databases import MYSQLS, SCOPES, keep_deleted_rows
 from tests.support.programs import run_python
@@ -664,6 +664,46 @@ def test_reconciling_sees_rows_that_filters_hide(session: Session, database: Dat
         sa.event.remove(Session, "do_orm_execute", hide)
 
 
+def test_a_row_is_found_by_any_spelling(
+    database: Database, session: Session, names: MemoryStore
+) -> None:
+    def find(rows: Any, name: str, **options: Any) -> Any:
+        with suppress(NoResultFound):
+            return database.get_by_name(session, rows, name, **options)
+        return None
+
+    names.put_namespace("user", policy_from({"preset": "username"}))
+    names.put_namespace("post", policy_from({"preset": "slug", "scoped": True}))
+    names.register("user:other", owner="not a UUID")
+    user = Admin(username="Zoél", posts=[Post(title="Hello")])
+    bobby = User(username="bobby", posts=[Post(title="Hello")])
+    session.add_all([user, bobby])
+    session.commit()
+    for rows in (User, Admin, sa.select(orm.aliased(User))):
+        assert find(rows, "ZOÉL").id == user.id
+    user = session.get_one(User, user.id)
+    for name in ("Zoé1", "Zoel", "other", "", "a\0"):
+        assert find(User, name, follow_renames=True) is None
+    assert find(Post, "HELLO", scope=str(bobby.id)) is bobby.posts[0]
+    assert find(Post, "hello", scope="not a UUID") is None
+
+    user.username = "Chloé"
+    for step in (session.flush, session.commit):  # before and after the settlement
+        step()
+        assert [find(User, "zoél", follow_renames=each) for each in (False, True)] == [None, user]
+        others = sa.select(User).where(User.id != user.id).options(orm.joinedload(User.posts))
+        assert [find(others, each, follow_renames=True) for each in ("zoél", "Chloé")] == [None] * 2
+    assert find(others, "BOBBY") is bobby
+
+    names.fail_next("unavailable")
+    assert find(User, "Chloé") is user
+    with pytest.raises(RegistryUnavailable):
+        find(User, "chloé")
+    for kind, options in ((Post, {}), (User, {"scope": 1}), (User, {"field": "email"}), (Page, {})):
+        with pytest.raises(ConfigError):
+            find(kind, "hello", **options)
+
+
 async def test_an_async_session_behaves_the_same(database_url: str) -> None:
     url = database_url.replace("sqlite:", "sqlite+aiosqlite:").replace("mysql:", "mysql+aiomysql:")
     engine = create_async_engine(url)
@@ -688,6 +728,7 @@ async def test_an_async_session_behaves_the_same(database_url: str) -> None:
             await session.commit()
             user.username = "never"
             await session.flush()
+            assert await database.get_by_name(session, User, "anna", follow_renames=True) is user
         assert await database.sweep() == Swept(committed=0, rolled_back=1, open=0)
         reports = await database.reconcile(Base.metadata, fix=True)
         assert [(each.rows, each.matching) for each in reports.values()] == [(2, 1), (1, 1), (0, 0)]

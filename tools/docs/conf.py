@@ -6,6 +6,8 @@ import inspect
 import re
 from typing import Any
 
+import django
+from django.conf import settings
 from sphinx.application import Sphinx
 
 import namestore
@@ -62,6 +64,9 @@ def _mend_signature(*arguments: Any) -> tuple[str | None, str | None]:
 
 def setup(app: Sphinx) -> None:
     """Sphinx calls this once."""
+    # The authentication backend can be imported only in a project.
+    settings.configure(INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"])
+    django.setup()
     app.connect("autodoc-process-docstring", _convert, priority=400)  # before napoleon
     app.connect("autodoc-skip-member", _is_internal)
     app.connect("autodoc-process-signature", _mend_signature)

@@ -6,7 +6,8 @@ The fields are in `fields`, and their exceptions in `namestore.errors`.
 from __future__ import annotations
 
 from namestore.contrib.django.connections import client
+from namestore.contrib.django.lookups import database_of, get_by_name
 from namestore.contrib.django.moves import move
 from namestore.contrib.django.writes import bypass
 
-__all__ = ["bypass", "client", "move"]
+__all__ = ["bypass", "client", "database_of", "get_by_name", "move"]

@@ -7,11 +7,12 @@ from django.core import checks
 from django.core.signals import request_finished
 from django.db.models.signals import post_migrate
 
-from namestore.contrib.django import connections, fields
+from namestore import _test_registries
+from namestore.contrib.django import connections, fields, policies
 
 
 class NamestoreConfig(AppConfig):
-    """Adds the table of claims, the commands and the system check of the settings."""
+    """Adds the table of claims, the commands and the system checks."""
 
     name = "namestore.contrib.django"
     label = "namestore"
@@ -21,5 +22,8 @@ class NamestoreConfig(AppConfig):
         connections.note_real_databases()
         fields.guard_shared_tables()
         checks.register(connections.check_settings)
+        checks.register(policies.check_fields)
+        checks.register(policies.check_registry, deploy=True)
+        _test_registries.PREPARATIONS.add(policies.prepare_test_registry)
         request_finished.connect(connections.finish_request)
         post_migrate.connect(connections.empty_test_registry, sender=self)

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import cache
-from typing import Any, cast
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from django.conf import settings
@@ -24,12 +24,16 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.dispatch import receiver
 
+from namestore import _test_registries
 from namestore.claims import Claims, Swept, check_database, check_schema, check_table, check_vendor
 from namestore.client.sync_client import NameStore
 from namestore.client.values import CheckResult, Refusal
+from namestore.core.names import NAMESPACE
 from namestore.errors import NamestoreError, PermissionDenied
+from namestore.policy import Policy, policy_from
 
 _CLIENT_KEYS = ("ENDPOINTS", "TIMEOUT", "TLS", "CERTIFICATE", "TOKEN")
+_KEYS = ("DATABASE", "POLICIES", "SCHEMA", *_CLIENT_KEYS)
 
 
 # -- settings -------------------------------------------------------------------------------------
@@ -42,10 +46,10 @@ def _settings() -> Mapping[str, Any]:
             'settings.NAMESTORE needs ENDPOINTS and DATABASE, as in {"ENDPOINTS": '
             '"127.0.0.1:7101", "DATABASE": "eu"}'
         )
-    if unknown := sorted(given.keys() - {"DATABASE", "SCHEMA", *_CLIENT_KEYS}):
+    if unknown := sorted(given.keys() - set(_KEYS)):
         raise ImproperlyConfigured(
-            f"settings.NAMESTORE has the unknown key {unknown[0]!r}; the keys are DATABASE, "
-            f"SCHEMA, {', '.join(_CLIENT_KEYS)}"
+            f"settings.NAMESTORE has the unknown key {unknown[0]!r}; the keys are "
+            f"{', '.join(_KEYS)}"
         )
     return given
 
@@ -83,6 +87,29 @@ def _schema(alias: str) -> str | None:
 
 
 @cache
+def policies() -> Mapping[str, Policy]:
+    """Returns the policy of each namespace that has one in the settings.
+
+    Raises:
+        ImproperlyConfigured: The settings are invalid.
+    """
+    given, where = _settings().get("POLICIES", {}), 'settings.NAMESTORE["POLICIES"]'
+    if not isinstance(given, Mapping):
+        raise ImproperlyConfigured(f'{where} must be a dict, such as {{"user": "username"}}')
+    found = {}
+    for namespace, value in given.items():
+        if not isinstance(namespace, str) or not NAMESPACE.fullmatch(namespace):
+            raise ImproperlyConfigured(
+                f"{where}: {namespace!r} is not a namespace; use 1 to 32 of a-z, 0-9 and -, "
+                "beginning with a letter"
+            )
+        values = value if isinstance(value, Mapping) else {"preset": value}
+        with _in_settings(f"{where}[{namespace!r}]"):
+            found[namespace] = value if isinstance(value, Policy) else policy_from(values)
+    return found
+
+
+@cache
 def _real_client() -> NameStore:
     arguments = {key.lower(): value for key, value in _settings().items() if key in _CLIENT_KEYS}
     with _in_settings():
@@ -90,17 +117,18 @@ def _real_client() -> NameStore:
 
 
 @contextmanager
-def _in_settings() -> Iterator[None]:
+def _in_settings(where: str = "settings.NAMESTORE") -> Iterator[None]:
     try:
         yield
     except NamestoreError as error:
-        raise ImproperlyConfigured(f"settings.NAMESTORE: {error.message}") from error
+        raise ImproperlyConfigured(f"{where}: {error.message}") from error
 
 
 @receiver(setting_changed)
 def _forget_settings(setting: str, **_: Any) -> None:
     if setting == "NAMESTORE":
         database_names.cache_clear()
+        policies.cache_clear()
         _real_client.cache_clear()
 
 
@@ -108,6 +136,7 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
     """The system check of `settings.NAMESTORE`. It connects to nothing."""
     try:
         database_names()
+        policies()
         _real_client()
     except ImproperlyConfigured as error:
         return [checks.Error(str(error), id="namestore.E001")]
@@ -128,18 +157,17 @@ def client() -> NameStore:
     """Returns the client that the fields use. Threads can share it; do not close it.
 
     In tests, it is a registry in memory: the newest open `namestore.testing.registry()`, or else
-    one that the tests share.
+    one that the tests share. Both begin with the policies of the settings.
 
     Raises:
         ImproperlyConfigured: `settings.NAMESTORE` is invalid.
     """
-    testing = sys.modules.get("namestore.testing")  # which needs namestore[server]
     with _lock:
-        if testing is not None and testing.OPEN_REGISTRIES:
-            return cast("NameStore", testing.OPEN_REGISTRIES[-1])
+        if _test_registries.OPEN:
+            return _test_registries.OPEN[-1]
         if not _is_test():
             return _real_client()
-        from namestore.testing import registry
+        from namestore.testing import registry  # which needs namestore[server]
 
         _shared_in_tests.append(_shared_in_tests_closer.enter_context(registry()))
         return _shared_in_tests[0]

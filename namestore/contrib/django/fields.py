@@ -167,14 +167,14 @@ class UniqueNameField(models.CharField):
 
     def _prefix(self, row: Row, using: str) -> str:
         """Returns what precedes the row's label in its name."""
-        scope = [_identity(column, row.scope, using) for column in self.columns[2:]]
+        scope = [identity(column, row.scope, using) for column in self.columns[2:]]
         return f"{self.namespace}:{label_of('', scope)}"
 
     def _name(self, row: Row | None, using: str) -> str | None:
         return self._prefix(row, using) + row.label if row is not None and row.label else None
 
     def _owner(self, row: Row, using: str) -> str:
-        return spelled(_identity(self.columns[1], row.owner, using))
+        return spelled(identity(self.columns[1], row.owner, using))
 
     # -- writing ------------------------------------------------------------------------------
 
@@ -481,7 +481,7 @@ def identity_path(column: Any) -> str:
     return ""
 
 
-def _identity(column: Any, value: Any, using: str) -> Any:
+def identity(column: Any, value: Any, using: str) -> Any:
     """Returns the value of `identity_path` for a row that has `value` in the column.
 
     Raises:
@@ -491,8 +491,6 @@ def _identity(column: Any, value: Any, using: str) -> Any:
     if not is_related or value is None:
         return value
     rows = all_rows(column.related_model, using)
-    for identity in rows.filter(**{column.target_field.attname: value}).values_list(
-        path, flat=True
-    ):
-        return identity
+    for found in rows.filter(**{column.target_field.attname: value}).values_list(path, flat=True):
+        return found
     raise ObjectDoesNotExist(f"{column} refers to the missing row {value!r}; save that row first.")

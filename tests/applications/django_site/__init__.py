@@ -16,6 +16,7 @@ settings.configure(
     NAMESTORE={"ENDPOINTS": "127.0.0.1:1", "DATABASE": {"default": "eu", "other": "us"}},
     DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
     LOGGING_CONFIG=None,
+    SECRET_KEY="x",
 )
 django.setup()
 

@@ -26,6 +26,7 @@ def set_up_django(url: str, given: dict[str, Any]) -> None:
         INSTALLED_APPS=[*given.pop("apps"), *usual, __package__],
         DATABASES={"default": database},
         NAMESTORE={"ENDPOINTS": "127.0.0.1:1", "DATABASE": "eu"},
+        SILENCED_SYSTEM_CHECKS=["namestore.W002"],  # these tests need no policies
         MIGRATION_MODULES={"packages": "made_migrations"},
         DEFAULT_AUTO_FIELD="django.db.models.AutoField",
         **given,

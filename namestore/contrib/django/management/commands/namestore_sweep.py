@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import signal
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any
 
+from django import db
 from django.core.management import BaseCommand, CommandError, CommandParser
 
 from namestore.contrib.django.connections import Database, database_names
-from namestore.errors import ConfigError, NamestoreError
+from namestore.errors import AccessDenied, ConfigError, NamestoreError
+
+_EVERY_SECONDS_MAX = 24 * 3600
 
 
 class Command(BaseCommand):
@@ -25,25 +32,73 @@ class Command(BaseCommand):
             metavar="ALIAS",
             help="Sweep only this database. Default: all that have a name in settings.NAMESTORE.",
         )
+        parser.add_argument(
+            "--every",
+            type=float,
+            metavar="SECONDS",
+            help="Sweep again after each pause of this length, also after errors, until SIGTERM or "
+            "Ctrl-C. After the first sweep, it reports only those that find a claim or fail.",
+        )
 
     def handle(self, *_: str, **options: Any) -> None:
-        """Sweeps. Exits with 2 for a mistake, and with 3 if the registry does not answer."""
-        aliases = database_names()
-        if (only := options["database"]) and only not in aliases:
-            raise CommandError(f"--database must be one of: {', '.join(aliases)}", returncode=2)
-        mistakes = []
-        for alias in [only] if only else aliases:
+        """Sweeps. Exits with 2 for a mistake, and with 3 if the registry or a database is down."""
+        known, every = database_names(), options["every"]
+        if (only := options["database"]) and only not in known:
+            raise CommandError(f"--database must be one of: {', '.join(known)}", returncode=2)
+        aliases = [only] if only else list(known)
+        if every is None:
+            self._sweep(aliases, options["verbosity"], shows_idle=True)
+        elif 0 < every <= _EVERY_SECONDS_MAX:
+            self._repeat(aliases, options["verbosity"], every)
+        else:
+            limits = f"more than 0 and at most {_EVERY_SECONDS_MAX} seconds"
+            raise CommandError(f"--every must be {limits}", returncode=2)
+
+    def _repeat(self, aliases: Sequence[str], verbosity: int, pause_seconds: float) -> None:
+        is_working = False
+        with _stopped_by_signals() as stop:
+            while not stop.is_set():
+                try:
+                    self._sweep(aliases, verbosity, shows_idle=verbosity > 1 or not is_working)
+                    is_working = True
+                except CommandError as error:
+                    self.stderr.write(str(error))
+                    is_working = False
+                self.stdout.flush()
+                db.connections.close_all()  # a connection may break, or time out in the pause
+                stop.wait(pause_seconds)
+
+    def _sweep(self, aliases: Sequence[str], verbosity: int, *, shows_idle: bool) -> None:
+        """Sweeps each database, even if another one fails."""
+        mistakes, outages = [], []
+        for alias in aliases:
             try:
                 swept = Database(alias).sweep()
-            except ConfigError as error:
+            except (AccessDenied, ConfigError) as error:
                 mistakes.append(f"{alias}: {error}")
-                continue
-            except NamestoreError as error:
-                raise CommandError(f"{alias} was not swept: {error}", returncode=3) from error
-            if options["verbosity"]:
-                self.stdout.write(
-                    f"{alias}: committed {swept.committed}, rolled back {swept.rolled_back}, "
-                    f"still open {swept.open}"
-                )
-        if mistakes:
-            raise CommandError("\n".join(mistakes), returncode=2)
+            except (NamestoreError, db.Error) as error:
+                outages.append(f"{alias} was not swept: {error}")
+            else:
+                if verbosity and (shows_idle or any(swept)):
+                    self.stdout.write(
+                        f"{alias}: committed {swept.committed}, rolled back {swept.rolled_back}, "
+                        f"still open {swept.open}"
+                    )
+        if mistakes or outages:
+            raise CommandError("\n".join(mistakes + outages), returncode=2 if mistakes else 3)
+
+
+@contextmanager
+def _stopped_by_signals() -> Iterator[threading.Event]:
+    """Yields an event that SIGTERM sets. Ctrl-C ends the block at once, which is safe, too."""
+    stop = threading.Event()
+    if threading.current_thread() is not threading.main_thread():  # only that one gets signals
+        yield stop
+        return
+    # In a thread, because the handler may interrupt `wait` while it has the event's lock.
+    before = signal.signal(signal.SIGTERM, lambda *_: threading.Thread(target=stop.set).start())
+    try:
+        with suppress(KeyboardInterrupt):
+            yield stop
+    finally:
+        signal.signal(signal.SIGTERM, before)

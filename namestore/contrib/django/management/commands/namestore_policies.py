@@ -1,0 +1,101 @@
+"""The command that applies the policies in the settings."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.core.management import BaseCommand, CommandError, CommandParser
+
+from namestore.client.values import ConflictKind, NamespaceState, PutResult
+from namestore.contrib.django.connections import client, policies
+from namestore.contrib.django.policies import differences
+from namestore.core.names import counted, visible
+from namestore.errors import AccessDenied, ConfigError, InvalidRequest, NamestoreError
+
+
+class Command(BaseCommand):
+    """`manage.py namestore_policies`."""
+
+    help = (
+        'Applies NAMESTORE["POLICIES"] to the registry. It first shows the changes and the '
+        "existing names that conflict with them. If there are any, it applies nothing and exits "
+        "with 1. Running it again is safe."
+    )
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        """Adds the options."""
+        parser.add_argument(
+            "--dry-run", action="store_true", help="Only show the changes and the conflicts."
+        )
+        parser.add_argument(
+            "--keep-look-alikes",
+            action="store_true",
+            help="Make an exception: accept existing names that look alike.",
+        )
+
+    def handle(self, *_: str, **options: Any) -> None:
+        """Applies. Exits with 2 for a mistake, and with 3 if it must be run again later."""
+        if not policies():
+            advice = 'add "POLICIES": {"user": "username"} to settings.NAMESTORE'
+            raise CommandError(f"the settings have no policies; {advice}", returncode=2)
+        self._options = options
+        try:
+            changing = [state for name in policies() if (state := self._compare(name))]
+            tried = [self._put(state, dry_run=True) for state in changing]
+            if not all(tried):
+                raise CommandError("no policy was changed; rename these names, or allow them")
+            for state in changing:
+                self._apply(state)
+        except (AccessDenied, ConfigError, InvalidRequest) as error:
+            raise CommandError(str(error), returncode=2) from error
+        except NamestoreError as error:
+            raise CommandError(f"{error}; run the command again", returncode=3) from error
+
+    def _compare(self, namespace: str) -> NamespaceState | None:
+        """Shows what would change. Returns the registry's state, or None if nothing would."""
+        state = client().get_namespace(namespace)
+        _require_finished(state)
+        changes = differences(state.policy, policies()[namespace])
+        for line in changes or ["up to date"]:
+            self._tell(f"{namespace}: {line}")
+        return state if changes else None
+
+    def _apply(self, state: NamespaceState) -> None:
+        if self._options["dry_run"]:
+            self._tell(f"{state.name}: the policy would be accepted")
+            return
+        result = self._put(state, dry_run=False)
+        if not result:  # a name came after the dry run, or an earlier policy excludes it
+            raise CommandError(f"the policy of {state.name} and those after it were not changed")
+        _require_finished(result.namespace)
+        self._tell(f"{state.name}: the policy is in force")
+
+    def _put(self, state: NamespaceState, *, dry_run: bool) -> PutResult:
+        """Replaces the policy that was compared, and shows the conflicts."""
+        result = client().put_namespace(
+            state.name,
+            policies()[state.name],
+            expected_version=state.policy_version,
+            dry_run=dry_run,
+            keep_look_alikes=self._options["keep_look_alikes"],
+        )
+        if not result:
+            count = counted(result.conflict_count, "name")
+            self.stdout.write(f"{state.name}: the policy conflicts with {count}")
+        for conflict in result.conflicts:
+            self.stdout.write(visible(f"  {conflict.name}: {conflict.message}"))
+        if any(conflict.kind is ConflictKind.LOOK_ALIKE for conflict in result.conflicts):
+            self.stdout.write("  --keep-look-alikes accepts the names that look alike")
+        return result
+
+    def _tell(self, line: str) -> None:
+        if self._options["verbosity"]:
+            self.stdout.write(line)
+
+
+def _require_finished(state: NamespaceState) -> None:
+    if state.pending_version:
+        raise CommandError(
+            f"the registry is still applying a policy to {state.name}; run the command again later",
+            returncode=3,
+        )

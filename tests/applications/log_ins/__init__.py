@@ -1,0 +1,1 @@
+"""A Django project whose users log in with an email address. It needs its own process."""

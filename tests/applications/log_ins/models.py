@@ -1,0 +1,24 @@
+from __future__ import annotations
+
+from uuid import uuid4
+
+from django.contrib.auth.base_user import AbstractBaseUser, BaseUserManager
+from django.db import models
+
+from namestore.contrib.django.fields import UniqueNameField
+
+
+class Visible(BaseUserManager):
+    def get_queryset(self) -> models.QuerySet[User]:
+        return super().get_queryset().filter(is_hidden=False)
+
+
+class User(AbstractBaseUser):
+    id = models.UUIDField(primary_key=True, default=uuid4)
+    email = UniqueNameField(namespace="email", max_length=50)
+    handle = UniqueNameField(namespace="user", max_length=30)
+    is_active = models.BooleanField(default=True)
+    is_hidden = models.BooleanField(default=False)
+
+    USERNAME_FIELD = "email"
+    objects = Visible()

@@ -1,0 +1,17 @@
+INSTALLED_APPS = [
+    "django.contrib.auth",
+    "django.contrib.contenttypes",
+    "namestore.contrib.django",
+    "tests.applications.log_ins",
+]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3"}}
+MIGRATION_MODULES = {"auth": None, "contenttypes": None}
+NAMESTORE = {
+    "ENDPOINTS": "127.0.0.1:1",
+    "DATABASE": "eu",
+    "POLICIES": {"email": "email", "user": "username"},
+}
+AUTH_USER_MODEL = "log_ins.User"
+AUTHENTICATION_BACKENDS = ["namestore.contrib.django.auth.ModelBackend"]
+PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
+SECRET_KEY = "x"
