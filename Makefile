@@ -93,5 +93,6 @@ demo-regions: $(VENV)/.installed-server ## Demonstrate three regions, and a moni
 clean: ## Remove everything that the other targets created
 	@[ ! -d .namestore ] || $(VENV)/bin/namestore-local-cluster down || true
 	rm -rf "$(VENV)" .namestore .namestore-example .torture build dist ./*.egg-info .hypothesis .coverage .coverage.*
+	rm -rf $(addprefix clients/javascript/,node_modules dist build)
 	rm -rf .mypy_cache .pytest_cache .pytest_tmp .ruff_cache .import_linter_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

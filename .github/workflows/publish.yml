@@ -1,5 +1,5 @@
-# Publishes a version to PyPI, and its documentation to GitHub Pages, when its tag is pushed. PyPI trusts
-# this workflow, so there is no password. See "Releasing" in CONTRIBUTING.md.
+# Publishes a version to PyPI and npm, and its documentation to GitHub Pages, when its tag is pushed. Both
+# trust this workflow, so there is no password. See "Releasing" in CONTRIBUTING.md.
 name: publish
 
 on:
@@ -43,8 +43,53 @@ jobs:
           name: dist
           path: dist/
 
+  build-npm:
+    needs: test
+    runs-on: ubuntu-latest
+    defaults:
+      run:
+        working-directory: clients/javascript
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "24"
+      - name: Add the address of the repository
+        run: |
+          repository="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+          npm pkg set repository.type=git "repository.url=git+$repository.git" repository.directory=clients/javascript
+          sed -i "s|](../../|]($repository/blob/$GITHUB_REF_NAME/|g" README.md
+      - name: Build
+        run: |
+          npm install --ignore-scripts
+          npm pack
+      - name: Check that the tag is the version
+        run: test -f "namestore-${GITHUB_REF_NAME#v}.tgz"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: npm
+          path: clients/javascript/*.tgz
+
+  publish-npm:
+    needs: [build, build-npm]
+    runs-on: ubuntu-latest
+    environment: npm
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: npm
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "24" # older ones have an npm without trusted publishing
+          registry-url: https://registry.npmjs.org
+      - run: npm publish ./namestore-*.tgz
+
   publish:
-    needs: build
+    needs: [build, build-npm]
     runs-on: ubuntu-latest
     environment: pypi
     permissions:

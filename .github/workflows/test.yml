@@ -29,6 +29,26 @@ jobs:
       - name: Upgrade a cluster from the last release, and go back
         run: .venv/bin/python -m tests.upgrade --orders 1
 
+  javascript:
+    strategy:
+      fail-fast: false
+      matrix:
+        node: ["20", "22", "24"]
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - uses: actions/setup-node@v4
+        with:
+          node-version: ${{ matrix.node }}
+      - run: make env NAMESTORE_PYTHON=python
+      - name: Test the npm package; the job "everything" also has MongoDB
+        run: .venv/bin/python -m pytest --full tests/javascript
+
   everything:
     runs-on: ubuntu-latest
     container:

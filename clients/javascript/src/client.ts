@@ -1,0 +1,227 @@
+/** The client: one method for each call that an application makes. */
+
+import type { CheckResult, NameRecord, OpenClaim } from "./api.js";
+import { InvalidRequest, Refused } from "./errors.js";
+import {
+  type CallOptions,
+  type ClientOptions,
+  checkKeys,
+  Transport,
+  type WriteOptions,
+} from "./transport.js";
+
+export interface OwnerOptions extends CallOptions {
+  /** Who would register the name. It matters for hold-backs and limits. */
+  owner?: string | undefined;
+}
+
+export interface RegisterOptions extends WriteOptions {
+  /** The holder, such as the id of an account: at most 256 bytes. Later changes need it. */
+  owner?: string | undefined;
+  /** At most 1 KiB of data, in base64. */
+  payload?: string | undefined;
+  /** Only reserves the name: it expires after these milliseconds, unless you `confirm` it. */
+  ttlMs?: number | undefined;
+}
+
+export interface SlugOptions extends RegisterOptions {
+  /** The author's choice, which is tried once. Only a whole SHA is replaced if it is taken. */
+  slug?: string | undefined;
+  /** Without a slug: tries hello-world, hello-world-2 to -9, then hello-world- with a short SHA. */
+  title?: string | undefined;
+  /** Without a slug or a title: a SHA of 7 digits, or more if they are taken, instead of 40. */
+  short?: boolean | undefined;
+}
+
+export interface ChangeOptions extends WriteOptions {
+  /** The present owner. */
+  owner: string;
+  /** A fence: the record must have this `createRevision`, so a later holding is not affected. */
+  createRevision?: string | undefined;
+}
+
+const CALL = ["timeoutMs"];
+const WRITE = [...CALL, "idempotencyKey"];
+const REGISTER = ["owner", "payload", "ttlMs", ...WRITE];
+const CHANGE = ["owner", "createRevision", ...WRITE];
+
+/**
+ * The client of one cluster. Create it once and share it. It needs no closing.
+ *
+ * A name is `namespace:label`, such as `user:alice`. Each call tries the nodes in turn until its
+ * timeout, and a write is applied at most once. Besides its own errors, each call can throw
+ * `InvalidRequest`, `AccessDenied`, `Unavailable`, and `ConfigError` while the endpoints belong to
+ * two clusters. A write can throw `OutcomeUnknown`: repeat it with the error's `idempotencyKey`.
+ */
+export class Client {
+  /** The calls for those who implement a protocol of claims. `UniqueNames` uses them. */
+  readonly claims: ClaimCalls;
+  readonly #transport: Transport;
+
+  /**
+   * @param urls The HTTP addresses of the nodes, as a list or separated by commas.
+   * @throws {ConfigError} A URL or an option is invalid.
+   */
+  constructor(urls: string | readonly string[], options: ClientOptions = {}) {
+    this.#transport = new Transport(urls, options);
+    this.claims = new ClaimCalls(this.#transport);
+  }
+
+  /**
+   * Registers a name if it is free, and returns its record. Only one caller ever succeeds.
+   *
+   * @throws {NameRefused} The name is taken, or the policy does not allow it.
+   */
+  async register(name: string, options: RegisterOptions = {}): Promise<NameRecord> {
+    checkKeys(options, REGISTER, InvalidRequest);
+    return this.#transport.call("Register", { id: named(name), body: wanted(options) }, options);
+  }
+
+  /**
+   * Registers the slug of a post. The `displayName` of the record is the prefix and the slug.
+   *
+   * @param prefix The namespace with its colon, such as `post:`, and optionally a scope.
+   * @throws {NameRefused} The author's slug is refused, or all 16 generated ones are.
+   */
+  async registerSlug(prefix: string, options: SlugOptions = {}): Promise<NameRecord> {
+    checkKeys(options, ["slug", "title", "short", ...REGISTER], InvalidRequest);
+    const { slug, title, short } = options;
+    const query = { prefix, slug, title, short };
+    return this.#transport.call("RegisterSlug", { query, body: wanted(options) }, options);
+  }
+
+  /**
+   * Makes a reservation permanent.
+   *
+   * @throws {Refused} The reservation has ended.
+   */
+  async confirm(name: string, options: ChangeOptions): Promise<NameRecord> {
+    checkKeys(options, CHANGE, InvalidRequest);
+    const body = { owner: options.owner, createRevision: options.createRevision };
+    return this.#transport.call("Confirm", { id: named(name), body }, options);
+  }
+
+  /**
+   * Registers `to` and releases `from` in one step. Returns the new record.
+   *
+   * @throws {NameRefused} `to` is not granted, so the owner keeps `from`.
+   * @throws {Refused} The owner does not hold `from`, or it is pending.
+   */
+  async rename(from: string, to: string, options: ChangeOptions): Promise<NameRecord> {
+    checkKeys(options, CHANGE, InvalidRequest);
+    const { owner, createRevision } = options;
+    const body = { toName: named(to), owner, createRevision };
+    return this.#transport.call("Rename", { id: named(from), body }, options);
+  }
+
+  /**
+   * Releases a name. The policy may hold it back from other owners for a while.
+   *
+   * @throws {Refused} The owner does not hold the name, or it is pending.
+   */
+  async release(name: string, options: ChangeOptions): Promise<void> {
+    checkKeys(options, CHANGE, InvalidRequest);
+    const query = { owner: options.owner, create_revision: options.createRevision };
+    await this.#transport.call("Release", { id: named(name), query }, options);
+  }
+
+  /** Returns the record of a name, or null. The answer includes every write before the call. */
+  async lookup(name: string, options: CallOptions = {}): Promise<NameRecord | null> {
+    checkKeys(options, CALL, InvalidRequest);
+    try {
+      return await this.#transport.call("Lookup", { id: named(name) }, options);
+    } catch (error) {
+      if (error instanceof Refused && error.reason === "NAME_NOT_FOUND") return null;
+      throw error;
+    }
+  }
+
+  /** Says whether a name would be granted. This is advice: another caller can take it first. */
+  async check(name: string, options: OwnerOptions = {}): Promise<CheckResult> {
+    const [result] = await this.checkMany([name], options);
+    return result as CheckResult;
+  }
+
+  /** Like `check`, for 1 to 1000 names. An invalid name gets a result, not an error. */
+  async checkMany(names: readonly string[], options: OwnerOptions = {}): Promise<CheckResult[]> {
+    checkKeys(options, ["owner", ...CALL], InvalidRequest);
+    const body = { names: names as string[], owner: options.owner };
+    return (await this.#transport.call("Check", { body }, options)).results;
+  }
+
+  /** Returns up to `count` (3) available names, such as `user:alice2` for `user:alice`. */
+  async suggest(
+    name: string,
+    options: OwnerOptions & { count?: number | undefined } = {},
+  ): Promise<string[]> {
+    checkKeys(options, ["count", "owner", ...CALL], InvalidRequest);
+    const query = { name: named(name), count: options.count, owner: options.owner };
+    const { results } = await this.#transport.call("Suggest", { query }, options);
+    return results.map((each) => each.name);
+  }
+
+  /** Yields the records whose names start with a prefix. The timeout applies to each page. */
+  async *list(prefix: string, options: OwnerOptions = {}): AsyncGenerator<NameRecord> {
+    checkKeys(options, ["owner", ...CALL], InvalidRequest);
+    let token = "";
+    do {
+      const query = { prefix, owner: options.owner, page_token: token };
+      const page = await this.#transport.call("List", { query }, options);
+      yield* page.records;
+      token = page.nextPageToken;
+    } while (token);
+  }
+}
+
+/** `Client.claims`. docs/claims.md explains the calls. Repeating any of them is safe. */
+export class ClaimCalls {
+  readonly #transport: Transport;
+
+  constructor(transport: Transport) {
+    this.#transport = transport;
+  }
+
+  /**
+   * Makes the first available of `names`, and `oldName`, pending. Returns the new name's record.
+   *
+   * @throws {NameRefused} None of the names is granted.
+   */
+  async claim(
+    claimId: string,
+    claim: { database: string; owner: string; names?: string[]; oldName?: string | undefined },
+  ): Promise<NameRecord | undefined> {
+    return (await this.#transport.call("Claim", { id: claimId, body: claim })).record;
+  }
+
+  /** Ends 1 to 1000 claims, and returns the ids of those that were still open. */
+  async settle(
+    database: string,
+    ids: { committed?: string[]; rolledBack?: string[] },
+  ): Promise<string[]> {
+    return (await this.#transport.call("Settle", { body: { ...ids, database } })).settled;
+  }
+
+  /** Returns the open claims of a database, oldest first; with `names`, only those on up to 100. */
+  async list(database: string, names: string[] = []): Promise<OpenClaim[]> {
+    const claims: OpenClaim[] = [];
+    let token = "";
+    do {
+      const query = { database, names, page_token: token };
+      const page = await this.#transport.call("ListClaims", { query });
+      claims.push(...page.claims);
+      token = page.nextPageToken;
+    } while (token);
+    return claims;
+  }
+}
+
+/** Returns a name. Without a colon, such as "..", it could change the path of the request. */
+function named(name: string): string {
+  if (typeof name === "string" && name.includes(":")) return name;
+  const message = `${JSON.stringify(name)} is not a name; write namespace:label, such as user:alice`;
+  throw new InvalidRequest(message, { reason: "INVALID_NAME", field: "name" });
+}
+
+function wanted({ owner, payload, ttlMs }: RegisterOptions) {
+  return { owner, payload, ttl: ttlMs === undefined ? undefined : `${Math.ceil(ttlMs) / 1000}s` };
+}

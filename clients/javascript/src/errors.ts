@@ -1,0 +1,146 @@
+/**
+ * The errors of this package. The class says whether the request was applied:
+ *
+ *     NamestoreError
+ *     ├── InvalidRequest           not applied; change the request
+ *     ├── Refused                  not applied; the state does not allow it
+ *     │   ├── NameRefused          the name is taken, or otherwise not granted
+ *     │   ├── DocumentMissing      the key has no document
+ *     │   ├── DocumentExists       the key has a document already
+ *     │   └── DocumentBusy         the document keeps changing
+ *     ├── AccessDenied             not applied; missing credentials or rights
+ *     ├── NotImplementedYet        not applied; the node is older than this client
+ *     ├── ConfigError              not applied; the message says what to correct
+ *     │   ├── WrongCollection      the collection is missing, or is not the one that has the names
+ *     │   └── InconsistentStore    the store does not read consistently
+ *     ├── Unavailable              not applied; retry
+ *     │   └── RegistryUnavailable  no answer, so the document's names are unchanged
+ *     └── OutcomeUnknown           perhaps applied; retry with the same idempotencyKey
+ */
+
+import type { NameRecord, Problem, Refusal } from "./api.js";
+
+/** The base class. `message` is for people and may change. */
+export class NamestoreError extends Error {
+  override name = "NamestoreError";
+  /** The node's reason, such as `NOT_OWNER`. Undefined: the error does not come from a node. */
+  readonly reason: Problem["reason"] | undefined;
+  /** The argument, or the field of a document, that the error is about. */
+  readonly field: string | undefined;
+
+  constructor(message: string, details: Details = {}) {
+    super(message, details.cause === undefined ? {} : { cause: details.cause });
+    this.reason = details.reason;
+    this.field = details.field;
+  }
+}
+
+interface Details {
+  reason?: Problem["reason"] | undefined;
+  field?: string | undefined;
+  cause?: unknown;
+}
+
+/** The request is invalid. `reason` is `INVALID_NAME` for a malformed name. */
+export class InvalidRequest extends NamestoreError {
+  override name = "InvalidRequest";
+}
+
+/** The state does not allow the request. See `reason`, such as `NOT_OWNER` or `NAME_NOT_FOUND`. */
+export class Refused extends NamestoreError {
+  override name = "Refused";
+}
+
+/** A name was not granted. `message` is a sentence for your user, and hides the holder. */
+export class NameRefused extends Refused {
+  override name = "NameRefused";
+  /** Why, such as `TAKEN` or `CONFUSABLE`. A newer node may send other values. */
+  readonly refusal: Refusal;
+  /** The record that prevents the name, if there is one. Do not show it to your user. */
+  readonly record: NameRecord | undefined;
+
+  constructor(
+    message: string,
+    details: Details & { refusal: Refusal; record?: NameRecord | undefined },
+  ) {
+    super(message, details);
+    this.refusal = details.refusal;
+    this.record = details.record;
+  }
+}
+
+/** The key has no document. */
+export class DocumentMissing extends Refused {
+  override name = "DocumentMissing";
+}
+
+/** `create` found a document with this key. */
+export class DocumentExists extends Refused {
+  override name = "DocumentExists";
+}
+
+/** Ten attempts in a row met another change of the document. Trying again is safe. */
+export class DocumentBusy extends Refused {
+  override name = "DocumentBusy";
+}
+
+/** The caller sent no valid credentials, or lacks a right. */
+export class AccessDenied extends NamestoreError {
+  override name = "AccessDenied";
+}
+
+/** The node does not serve this call. */
+export class NotImplementedYet extends NamestoreError {
+  override name = "NotImplementedYet";
+}
+
+/** The options are invalid, or the endpoints or the store are not safe to use. */
+export class ConfigError extends NamestoreError {
+  override name = "ConfigError";
+}
+
+/** The collection does not exist, or a stamp or a claim has the identity of another one. */
+export class WrongCollection extends ConfigError {
+  override name = "WrongCollection";
+}
+
+/** The store does not return what was last written, so it cannot keep names unique. */
+export class InconsistentStore extends ConfigError {
+  override name = "InconsistentStore";
+}
+
+/** No node served the call in time, and none has applied it. Trying again is safe. */
+export class Unavailable extends NamestoreError {
+  override name = "Unavailable";
+}
+
+/** A document's names were not changed, because the registry did not answer. Retrying is safe. */
+export class RegistryUnavailable extends Unavailable {
+  override name = "RegistryUnavailable";
+}
+
+/** The request may have been applied, or may still be. */
+export class OutcomeUnknown extends NamestoreError {
+  override name = "OutcomeUnknown";
+  /** Repeat the call with this key, for at most 24 hours, to get its answer. */
+  readonly idempotencyKey: string;
+
+  constructor(message: string, details: Details & { idempotencyKey: string }) {
+    super(message, details);
+    this.idempotencyKey = details.idempotencyKey;
+  }
+}
+
+/** Returns the error for a node's problem. */
+export function errorOf(problem: Problem): NamestoreError {
+  const { reason, field, refusal, record, detail } = problem;
+  if (refusal) return new NameRefused(problem.message ?? detail, { reason, refusal, record });
+  return new (kindOf(problem))(detail, { reason, field });
+}
+
+function kindOf({ status, reason }: Problem): typeof NamestoreError {
+  if (reason === "NOT_IMPLEMENTED") return NotImplementedYet;
+  if (status === 401 || status === 403) return AccessDenied;
+  if (status === 404 || status === 409 || status === 410) return Refused;
+  return status < 500 ? InvalidRequest : Unavailable;
+}

@@ -1,0 +1,94 @@
+/** Turns the key of a document into an owner, and back. See "The owner" in docs/documents.md. */
+
+import { InvalidRequest } from "./errors.js";
+import type { Document, Key, Store } from "./store.js";
+
+const OWNER_BYTES_MAX = 256;
+
+/** Returns the key in what a caller gave: the value of its only field, or an object with all. */
+export function keyOf(fields: readonly string[], given: unknown): Key {
+  const isBare = fields.length === 1 && (typeof given !== "object" || textOf(given) !== undefined);
+  const key = Object.fromEntries(
+    fields.map((field) => [field, isBare ? given : (Object(given) as Document)[field]]),
+  );
+  ownerOf(key);
+  return key;
+}
+
+/** @throws {InvalidRequest} The key has no owner. */
+export function ownerOf(key: Key): string {
+  const texts = Object.entries(key).map(([field, value]) => {
+    const text = textOf(value);
+    if (text !== undefined) return text;
+    throw new InvalidRequest(
+      `the key's field ${field} is missing or invalid; it must be a string that is not empty, a ` +
+        "safe integer, a bigint, an ObjectId, a UUID or bytes",
+      { field },
+    );
+  });
+  const owner = texts.join("/");
+  if (new TextEncoder().encode(owner).length > OWNER_BYTES_MAX) {
+    throw new InvalidRequest(`the key is too long: an owner has at most ${OWNER_BYTES_MAX} bytes`);
+  }
+  return owner;
+}
+
+/** Returns the key of an owner. Undefined: no document of this store can have that owner. */
+export function keyFrom(owner: string, fields: readonly string[], store: Store): Key | undefined {
+  const texts = owner.split("/");
+  const values = texts.map((text) => valueFrom(text, store));
+  const isExact = values.every((value, place) => textOf(value) === texts[place]);
+  if (!isExact || values.length !== fields.length) return undefined;
+  return Object.fromEntries(fields.map((field, place) => [field, values[place]]));
+}
+
+export function hex(bytes: Uint8Array): string {
+  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+}
+
+function textOf(value: unknown): string | undefined {
+  if (typeof value === "string") {
+    return /^\P{Surrogate}+$/u.test(value)
+      ? value.replace(/[%/:]/g, encodeURIComponent)
+      : undefined;
+  }
+  if (typeof value === "bigint" || Number.isSafeInteger(value)) return `int:${value}`;
+  if (value instanceof Uint8Array) return value.length ? `bytes:${hex(value)}` : undefined;
+  // A plain object, such as the body of a request, must not pass for a value of BSON.
+  if (!value || Object.getPrototypeOf(value) === Object.prototype) return undefined;
+  const bson = value as { _bsontype?: string; sub_type?: number; value(): Uint8Array };
+  switch (bson._bsontype) {
+    case "ObjectId":
+      return `oid:${value}`;
+    case "Binary":
+      if (bson.sub_type === 0) return textOf(bson.value());
+      if (bson.sub_type !== 4 || bson.value().length !== 16) return undefined;
+      return `uuid:${hex(bson.value()).replace(/(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-")}`;
+    case "Int32":
+    case "Double":
+      return textOf(Number(value));
+    case "Long":
+    case "Decimal128": {
+      const digits = /^(-?\d+)(\.0*)?$/.exec(String(value))?.[1];
+      return digits && textOf(BigInt(digits));
+    }
+    default:
+      return undefined;
+  }
+}
+
+function valueFrom(text: string, store: Store): unknown {
+  const [type, digits = ""] = text.split(":");
+  if (type === text) return text.replace(/%(25|2F|3A)/g, decodeURIComponent);
+  if (/^int:-?\d+$/.test(text)) {
+    return Number.isSafeInteger(Number(digits)) ? Number(digits) : BigInt(digits);
+  }
+  if (type === "bytes") {
+    return Uint8Array.from(digits.match(/../g) ?? [], (pair) => Number.parseInt(pair, 16));
+  }
+  if (/^oid:[0-9a-f]{24}$/.test(text)) return store.decode?.("oid", digits);
+  if (/^uuid:[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/.test(text)) {
+    return store.decode?.("uuid", digits);
+  }
+  return undefined;
+}

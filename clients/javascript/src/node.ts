@@ -1,0 +1,50 @@
+/** TLS settings for Node.js, whose own `fetch` takes no authority and no certificate. */
+
+import { Agent, request } from "node:https";
+import { createSecureContext } from "node:tls";
+import type { Fetch } from "./attempt.js";
+import { ConfigError } from "./errors.js";
+import { checkKeys } from "./transport.js";
+
+/** The contents of PEM files, not their paths. */
+export interface TlsOptions {
+  /** The authority of the nodes' certificates. Default: the authorities that Node.js trusts. */
+  ca?: string | undefined;
+  /** This caller's certificate, if the nodes require one. */
+  cert?: string | undefined;
+  /** Its private key. */
+  key?: string | undefined;
+}
+
+/**
+ * Returns a value for the client's option `fetch`. It keeps its connections open between calls.
+ *
+ * @throws {ConfigError} A value is not PEM, or the key does not belong to the certificate.
+ */
+export function tls(options: TlsOptions): Fetch {
+  checkKeys(options, ["ca", "cert", "key"], ConfigError);
+  for (const [field, pem] of Object.entries(options)) {
+    if (pem !== undefined && !String(pem).includes("-----BEGIN ")) {
+      throw new ConfigError(`${field} is not PEM; give the file's content, not its path`, {
+        field,
+      });
+    }
+  }
+  if (!options.cert !== !options.key) throw new ConfigError("give both cert and key, or neither");
+  let agent: Agent;
+  try {
+    agent = new Agent({ keepAlive: true, secureContext: createSecureContext(options) });
+  } catch (cause) {
+    throw new ConfigError(`the certificate or its key cannot be used: ${cause}`, { cause });
+  }
+  return (url, { method, headers, body, signal }) =>
+    new Promise((resolve, reject) => {
+      const sent = request(url, { method, headers, signal, agent }, (answer) => {
+        answer
+          .toArray()
+          .then((parts) => new Response(Buffer.concat(parts), { status: answer.statusCode ?? 502 }))
+          .then(resolve, reject);
+      });
+      sent.on("error", reject).end(body ?? undefined);
+    });
+}

@@ -1,0 +1,38 @@
+/** What the protocol needs from a store. See "What the store must do" in docs/documents.md. */
+
+/** The field of a document that has its stamp. */
+export const STAMP = "namestore_stamp";
+
+export type Document = Record<string, unknown>;
+
+/** The fields of a document's key, with their values. */
+export type Key = Record<string, unknown>;
+
+export interface Origin {
+  /** Differs between any two collections, also between one and its copy. */
+  text: string;
+  /** The fields of a key, in the order of the owner. */
+  key: readonly string[];
+}
+
+/**
+ * One collection. A store must keep what it has acknowledged, and make each operation atomic.
+ *
+ * `stamp` is a condition: the document exists and has this stamp, or none if it is null.
+ */
+export interface Store {
+  /** Asks the server. Throws `WrongCollection` or `InconsistentStore` if it cannot be used. */
+  origin(): Promise<Origin>;
+  /** Returns these fields, as of the last acknowledged write. Null: there is no document. */
+  read(key: Key, fields: readonly string[]): Promise<Document | null>;
+  /** Returns the new document with its key. Null: the key exists. */
+  insert(document: Document): Promise<Document | null>;
+  /** Sets fields, or removes those that are null. Returns false if the condition failed. */
+  update(key: Key, stamp: string | null, values: Record<string, string | null>): Promise<boolean>;
+  /** Returns false if the condition failed. */
+  delete(key: Key, stamp: string | null): Promise<boolean>;
+  /** Yields these fields of all documents. */
+  scan(fields: readonly string[]): AsyncIterable<Document>;
+  /** For stores with BSON: returns the value of a key from its text in an owner. */
+  decode?(type: "oid" | "uuid", text: string): unknown;
+}

@@ -1,0 +1,171 @@
+/**
+ * Repeats a request at one node after another, with one Idempotency-Key, until its time is up.
+ *
+ * Invariant: an error that means "not applied" is only thrown if no attempt can have been applied.
+ * `Refused` is an exception: it is the registry's decision about the key, and so about all attempts.
+ */
+
+import { type Answer, type Call, routeOf } from "./api.js";
+import { type Arguments, type Failure, type Fetch, type Outcome, Request } from "./attempt.js";
+import { type Endpoint, Endpoints } from "./endpoints.js";
+import {
+  AccessDenied,
+  ConfigError,
+  errorOf,
+  InvalidRequest,
+  OutcomeUnknown,
+  Refused,
+  Unavailable,
+} from "./errors.js";
+
+export interface ClientOptions {
+  /** A bearer token, or a function that returns one. The function is called for every request. */
+  token?: string | (() => string | Promise<string>) | undefined;
+  /** The time for one call with all its attempts, in milliseconds. Default: 5000. */
+  timeoutMs?: number | undefined;
+  /** Sends the requests. For a private authority or a certificate, see `namestore/node`. */
+  fetch?: Fetch | undefined;
+}
+
+export interface CallOptions {
+  /** Replaces the client's `timeoutMs` for this call. */
+  timeoutMs?: number | undefined;
+}
+
+export interface WriteOptions extends CallOptions {
+  /** The key of an `OutcomeUnknown`, to repeat that call. Default: a new random key. */
+  idempotencyKey?: string | undefined;
+}
+
+// With several endpoints, the time for an attempt. It doubles in each round.
+const ATTEMPT_MS = 1000;
+// With less time, an attempt would probably time out, and so turn "not applied" into "unknown".
+const ATTEMPT_MS_MIN = 100;
+const BACKOFF_MS_MIN = 20;
+const BACKOFF_MS_MAX = 1000;
+
+export class Transport {
+  readonly #endpoints: Endpoints;
+  readonly #token: ClientOptions["token"];
+  readonly #timeoutMs: number;
+  readonly #fetch: Fetch;
+
+  constructor(urls: string | readonly string[], options: ClientOptions) {
+    checkKeys(options, ["token", "timeoutMs", "fetch"], ConfigError);
+    this.#token = options.token;
+    this.#timeoutMs = checkedMs(options.timeoutMs ?? 5000, "timeoutMs", ConfigError);
+    this.#fetch = options.fetch ?? ((url, init) => fetch(url, init));
+    const status = new Request("Status");
+    this.#endpoints = new Endpoints(urls, (url, ms) => this.#send(status, url, {}, ms));
+    const exposed = this.#endpoints.all.find(({ url }) => !/^https:/i.test(url));
+    if (this.#token !== undefined && exposed) {
+      throw new ConfigError(`${exposed.url} would get the token without TLS; use https://`);
+    }
+  }
+
+  async call<Name extends Call>(
+    name: Name,
+    given: Arguments<Name>,
+    options: WriteOptions = {},
+  ): Promise<Answer<Name>> {
+    const request = new Request(name, given);
+    const { writes } = routeOf(name);
+    const { idempotencyKey = crypto.randomUUID(), timeoutMs = this.#timeoutMs } = options;
+    if (typeof idempotencyKey !== "string" || !/^[!-~]{1,255}$/.test(idempotencyKey)) {
+      const message = "idempotencyKey must have 1 to 255 ASCII characters without spaces";
+      throw new InvalidRequest(message, { field: "idempotencyKey" });
+    }
+    const headers: Record<string, string> = writes ? { "Idempotency-Key": idempotencyKey } : {};
+    const deadline = performance.now() + checkedMs(timeoutMs, "timeoutMs", InvalidRequest);
+    const left = () => deadline - performance.now();
+    const { all } = this.#endpoints;
+    const findings = new Map<string, string>();
+    let uncertain = false;
+
+    const conclusion = ({ final, problem, cause = final }: Failure): Error => {
+      const found = [...findings].map(([url, detail]) => `${url}: ${detail}`).join("; ");
+      if (final && (!uncertain || final instanceof Refused)) return final;
+      if (uncertain) {
+        const message = `${name} may have been applied; repeat it with the same idempotencyKey (${found})`;
+        return new OutcomeUnknown(message, { idempotencyKey, cause });
+      }
+      const message = `no node served ${name} within ${timeoutMs} ms (${found})`;
+      return new Unavailable(message, { reason: problem?.reason, cause });
+    };
+
+    for (let round = 0; ; round++) {
+      const attemptMs = () => Math.min(left(), all.length > 1 ? ATTEMPT_MS * 2 ** round : left());
+      let last: Failure | undefined;
+      let waitMs = Number.POSITIVE_INFINITY;
+      for (let untried = all; !last || untried.length; ) {
+        let endpoint: Endpoint;
+        try {
+          [endpoint, last] = await this.#endpoints.pick(untried, attemptMs());
+        } catch (error) {
+          const final = error as ConfigError;
+          throw conclusion({ detail: final.message, uncertain: false, final });
+        }
+        if (!last) {
+          const outcome = await this.#send(request, endpoint.url, headers, attemptMs());
+          if ("answer" in outcome) {
+            endpoint.failure = undefined;
+            return outcome.answer;
+          }
+          last = outcome.failure;
+        }
+        uncertain ||= writes === true && last.uncertain;
+        findings.set(endpoint.url, last.detail);
+        // After an unknown outcome, this request may be the change that is under way.
+        if (last.problem?.reason === "CHANGE_UNDER_WAY" && !uncertain) throw errorOf(last.problem);
+        if (last.final) throw conclusion(last);
+        this.#endpoints.failed(endpoint, last);
+        if (left() < ATTEMPT_MS_MIN) throw conclusion(last);
+        waitMs = Math.min(waitMs, Number(last.problem?.retryAfterMs ?? 0));
+        untried = untried.filter((each) => each !== endpoint);
+      }
+      // Random, so that clients that failed together do not retry together.
+      const backoffMs = Math.min(BACKOFF_MS_MIN * 2 ** round, BACKOFF_MS_MAX / 2);
+      waitMs = Math.max(waitMs, backoffMs * (1 + Math.random()));
+      if (left() < waitMs + ATTEMPT_MS_MIN) throw conclusion(last);
+      await new Promise((done) => setTimeout(done, waitMs));
+    }
+  }
+
+  async #send<Name extends Call>(
+    request: Request<Name>,
+    url: string,
+    headers: Record<string, string>,
+    timeoutMs: number,
+  ): Promise<Outcome<Name>> {
+    let all = headers;
+    try {
+      if (this.#token !== undefined) {
+        const token = typeof this.#token === "function" ? await this.#token() : this.#token;
+        // `fetch` would quote an invalid header, and so the secret, in its error.
+        if (!/^[!-~]+$/.test(token.trim())) throw new Error("it is empty, or not printable ASCII");
+        all = { ...headers, Authorization: `Bearer ${token.trim()}` };
+      }
+    } catch (cause) {
+      const final = new AccessDenied(`the token cannot be used: ${cause}`, { cause });
+      return { failure: { detail: final.message, uncertain: false, final } };
+    }
+    return request.send(this.#fetch, url, all, Math.max(timeoutMs, 1));
+  }
+}
+
+type Kind = typeof ConfigError | typeof InvalidRequest;
+
+/** Throws for an unknown option, because a misspelled one would silently have no effect. */
+export function checkKeys(options: unknown, known: readonly string[], kind: Kind): void {
+  if (typeof options !== "object" || options === null) {
+    throw new kind(`the options must be an object with some of ${known.join(", ")}`);
+  }
+  const field = Object.keys(options).find((key) => !known.includes(key));
+  if (field) throw new kind(`${field} is unknown; use ${known.join(", ")}`, { field });
+}
+
+/** Returns a duration. Timers cannot wait longer than 2^31 ms. */
+export function checkedMs(value: number, field: string, kind: Kind): number {
+  if (typeof value === "number" && value > 0 && value < 2 ** 31) return value;
+  throw new kind(`${field} is ${value}; give milliseconds, above 0 and below 2^31`, { field });
+}

@@ -1,0 +1,231 @@
+// The client against real nodes. tests/javascript/test_package.py starts them, and runs this file.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { Client, OutcomeUnknown } from "namestore";
+import { tls } from "namestore/node";
+import { thrown, unique } from "./support.mjs";
+
+// `other` is another cluster, and nothing listens at `closed`.
+const { url, other, closed, secure } = JSON.parse(process.env.NODES);
+const alias = url.replace("127.0.0.1", "localhost"); // a second endpoint of the same cluster
+const names = new Client(url, { timeoutMs: 60_000 });
+const owner = "ann";
+
+/** Returns a `fetch` that lets `onWrite` handle the requests that have an Idempotency-Key. */
+const writes = (onWrite) => (target, init) =>
+  init.headers["Idempotency-Key"] ? onWrite(() => fetch(target, init), init) : fetch(target, init);
+
+/** Returns a `fetch` that changes the members of the status from one node. */
+const statusOf = (node, members) => async (target, init) => {
+  const response = await fetch(target, init);
+  if (!target.startsWith(`${node}/v1/status`)) return response;
+  return Response.json({ ...(await response.json()), ...members() });
+};
+
+test("a name is registered, looked up, renamed and released", async () => {
+  const [name, next] = [`room:a/b?c#d%2F $& ü:rename`, unique("room:")];
+  const record = await names.register(name, { owner, payload: btoa("x") });
+  assert.deepEqual(await names.lookup(name), record);
+  assert.deepEqual([record.name, record.owner, record.payload], [name, owner, "eA=="]);
+  await thrown(names.release(name, { owner: "bob" }), "Refused", { reason: "NOT_OWNER" });
+  const stale = { owner, createRevision: "999999" };
+  await thrown(names.release(name, stale), "Refused", { reason: "STALE_FENCE" });
+  await thrown(names.rename(name, next, stale), "Refused", { reason: "STALE_FENCE" });
+  assert.equal((await names.rename(name, next, { owner })).name, next);
+  assert.equal(await names.lookup(name), null);
+  await names.release(next, { owner });
+  await thrown(names.release(next, { owner }), "Refused", { reason: "NAME_NOT_FOUND" });
+});
+
+test("one of many callers gets a name, and the others a sentence", async () => {
+  const name = unique("room:");
+  const calls = Array.from({ length: 10 }, (_, n) => names.register(name, { owner: `o${n}` }));
+  const refused = (await Promise.allSettled(calls)).flatMap(({ reason }) => reason ?? []);
+  assert.equal(refused.length, 9);
+  const { refusal, message, record } = refused[0];
+  assert.deepEqual([refusal, message, record.name], ["TAKEN", "This name is already taken.", name]);
+});
+
+test("checks and suggestions register nothing", async () => {
+  await names.register("room:hall");
+  const results = await names.checkMany(["room:hall", "room:hall2", "no namespace"]);
+  assert.deepEqual(
+    results.map(({ refusal }) => refusal),
+    ["TAKEN", undefined, "INVALID_BY_POLICY"],
+  );
+  assert.deepEqual(await names.suggest("room:hall", { count: 1 }), ["room:hall2"]);
+  assert.equal((await names.check("room:hall2")).available, true);
+});
+
+test("a reservation ends unless it is confirmed", async () => {
+  const name = unique("room:");
+  const { createTime, expireTime } = await names.register(name, { owner, ttlMs: 90_500 });
+  assert.equal(Date.parse(expireTime) - Date.parse(createTime), 90_500);
+  assert.equal((await names.confirm(name, { owner })).expireTime, undefined);
+});
+
+test("only a generated slug or a whole SHA is replaced", async () => {
+  const post = async (options) => (await names.registerSlug("paste:", options)).name.slice(6);
+  const sha = await post();
+  assert.match(sha, /^[0-9a-f]{40}$/);
+  assert.notEqual(await post({ slug: sha }), sha);
+  assert.match(await post({ short: true }), /^[0-9a-f]{7}$/);
+  assert.equal(await post({ title: "A & B" }), "a-b");
+  assert.equal(await post({ title: "A + B" }), "a-b-2");
+  await thrown(post({ slug: "a-b" }), "NameRefused");
+});
+
+test("a list has all pages", async () => {
+  const all = Array.from({ length: 1001 }, (_, n) => `many:${n}`);
+  for (const part of [all.slice(0, 1000), all.slice(1000)]) {
+    const headers = { "Content-Type": "application/json" };
+    const body = JSON.stringify({ names: part });
+    await fetch(`${url}/v1/names:batch`, { method: "POST", headers, body });
+  }
+  const listed = [];
+  for await (const { name } of names.list("many:")) listed.push(name);
+  assert.deepEqual(listed, all.sort());
+});
+
+test("bad input is refused with its field, and registers nothing", async () => {
+  for (const name of ["..", "", undefined, "Room:a", "room:", "room:\ud800"]) {
+    await thrown(names.register(name), "InvalidRequest", { reason: "INVALID_NAME" });
+  }
+  const name = unique("room:");
+  for (const [field, value] of Object.entries({ ownr: "x", timeoutMs: 0, idempotencyKey: "\n" })) {
+    await thrown(names.register(name, { [field]: value }), "InvalidRequest", { field });
+  }
+  for (const options of ["ann", { owner: 17 }, { owner: 17n }, { ttlMs: 0 }, { payload: "ü" }]) {
+    await thrown(names.register(name, options), "InvalidRequest");
+  }
+  assert.equal(await names.lookup(name), null);
+  for (const urls of [undefined, [], "", "127.0.0.1:7301", "http://me:secret@n1"]) {
+    assert.throws(() => new Client(urls), { name: "ConfigError", message: /^(?!.*secret)/ });
+  }
+  assert.throws(() => new Client(url, { token: "secret" }), /without TLS/);
+});
+
+test("a write whose answer is lost is repeated with its key, and applied once", async () => {
+  const keys = [];
+  const lossy = writes(async (send, { headers }) => {
+    const response = await send();
+    if (keys.push(headers["Idempotency-Key"]) === 1) throw new TypeError("fetch failed");
+    return keys.length === 2 ? new Response("Bad Gateway", { status: 502 }) : response;
+  });
+  const client = new Client([closed, url, alias], { fetch: lossy, timeoutMs: 60_000 });
+  assert.equal((await client.registerSlug("once:", { title: "a" })).name, "once:a");
+  assert.deepEqual(keys, Array(3).fill(keys[0]));
+  assert.equal(await names.lookup("once:a-2"), null);
+});
+
+test("a silent node does not use up the timeout", async () => {
+  let count = 0;
+  const hangs = writes((send, { signal }) =>
+    count++ ? send() : new Promise((_, fail) => signal.addEventListener("abort", fail)),
+  );
+  await new Client([url, alias], { fetch: hangs, timeoutMs: 600_000 }).register(unique("room:"));
+});
+
+test("an unknown outcome stays unknown, and its key gives the answer", async () => {
+  const laterFailures = [
+    () => fetch(closed),
+    () => new Response("", { status: 403 }),
+    () => Response.json({ status: 503, reason: "NO_QUORUM", retry: "safe" }, { status: 503 }),
+  ];
+  for (const fail of laterFailures) {
+    const name = unique("room:");
+    let first;
+    const lossy = writes(async (_send, { headers }) => {
+      if (first) return fail();
+      first = names.register(name, { idempotencyKey: headers["Idempotency-Key"] });
+      return new Response("", { status: 504 });
+    });
+    const error = await new Client(url, { fetch: lossy, timeoutMs: 300 })
+      .register(name)
+      .catch(Object);
+    assert.ok(error instanceof OutcomeUnknown, error);
+    assert.deepEqual(
+      await names.register(name, { idempotencyKey: error.idempotencyKey }),
+      await first,
+    );
+  }
+});
+
+test("a success from another server is no grant", async () => {
+  const client = new Client(url, { fetch: async () => Response.json({}), timeoutMs: 50 });
+  await thrown(client.register("room:a"), "OutcomeUnknown", { message: /not come from namestore/ });
+  await thrown(client.lookup("room:a"), "Unavailable");
+});
+
+test("a write that reached no node was not applied", async () => {
+  for (const urls of [[closed], [closed, `${closed}/other`]]) {
+    const call = new Client(urls, { timeoutMs: 500 }).register("room:a");
+    await thrown(call, "Unavailable", { message: new RegExp(closed) });
+  }
+});
+
+test("a pending name is refused at once", async () => {
+  const name = unique("room:");
+  await names.claims.claim("c1", { database: "eu", owner, names: [name] });
+  await thrown(names.release(name, { owner }), "Refused", { reason: "CHANGE_UNDER_WAY" });
+  assert.deepEqual(await names.claims.settle("eu", { rolledBack: ["c1", "c2"] }), ["c1"]);
+});
+
+test("the client does not write while its endpoints belong to two clusters", async (t) => {
+  // Both statuses are there at once, however busy this machine is.
+  const statuses = {};
+  for (const each of [url, other]) statuses[each] = await (await fetch(`${each}/v1/status`)).text();
+  let stopped = false;
+  const direct = async (target, init) => {
+    const { origin, pathname } = new URL(target);
+    if (stopped && origin === other) return fetch(closed);
+    return pathname === "/v1/status" ? new Response(statuses[origin]) : fetch(target, init);
+  };
+  const client = new Client([url, other], { fetch: direct, timeoutMs: 60_000 });
+  const name = unique("room:");
+  await thrown(client.register(name), "ConfigError", { message: /two clusters/ });
+  for (const each of [url, other]) assert.equal(await new Client(each).lookup(name), null);
+
+  let ahead = 0;
+  const now = performance.now.bind(performance);
+  t.mock.method(performance, "now", () => now() + ahead);
+  [stopped, ahead] = [true, 60_000];
+  await client.register(name);
+  [stopped, ahead] = [false, 120_000]; // the old cluster is started again
+  await thrown(client.release(name, { owner: "" }), "ConfigError");
+});
+
+test("the client does not fail over to a cluster that was replaced", async () => {
+  const { clusterId } = await (await fetch(`${other}/v1/status`)).json();
+  const successor = statusOf(url, () => ({ predecessorIds: [clusterId] }));
+  let up = url;
+  const either = (target, init) =>
+    target.startsWith(up) ? successor(target, init) : fetch(closed);
+  const client = new Client([url, other], { fetch: either, timeoutMs: 60_000 });
+  await client.register(unique("room:"));
+  up = other;
+  await thrown(client.register(unique("room:")), "ConfigError", { message: /has replaced/ });
+});
+
+test("TLS needs the authority, the certificate and the token", async () => {
+  const [ca, cert, key] = [secure.ca, secure.cert, secure.key].map((at) =>
+    readFileSync(at, "utf8"),
+  );
+  const register = (options, name = unique("user:")) =>
+    new Client(secure.url, {
+      token: async () => "app-token\n",
+      timeoutMs: 60_000,
+      ...options,
+    }).register(name);
+  const all = { fetch: tls({ ca, cert, key }) };
+  await register(all);
+  await thrown(register(all, "post:a"), "AccessDenied", { reason: "PERMISSION_DENIED" });
+  await thrown(register({ ...all, token: "wrong" }), "AccessDenied", { reason: "UNAUTHENTICATED" });
+  await thrown(register({ ...all, token: "sec\nret" }), "AccessDenied", { message: /^[^\n]*$/ });
+  await thrown(register({ fetch: tls({ ca }) }), "AccessDenied", { message: /certificate/ });
+  await thrown(register({ timeoutMs: 1000 }), "Unavailable", { message: /certificate/ });
+  assert.throws(() => tls({ ca: secure.ca }), /not its path/);
+  assert.throws(() => tls({ cert: ca, key }), { name: "ConfigError" });
+});

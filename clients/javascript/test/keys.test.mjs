@@ -1,0 +1,67 @@
+// Owners and identities are those of every other language: see docs/documents.json.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { Binary, Decimal128, Double, Long, MongoClient, ObjectId, UUID } from "mongodb";
+import { mongodb } from "namestore/mongodb";
+import { Collection } from "../dist/collection.js";
+import { keyFrom, ownerOf } from "../dist/keys.js";
+import { slugCandidates } from "../dist/slugs.js";
+
+const examples = JSON.parse(readFileSync(new URL("../../../docs/documents.json", import.meta.url)));
+const store = mongodb(new MongoClient("mongodb://127.0.0.1").db().collection("never-connected"));
+const TYPES = {
+  string: String,
+  int: BigInt,
+  oid: (text) => new ObjectId(text),
+  uuid: (text) => new UUID(text),
+  bytes: (text) => Buffer.from(text, "hex"),
+};
+
+test("a key has the documented owner, and the owner leads back to it", () => {
+  for (const { key, owner } of examples.owners) {
+    const values = key.flatMap(Object.entries).map(([type, text]) => TYPES[type](text));
+    assert.equal(ownerOf({ ...values }), owner);
+    assert.equal(ownerOf(keyFrom(owner, Object.keys(values), store)), owner);
+  }
+  for (const owner of examples.not_owners) {
+    for (const fields of [["a"], ["a", "b"]])
+      assert.equal(keyFrom(owner, fields, store), undefined);
+  }
+});
+
+test("all types of a whole number have one owner, and other values have none", () => {
+  for (const id of [17, 17n, new Long(17), new Double(17), new Decimal128("17.0")]) {
+    assert.equal(ownerOf({ id }), "int:17");
+  }
+  const forged = { _bsontype: "ObjectId", $ne: null };
+  const md5 = new Binary(new Uint8Array(16), 5);
+  for (const id of [
+    "",
+    "\ud800",
+    "x".repeat(257),
+    1.5,
+    2 ** 53,
+    null,
+    true,
+    forged,
+    md5,
+    new Date(),
+  ]) {
+    assert.throws(() => ownerOf({ id }), { name: "InvalidRequest" });
+  }
+});
+
+test("an origin has the documented identity", async () => {
+  for (const { origin: text, identity } of examples.identities) {
+    const collection = new Collection({ origin: async () => ({ text, key: [] }) }, {}, []);
+    assert.equal((await collection.identify()).identity, identity);
+  }
+});
+
+test("Latin titles give the slugs that Python gives", () => {
+  for (const [title, slugs] of Object.entries(JSON.parse(process.env.SLUGS))) {
+    assert.deepEqual(slugCandidates("", title).slice(0, slugs.length), slugs);
+  }
+});

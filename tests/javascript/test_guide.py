@@ -1,0 +1,221 @@
+"""The code of docs/guides/javascript.md, in empty projects that have installed the packed package."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from namestore import NameStore
+from namestore._config import CallersConfig, TokenConfig
+from namestore.policy import PRESETS
+from tests.support.certificates import Authority
+from tests.support.eventually import eventually
+from tests.support.javascript import npm_project
+from tests.support.programs import run_program
+from tests.support.served_node import ServedNode, served_node
+from tests.support.servers import closed_port
+from tests.support.wheel import ROOT
+from tools.javascript_types import PACKAGE
+
+pytestmark = [pytest.mark.slow, pytest.mark.full]
+
+GUIDE = (ROOT / "docs" / "guides" / "javascript.md").read_text()
+FILES = dict(re.findall(r"(?ms)^```js\n// (\S+)\n(.*?)^```$", GUIDE))
+# Only the rights that the guide names.
+RIGHTS = ("register:user:", "change:user:", "read:user:", "claim:edge-users:")
+
+WORKERD = """
+using Workerd = import "/workerd/workerd.capnp";
+const config :Workerd.Config = (
+  services = [
+    (name = "main", worker = (
+      modules = [(name = "main.js", esModule = embed "bundle.js")],
+      compatibilityDate = "2025-04-01",
+      bindings = [%(bindings)s])),
+    (name = "internet", network = (
+      allow = ["local"], tlsOptions = (trustedCertificates = [embed "tls/authority.pem"]))),
+  ],
+  sockets = [(name = "http", address = "%(address)s", http = (), service = "main")],
+);
+"""
+# workerd has no Cron Triggers.
+ENTRY = """
+import worker from "./worker.mjs";
+export default {
+  fetch: async (request) =>
+    request.method === "GET" ? Response.json(await worker.scheduled()) : worker.fetch(request),
+};
+"""
+TYPED = """
+import { DynamoDB } from "@aws-sdk/client-dynamodb";
+import { MongoClient } from "mongodb";
+import { Client, UniqueNames } from "namestore";
+import { dynamodb } from "namestore/dynamodb";
+import { mongodb } from "namestore/mongodb";
+
+const client = new Client("http://127.0.0.1:7301", { fetch });
+const store = mongodb(new MongoClient("").db().collection<{ _id: string }>("users"));
+dynamodb(new DynamoDB(), "users");
+const users = new UniqueNames({ client, store, database: "eu", fields: { username: "user" } });
+const { username, age } = await users.create({ username: "alice", age: 3 });
+export const typed: [string, number] = [username, age];
+// @ts-expect-error
+await users.set("a", { usernme: "alice" });
+// @ts-expect-error
+await client.release("user:alice", {});
+"""
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Path:
+    packages = ("mongodb", "@aws-sdk/client-dynamodb", "@types/node@20", "esbuild", "workerd")
+    project = npm_project(tmp_path_factory.mktemp("project"), *packages)
+    for name, code in FILES.items():
+        (project / name).write_text(code)
+    (project / "tls").mkdir()
+    shutil.copy(authority.certificate, project / "tls")
+    return project
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[ServedNode]:
+    with served_node(tmp_path / "node") as node:
+        for path, body in re.findall(r"curl -X PUT http://[\d.:]+(\S+) --json '(.*)'", GUIDE):
+            httpx.put(node.http + path, json=json.loads(body), timeout=60).raise_for_status()
+        yield node
+
+
+def secure_node(directory: Path, authority: Authority, *, needs_certificate: bool) -> Any:
+    files = authority.issue("server")
+    tokens = (
+        TokenConfig("app", sha256(b"app-token").digest(), RIGHTS),
+        TokenConfig("admin", sha256(b"admin-token").digest(), ("*",)),
+    )
+    signer = authority.certificate if needs_certificate else None
+    return served_node(
+        directory, CallersConfig(files.certificate, files.key, signer, tokens=tokens)
+    )
+
+
+def run(project: Path, name: str, **variables: str) -> str:
+    """Runs a file, checks that it prints what its comments show, and returns the output."""
+    done = run_program("node", name, cwd=project, env=os.environ | variables)
+    assert (done.returncode, done.stderr) == (0, "")
+    if shown := re.findall(r"console\.log.*; // (.*)", FILES[name]):
+        assert done.stdout.splitlines() == shown
+    return done.stdout
+
+
+def test_a_sign_up_takes_at_most_15_lines() -> None:
+    assert len(FILES["users.mjs"].splitlines()) <= 15
+
+
+def test_documents_in_nodejs(project: Path, node: ServedNode, mongodb: Any) -> None:
+    users = mongodb.new_collection()
+    users.database.create_collection("posts")
+    url = re.sub(r"/?(\?|$)", rf"/{users.database.name}\1", mongodb.url, count=1)
+    variables = {"NAMESTORE_URLS": node.http, "MONGODB_URL": url}
+    run(project, "try.mjs", **variables)
+    run(project, "posts.mjs", **variables)
+    assert [*users.find()] == []
+
+    users.insert_many([{"_id": 1, "username": "Bobby"}, {"_id": 2, "username": "admin"}])
+    assert run(project, "import.mjs", **variables) == (
+        "missing user:admin int:2 This name is reserved.\n"
+    )
+    with NameStore(node.endpoint, timeout=60) as names:
+        assert [(each.name, each.owner) for each in names.list("user:")] == [
+            ("user:bobby", "int:1")
+        ]
+
+
+def test_client_in_nodejs(project: Path, node: ServedNode) -> None:
+    run(project, "names.mjs", NAMESTORE_URLS=node.http)
+
+
+def test_tls_in_nodejs(project: Path, authority: Authority, tmp_path: Path) -> None:
+    app = authority.issue("app")
+    shutil.copy(app.certificate, project / "tls" / "app.pem")
+    shutil.copy(app.key, project / "tls" / "app.key")
+    (project / "sign-up.token").write_text("app-token")
+    with secure_node(tmp_path, authority, needs_certificate=True) as node:
+        run(project, "secure.mjs", NAMESTORE_URLS=node.http)
+
+
+def test_types_fit_the_real_drivers(project: Path) -> None:
+    (project / "typed.ts").write_text(TYPED)
+    tsc = PACKAGE / "node_modules" / ".bin" / "tsc"
+    options = ("--strict", "--noEmit", "--skipLibCheck", "--module", "nodenext")
+    done = run_program(tsc, *options, "typed.ts", cwd=project)
+    assert done.returncode == 0, done.stdout
+
+
+def test_sign_ups_in_workerd(
+    project: Path, dynamodb: Any, authority: Authority, tmp_path: Path
+) -> None:
+    table = dynamodb.resource.create_table(
+        TableName="users",
+        KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
+        AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
+        BillingMode="PAY_PER_REQUEST",
+    )
+    programs, address = project / "node_modules" / ".bin", closed_port()
+    (project / "entry.mjs").write_text(ENTRY)
+    options = ("--format=esm", "--conditions=workerd,worker,browser", "--external:cloudflare:*")
+    bundle = (programs / "esbuild", "entry.mjs", "--bundle", "--outfile=bundle.js", *options)
+    assert run_program(*bundle, cwd=project).returncode == 0
+
+    with (
+        secure_node(tmp_path, authority, needs_certificate=False) as node,
+        NameStore(node.endpoint, tls=authority.certificate, token="admin-token") as names,
+    ):
+        names.put_namespace("user", PRESETS["username"])
+        alive = node.http.replace("127.0.0.1", "localhost")
+        variables = dynamodb.environment | {
+            "AWS_REGION": "us-east-1",
+            "AWS_ENDPOINT_URL": dynamodb.url,
+            "NAMESTORE_URLS": f"https://{closed_port()},{alive}",
+            "NAMESTORE_TOKEN": "app-token",
+        }
+        bindings = ", ".join(f'(name = "{k}", text = "{v}")' for k, v in variables.items())
+        (project / "config.capnp").write_text(WORKERD % {"bindings": bindings, "address": address})
+
+        def sign_up(username: str) -> httpx.Response:
+            return httpx.post(f"http://{address}", json={"username": username}, timeout=60)
+
+        def listens() -> bool:
+            assert workerd.poll() is None
+            try:
+                return bool(httpx.put(f"http://{address}"))
+            except httpx.TransportError:
+                return False
+
+        with subprocess.Popen([programs / "workerd", "serve", project / "config.capnp"]) as workerd:
+            try:
+                eventually(listens, "workerd listens", 60)
+                with ThreadPoolExecutor(4) as threads:
+                    answers = [*threads.map(sign_up, ("alice", "Alice", "ALICE", "alicE"))]
+                (item,) = table.scan()["Items"]
+                answers.sort(key=lambda each: each.status_code)
+                assert [each.json() for each in answers] == [
+                    {"id": item["id"], "username": item["username"]},
+                    *[{"username": "This name is already taken."}] * 3,
+                ]
+                identity = item["namestore_stamp"].partition(".")[0]
+                names.claims.claim(f"{identity}.0", "edge-users", "gone", names=["user:bobby"])
+                swept = httpx.get(f"http://{address}", timeout=60).json()
+                assert swept == {"committed": 0, "rolledBack": 1, "open": 0}
+                assert [(r.name, r.owner) for r in names.list()] == [("user:alice", item["id"])]
+            finally:
+                workerd.terminate()

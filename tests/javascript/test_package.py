@@ -1,0 +1,150 @@
+"""The npm package: its lint, its generated types, and its own tests against real nodes."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import tarfile
+from collections.abc import Iterator
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from namestore import __version__
+from namestore._config import CallersConfig, TokenConfig
+from namestore.client.slugs import slug_candidates
+from tests.support.certificates import Authority
+from tests.support.cluster import running_cluster
+from tests.support.javascript import npm, npm_project, packed
+from tests.support.programs import run_program
+from tests.support.served_node import served_node
+from tests.support.servers import closed_port
+from tests.support.wheel import ROOT
+from tools.javascript_types import PACKAGE, TYPES, generated
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("tarball")]
+
+TITLES = ("Hello, World!", "Don\u2019t ÆØÅ Straße Łódź İı ™ ﬁ", "a-long-title " * 9, "x" * 60)
+
+REGISTER_WITHOUT_END = """
+import { Client } from "namestore";
+const names = new Client(process.argv[1], { timeoutMs: 60_000 });
+await Promise.all([1, 2, 3, 4].map(async (caller) => {
+  for (let n = 0; ; n++) console.log((await names.register(`user:${caller}-${n}`)).name);
+}));
+"""
+
+
+@pytest.fixture(scope="module")
+def tarball() -> Path:
+    return packed()
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
+    with served_node(tmp_path_factory.mktemp("node")) as node:
+        yield {"url": node.http, "closed": f"http://{closed_port()}"}
+
+
+def run_tests(file: str, project: Path = PACKAGE, **variables: str) -> None:
+    done = run_program("node", f"test/{file}", cwd=project, env=os.environ | variables, timeout=280)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_lint_finds_nothing() -> None:
+    npm("run", "lint", cwd=PACKAGE)
+
+
+def test_types_are_those_of_the_http_api() -> None:
+    assert TYPES.read_text() == generated(), "run: python -m tools.javascript_types"
+
+
+def test_tarball_has_this_version_and_no_dependencies(tarball: Path) -> None:
+    with tarfile.open(tarball) as archive:
+        files = {name.removeprefix("package/") for name in archive.getnames()}
+    manifest = json.loads((PACKAGE / "package.json").read_text())
+    modules = {each.removeprefix("./") for each in manifest["exports"].values()}
+    assert files >= {"README.md", "LICENSE", *modules, *(f"{m[:-3]}.d.ts" for m in modules)}
+    assert manifest["version"] == __version__
+    assert "dependencies" not in manifest
+    assert (PACKAGE / "LICENSE").read_text() == (ROOT / "LICENSE").read_text()
+
+
+def test_links_on_the_index_lead_to_the_repository(tmp_path: Path) -> None:
+    workflow = yaml.safe_load((ROOT / ".github/workflows/publish.yml").read_text())
+    steps = {step.get("name"): step.get("run") for step in workflow["jobs"]["build-npm"]["steps"]}
+    for name in ("package.json", "README.md"):
+        shutil.copy(PACKAGE / name, tmp_path)
+    variables = "GITHUB_SERVER_URL=https://example.org GITHUB_REPOSITORY=a/b GITHUB_REF_NAME=v1\n"
+    script = variables + steps["Add the address of the repository"]
+    assert run_program("bash", "-ec", script, cwd=tmp_path).returncode == 0
+    manifest = json.loads((tmp_path / "package.json").read_text())
+    assert manifest["repository"]["url"] == "git+https://example.org/a/b.git"
+    readme = (tmp_path / "README.md").read_text()
+    assert readme.count("](") == readme.count("](https://example.org/a/b/blob/v1/") > 0
+
+
+def test_owners_identities_and_slugs_are_those_of_python() -> None:
+    slugs = {title: slug_candidates(None, title=title, seed=b"", attempts=9) for title in TITLES}
+    run_tests("keys.test.mjs", SLUGS=json.dumps(slugs))
+
+
+def test_client(nodes: dict[str, Any], authority: Authority, tmp_path: Path) -> None:
+    server, app = authority.issue("server"), authority.issue("app")
+    token = TokenConfig("app", sha256(b"app-token").digest(), ("register:user:",))
+    callers = CallersConfig(server.certificate, server.key, authority.certificate, tokens=(token,))
+    with served_node(tmp_path / "other") as other, served_node(tmp_path / "tls", callers) as node:
+        files = {"ca": authority.certificate, "cert": app.certificate, "key": app.key}
+        more = {"other": other.http, "secure": {"url": node.http, **files}}
+        run_tests("client.test.mjs", NODES=json.dumps(nodes | more, default=str))
+
+
+def test_documents_in_mongodb(nodes: dict[str, Any], mongodb: Any) -> None:
+    run_tests("documents.test.mjs", NODES=json.dumps(nodes), MONGODB_URL=mongodb.url)
+
+
+@pytest.mark.full
+def test_documents_in_dynamodb(nodes: dict[str, Any], dynamodb: Any, tmp_path: Path) -> None:
+    project = npm_project(tmp_path, "@aws-sdk/client-dynamodb")
+    shutil.copytree(PACKAGE / "test", project / "test")
+    variables = dynamodb.environment | {"MONGODB_URL": ""}
+    run_tests("documents.test.mjs", project, NODES=json.dumps(nodes), **variables)
+
+
+@pytest.mark.full
+@pytest.mark.cluster
+def test_callers_notice_nothing_when_the_leader_dies_or_pauses(tmp_path: Path) -> None:
+    """A retry with a new key would find its name taken, and end the program."""
+    with running_cluster(tmp_path / "cluster") as cluster:
+        urls = ",".join(map(cluster.http_url, cluster.node_ids))
+        command = ["node", "--input-type=module", "-e", REGISTER_WITHOUT_END, urls]
+        with subprocess.Popen(command, cwd=PACKAGE, stdout=subprocess.PIPE, text=True) as callers:
+            assert callers.stdout is not None
+            lines, granted = callers.stdout, []
+
+            def wait_for_grants() -> None:
+                with cluster.connect(*others, timeout=60) as names:
+                    goal = len([*names.list("user:")]) + 30
+                while len(granted) < goal:
+                    granted.append(next(lines).strip())
+
+            try:
+                others = list(cluster.node_ids)
+                wait_for_grants()
+                for harm, heal in ((cluster.kill, cluster.start), (cluster.pause, cluster.resume)):
+                    leader = cluster.wait_for_leader()
+                    others = [each for each in cluster.node_ids if each != leader]
+                    harm(leader)
+                    wait_for_grants()
+                    heal(leader)
+                    cluster.wait_until_serving()
+                assert callers.poll() is None
+            finally:
+                callers.kill()
+        with cluster.connect(timeout=60) as names:
+            assert {record.name for record in names.list("user:")} >= {*granted}

@@ -1,0 +1,63 @@
+"""Packs the npm package, and installs it into projects as a user would."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import shutil
+from functools import cache
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+
+from tests.support.programs import run_program
+from tools.javascript_types import PACKAGE, install_tools
+
+
+def npm(*arguments: object, cwd: Path) -> str:
+    """Runs npm, and returns its output."""
+    done = run_program("npm", *arguments, cwd=cwd, timeout=280)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@cache
+def packed() -> Path:
+    """Returns the tarball that `npm publish` would upload. Skips the test without Node.js 20.
+
+    This also checks the types, and leaves the tools and `dist` in the package's directory.
+    """
+    found = shutil.which("npm") and shutil.which("node") and run_program("node", "--version").stdout
+    if not found or int(found[1:].partition(".")[0]) < 20:
+        pytest.skip("needs Node.js 20 or newer, and npm")
+    sources = sorted(
+        each for each in (*PACKAGE.glob("*"), *PACKAGE.glob("src/*")) if each.is_file()
+    )
+    digest = sha256(b"".join(each.read_bytes() for each in sources)).hexdigest()
+    directory = PACKAGE / "build" / digest[:16]
+    with (PACKAGE / "package.json").open() as lock:  # several processes run tests
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        install_tools()
+        if not any(directory.glob("*.tgz")):
+            for stale in ("build", "dist"):
+                shutil.rmtree(PACKAGE / stale, ignore_errors=True)
+            directory.mkdir(parents=True)
+            npm("pack", "--pack-destination", directory, cwd=PACKAGE)
+    (tarball,) = directory.glob("*.tgz")
+    return tarball
+
+
+def npm_project(directory: Path, *packages: str) -> Path:
+    """Installs the packed package and others into a directory, and returns the directory.
+
+    If it has a `package.json`, its dependencies are installed too, and the tarball replaces its
+    `namestore`. Otherwise it becomes a project of ES modules.
+    """
+    tarball, manifest = packed(), directory / "package.json"
+    directory.mkdir(parents=True, exist_ok=True)
+    project = json.loads(manifest.read_text()) if manifest.exists() else {"type": "module"}
+    project.setdefault("dependencies", {})["namestore"] = f"file:{tarball}"
+    manifest.write_text(json.dumps(project))
+    npm("install", "--no-audit", "--no-fund", "--prefer-offline", *packages, cwd=directory)
+    return directory
