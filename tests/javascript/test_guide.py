@@ -1,4 +1,4 @@
-"""The code of docs/guides/javascript.md, in empty projects that have installed the packed package."""
+"""The code of docs/guides/javascript.md, in an empty project with the packed package."""
 
 from __future__ import annotations
 

@@ -201,12 +201,15 @@ export class ClaimCalls {
     return (await this.#transport.call("Settle", { body: { ...ids, database } })).settled;
   }
 
-  /** Returns the open claims of a database, oldest first; with `names`, only those on up to 100. */
-  async list(database: string, names: string[] = []): Promise<OpenClaim[]> {
+  /** Returns the open claims of a database, oldest first: all, or those that `only` selects. */
+  async list(
+    database: string,
+    only: { names?: string[]; owner?: string } = {},
+  ): Promise<OpenClaim[]> {
     const claims: OpenClaim[] = [];
     let token = "";
     do {
-      const query = { database, names, page_token: token };
+      const query = { database, ...only, page_token: token };
       const page = await this.#transport.call("ListClaims", { query });
       claims.push(...page.claims);
       token = page.nextPageToken;

@@ -317,9 +317,9 @@ export interface components {
             reserved: string[];
             reservedShipped: boolean;
             holdBack?: components["schemas"]["HoldBack"];
-            heldBackPerOwnerMax: number;
+            heldBackPerOwnerMax?: number;
             redirectAfterRename: boolean;
-            namesPerOwnerMax: number;
+            namesPerOwnerMax?: number;
             indexOwners: boolean;
             reservationDefaultS: string;
             reservationLongestS: string;
@@ -328,7 +328,7 @@ export interface components {
             emailAnyDotsDomains: string[];
             emailDomainAliases: string[];
             exclusionGroup: string;
-            namesMax: number;
+            namesMax?: number;
         };
         Namespace: {
             name: string;
@@ -1206,6 +1206,7 @@ export interface operations {
                 database?: string;
                 page_token?: string;
                 names?: string[];
+                owner?: string;
                 /** @description Seconds that the call may take. */
                 timeout?: number;
             };

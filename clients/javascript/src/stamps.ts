@@ -203,11 +203,11 @@ export class Stamps {
     const isLimit = refusal === "OWNER_LIMIT";
     if (isLimit || record?.pending) {
       const { identity } = await this.collection.known();
-      const names = record && !isLimit ? [record.name] : [];
+      const only = record && !isLimit ? { names: [record.name] } : { owner: document.owner };
       let settled = 0;
-      for (const claim of await this.client.claims.list(this.database, names)) {
+      for (const claim of await this.client.claims.list(this.database, only)) {
         const isOwn = claim.owner === document.owner;
-        if ((isLimit && !isOwn) || !this.collection.owns(claim.claimId, identity)) continue;
+        if (!this.collection.owns(claim.claimId, identity)) continue;
         const swept = await this.#decideFor(claim.owner, [claim], isOwn ? 0 : GRACE_MS);
         settled += swept.committed + swept.rolledBack;
       }
