@@ -56,7 +56,14 @@ if TYPE_CHECKING:
         Refusal,
         RegisterResult,
     )
-    from namestore.core.policy import PRESETS, HoldBack, Policy, PolicyReason, Profile
+    from namestore.core.policy import (
+        PRESETS,
+        HoldBack,
+        Policy,
+        PolicyDetails,
+        PolicyReason,
+        Profile,
+    )
 
 __version__ = "0.1.0"
 
@@ -73,6 +80,7 @@ __all__ = [
     "NoRecord",
     "Refusal",
     "PolicyReason",
+    "PolicyDetails",
     "CheckResult",
     "LookupResult",
     "OpenClaim",

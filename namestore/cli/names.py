@@ -193,6 +193,7 @@ def _print_result(
         "in_way": result.in_way,
         "message": result.message,
         "policy_reason": result.policy_reason,
+        "policy_details": result.policy_details,
     }
     session.result(line if result else refusal_line(result), value)
     if result:

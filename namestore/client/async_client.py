@@ -77,7 +77,7 @@ from namestore.client.values import (
 )
 from namestore.core.limits import BATCH_REQUESTS_MAX, PAGE_SIZE_MAX, REQUEST_ID_BYTES_MAX
 from namestore.core.names import normalized_name, shown
-from namestore.core.policy import Policy, PolicyReason
+from namestore.core.policy import Policy, PolicyReason, details_as_metadata
 from namestore.errors import (
     ClientMisuse,
     ConfigError,
@@ -1117,6 +1117,7 @@ def refused(result: NotGranted) -> NameTaken | InvalidName:
             field="name",
             name=result.name,
             policy_reason=str(result.policy_reason or ""),
+            **details_as_metadata(result.policy_details),
         )
     return NameTaken(
         f"{shown(result.name)} was refused ({refusal}). {result.message}",

@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from namestore.core.limits import BATCH_REQUESTS_MAX
-from namestore.core.policy import Policy, PolicyReason
+from namestore.core.policy import Policy, PolicyDetails, PolicyReason
 from namestore.errors import InvalidRequest, NamestoreError
 from namestore.rpc.policies import fill_policy, policy_of
 from namestore.rpc.refusals import NOT_TRIED
@@ -188,7 +188,7 @@ class Granted:
     registered: ClassVar[Literal[True]] = True
     renamed: ClassVar[Literal[True]] = True
     # The attributes of `NotGranted`.
-    refusal = until = in_way = message = policy_reason = None
+    refusal = until = in_way = message = policy_reason = policy_details = None
 
     def __bool__(self) -> Literal[True]:
         return True
@@ -220,6 +220,7 @@ class NotGranted:
         message: One sentence that an application can show to its user. It never reveals the holder.
             The wording may change: programs should use `refusal`.
         policy_reason: INVALID_BY_POLICY: the reason for programs, such as TOO_SHORT.
+        policy_details: INVALID_BY_POLICY and RESERVED_WORD: the parameters of `message`, if any.
         registered: The same as the truth value, as is `renamed`.
     """
 
@@ -232,6 +233,7 @@ class NotGranted:
     in_way: str | None = None
     message: str = ""
     policy_reason: PolicyReason | None = None
+    policy_details: PolicyDetails | None = None
 
     registered: ClassVar[Literal[False]] = False
     renamed: ClassVar[Literal[False]] = False
@@ -263,6 +265,7 @@ class CheckResult:
             TAKEN, the name itself.
         until: HELD_BACK: when the name becomes free, by the cluster's clock.
         policy_reason: INVALID_BY_POLICY: the reason for programs, such as TOO_SHORT.
+        policy_details: INVALID_BY_POLICY and RESERVED_WORD: the parameters of `message`, if any.
     """
 
     name: str
@@ -272,6 +275,7 @@ class CheckResult:
     in_way: str | None = None
     until: datetime | None = None
     policy_reason: PolicyReason | None = None
+    policy_details: PolicyDetails | None = None
 
     @property
     def available(self) -> bool:
@@ -505,11 +509,18 @@ def not_granted_from(
         time_from(message.until) if message.HasField("until") else None,
         message.in_way or None,
         message.message,
-        _reason(message.policy_reason),
+        reason_from(message.policy_reason),
+        _details(message.policy_details),
     )
 
 
-def _reason(text: str) -> PolicyReason | None:
+def _details(message: registry_pb2.PolicyDetails) -> PolicyDetails | None:
+    values = message.rule, message.limit, message.character, message.allowed
+    return PolicyDetails(*values) if any(values) else None
+
+
+def reason_from(text: str) -> PolicyReason | None:
+    """Converts a `policy_reason`. None: it is empty."""
     return PolicyReason.__members__.get(text, PolicyReason.OTHER) if text else None
 
 
@@ -522,7 +533,8 @@ def check_result_from(name: str, message: registry_pb2.CheckResponse.Result) -> 
         message.message or None,
         message.in_way or None,
         time_from(message.until) if message.HasField("until") else None,
-        _reason(message.policy_reason),
+        reason_from(message.policy_reason),
+        _details(message.policy_details),
     )
 
 

@@ -6,19 +6,23 @@ Applications on different frameworks can share a namespace, so no layer has its 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from typing import Any
 
 from namestore import errors
 from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, slug_candidates
+from namestore.client.values import CheckResult, NotGranted, reason_from
+from namestore.core.policy import details_in
 from namestore.rpc.refusals import Refusal, sentence
 
 SLUG_CHARS_MIN = 16
 
 # The values of a row: its name, its owner and, if the name has one, its scope.
 Values = Sequence[Any]
+# Why a name is refused, from a check or from a claim.
+Answer = CheckResult | NotGranted
 
 _ESCAPES = str.maketrans({"%": "%25", "/": "%2F"})
 
@@ -61,32 +65,31 @@ def translated_errors(
     refused: type[errors.NameRefused],
     unavailable: type[errors.RegistryUnavailable],
     field: str,
-    scope: str,
-    messages: Mapping[str, object],
+    describe: Callable[[Answer], str],
 ) -> Iterator[None]:
-    """Turns the errors of a claim into a layer's two classes. See `message_for` for the texts."""
+    """Turns the errors of a claim into a layer's two classes. `describe` words a refusal."""
     try:
         yield
     except (errors.NameTaken, errors.InvalidName) as error:
-        if isinstance(error, errors.NameTaken):
-            refusal, message = error.result.refusal, error.result.message
-        else:
-            refusal = Refusal.INVALID_BY_POLICY
-            message = sentence(error.message.removeprefix(f"{error.metadata.get('field')}: "))
-        message = message_for(refusal, message, scope, messages)
-        raise refused(message, refusal, field=field) from error
+        answer = error.result if isinstance(error, errors.NameTaken) else _as_answer(error)
+        raise refused(describe(answer), answer.refusal, field=field) from error
     except (errors.Unavailable, errors.OutcomeUnknown) as error:
         # A claim with an unknown outcome rolls back, because its id has left the table.
         message = f"{field} was not changed, because namestore is unavailable: {error.message}"
         raise unavailable(message, field=field) from error
 
 
-def message_for(refusal: Refusal, message: str, scope: str, messages: Mapping[str, object]) -> str:
-    """Returns the application's message for a refusal, or the registry's without `scope`.
-
-    `scope` is the part of the label that the user did not type.
-    """
-    return str(messages.get(refusal.name.lower(), message.replace(scope, "")))
+def _as_answer(error: errors.InvalidName) -> CheckResult:
+    """Returns what a check of the invalid name would answer."""
+    metadata = error.metadata
+    return CheckResult(
+        metadata.get("name", ""),
+        None,
+        Refusal.INVALID_BY_POLICY,
+        sentence(error.message.removeprefix(f"{metadata.get('field')}: ")),
+        policy_reason=reason_from(metadata.get("policy_reason", "")),
+        policy_details=details_in(metadata),
+    )
 
 
 def check_written(column: str, claimed: Values, stored: Values | None) -> None:

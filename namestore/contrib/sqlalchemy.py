@@ -539,7 +539,12 @@ def _claim(
     claims: Claims = connection.get_execution_options()[_KEY]
     table = own.columns[0].table
     check_table(_Connection(connection), table.name, connection.schema_for_object(table))
-    with translated_errors(_NameRefused, _RegistryUnavailable, own.keys[0], scope, {}):
+    with translated_errors(
+        _NameRefused,
+        _RegistryUnavailable,
+        own.keys[0],
+        lambda answer: str(answer.message).replace(scope, ""),
+    ):
         change = claims.change(_Connection(connection), owner, old=old, new=new)
     work: _Work = sa.inspect(target).session.info[_KEY]
     work.claim_ids.setdefault(connection, []).append(change.claim_id)

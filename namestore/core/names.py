@@ -35,6 +35,8 @@ _REFUSED_CATEGORIES = {
     "Cs": "a surrogate",
     "Cn": "an unassigned code point",
 }
+# The metadata of the error, as a policy would give it.
+_TOO_MANY_BYTES = {"policy_reason": "TOO_LONG", "rule": "BYTES", "limit": str(LABEL_BYTES_MAX)}
 
 
 def is_plain_name(text: str) -> bool:
@@ -99,6 +101,7 @@ def canonical_label(text: str) -> str:
             f"the label {shown(text)} has {size} bytes of UTF-8; "
             f"1 to {LABEL_BYTES_MAX} are allowed",
             field="name",
+            **(_TOO_MANY_BYTES if size else {"policy_reason": "EMPTY"}),
         )
     return label
 
@@ -112,7 +115,9 @@ def _check_marks(text: str) -> None:
     )
     if _TOO_MANY_MARKS.search(bytes(map(unicodedata.combining, marked))):
         raise InvalidName(
-            f"the label has more than {_MARKS_MAX} combining marks in a row", field="name"
+            f"the label has more than {_MARKS_MAX} combining marks in a row",
+            field="name",
+            policy_reason="FORBIDDEN_CHARACTER",
         )
 
 
@@ -123,6 +128,8 @@ def _check_code_points(label: str) -> None:
             raise InvalidName(
                 f"the label contains {finding}, U+{ord(char):04X}, at position {position + 1}",
                 field="name",
+                policy_reason="FORBIDDEN_CHARACTER",
+                character=char.encode(errors="ignore").decode(),  # a surrogate cannot be sent
             )
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence, Set
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import asdict, dataclass, field, fields, replace
 from datetime import timedelta
 from difflib import get_close_matches
 from enum import IntEnum, StrEnum
@@ -94,6 +94,42 @@ class PolicyReason(StrEnum):
     NOT_STABLE = "NOT_STABLE"
     RESERVED_WORD = "RESERVED_WORD"
     OTHER = "OTHER"
+
+
+@dataclass(frozen=True, slots=True)
+class PolicyDetails:
+    """The parameters of a refusal by a policy, for a message in another language.
+
+    Those that do not apply are empty or 0.
+
+    Attributes:
+        rule: Narrows the reason, such as "HYPHENS" for BAD_FORM. docs/errors.md lists the rules.
+        limit: TOO_SHORT and TOO_LONG: the smallest or largest number of characters; of bytes of
+            UTF-8 if `rule` is "BYTES".
+        character: The character that breaks the rule, perhaps in lower case.
+        allowed: FORBIDDEN_CHARACTER: the allowed characters, written like `Policy.characters`.
+    """
+
+    rule: str = ""
+    limit: int = 0
+    character: str = ""
+    allowed: str = ""
+
+
+def details_in(metadata: Mapping[str, str]) -> PolicyDetails | None:
+    """Returns the details in the metadata of an `InvalidName`, or None if it has none."""
+    texts = {key: metadata[key] for key in ("rule", "character", "allowed") if key in metadata}
+    limit = int(metadata.get("limit", 0))
+    return PolicyDetails(limit=limit, **texts) if texts or limit else None
+
+
+def details_as_metadata(details: PolicyDetails | None) -> dict[str, str]:
+    """The reverse of `details_in`."""
+    return {key: str(each) for key, each in asdict(details).items() if each} if details else {}
+
+
+# One part of the setting `characters`: a class, a range or a character.
+CHARACTERS_ITEM = re.compile(r"\[:\w*:\]|[^-]-(?!\[:)[^-]|.", re.DOTALL)
 
 
 class KeyKind(IntEnum):

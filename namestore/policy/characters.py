@@ -12,6 +12,7 @@ import unicodedata
 from typing import NoReturn
 
 from namestore.core.names import shown, visible
+from namestore.core.policy import CHARACTERS_ITEM
 from namestore.errors import InvalidRequest
 from namestore.policy.confusables import skeleton
 from namestore.policy.profiles import GERESH, HEBREW
@@ -33,7 +34,6 @@ _SPELLING = re.compile(
     f"|(?<={HEBREW})\u05f4(?={HEBREW})"  # the gershayim
     f"|(?<={_JAPANESE})\u30fb(?={_JAPANESE})"  # the dot between the parts of a foreign name
 )
-_ITEM = re.compile(r"\[:\w*:\]|[^-]-(?!\[:)[^-]|.", re.DOTALL)
 
 
 class Characters:
@@ -51,7 +51,7 @@ class Characters:
         """
         allowed, named = "", []
         self._categories: tuple[str, ...] = ()
-        for found in _ITEM.finditer(setting):
+        for found in CHARACTERS_ITEM.finditer(setting):
             item = found[0]
             if item in _CLASSES:
                 name, in_ascii, categories = _CLASSES[item]

@@ -15,12 +15,13 @@ from typing import NamedTuple
 
 from namestore import _needs_server  # noqa: F401
 from namestore.core.names import LABEL_BYTES_MAX, shown
-from namestore.core.policy import KeyKind, Policy, PolicyReason, Profile
+from namestore.core.policy import KeyKind, Policy, PolicyDetails, PolicyReason, Profile, details_in
 from namestore.errors import InvalidName
 from namestore.policy.characters import Characters
 from namestore.policy.confusables import ORIGINAL_BYTES_MAX, skeleton, small_looks
 from namestore.policy.letters import has_letter, unused_letters
 from namestore.policy.profiles import (
+    bad_form,
     canonical_exact,
     canonical_free_slug,
     canonical_slug,
@@ -105,11 +106,13 @@ class Refusal(NamedTuple):
         reason: The reason, for programs.
         message: The problem and the remedy, for users.
         word: The matching reserved word, as the policy writes it. Empty: none.
+        details: The parameters of the message, for programs.
     """
 
     reason: PolicyReason
     message: str
     word: str = ""
+    details: PolicyDetails | None = None
 
 
 class Judge:
@@ -143,7 +146,7 @@ class Judge:
         registered under an earlier policy stay accessible.
 
         Raises:
-            InvalidName: The label has no canonical form; `metadata["reason"]` is a `PolicyReason`.
+            InvalidName: The label has no canonical form; `metadata["policy_reason"]` says why.
         """
         if not self.policy.scoped:
             return self._canonical(label)
@@ -187,7 +190,8 @@ class Judge:
             judged = self._judge(rest, scope, exists, override)
             return judged if isinstance(judged, Refusal) else _in_scope(label, scope, judged)
         except InvalidName as error:
-            return Refusal(PolicyReason(error.metadata["reason"]), error.message)
+            reason = PolicyReason(error.metadata["policy_reason"])
+            return Refusal(reason, error.message, details=details_in(error.metadata))
 
     def _judge(self, label: str, scope: str, exists: bool, override: bool) -> Judged | Refusal:
         """Judges a label without its scope. Raises `InvalidName` if its form is invalid."""
@@ -197,7 +201,7 @@ class Judge:
         if not exists:
             characters = self._characters
             if characters and (position := characters.find_other(canonical)) is not None:
-                raise invalid_character(canonical, position, characters.rule)
+                raise invalid_character(canonical, position, characters.rule, policy.characters)
             if len(canonical) > policy.length_max:
                 self._check_length(label, canonical)
         hit = None if override else self._reserved.find(canonical, label)
@@ -211,7 +215,7 @@ class Judge:
             if policy.reserved_shipped and (breaker := path_breaker(canonical)):
                 finding = f"contains '{breaker}', which has a special meaning in a URL"
                 message = f"{shown(label)} {finding}; choose another"
-                return Refusal(PolicyReason.RESERVED_WORD, message, breaker)
+                return Refusal(PolicyReason.RESERVED_WORD, message, breaker, PolicyDetails("URL"))
             # Only for speed. ASCII text in lower case has a letter.
             if (
                 not is_ascii
@@ -254,11 +258,10 @@ class Judge:
             rule = "it is a phonetic or obsolete character; use ordinary letters"
             raise invalid_character(canonical, position, rule)
         if self.policy.require_letter and not has_letter(canonical):
-            raise invalid(PolicyReason.BAD_FORM, f"{shown(label)} must contain a letter")
+            raise bad_form("NEEDS_LETTER", f"{shown(label)} must contain a letter")
         if self.policy.safe_start and canonical[0] in "-.":
-            raise invalid(
-                PolicyReason.BAD_FORM, f"{shown(label)} must not begin with '{canonical[0]}'"
-            )
+            message = f"{shown(label)} must not begin with '{canonical[0]}'"
+            raise bad_form("FIRST_CHARACTER", message, canonical[0])
 
     def _check_length(self, label: str, canonical: str) -> None:
         """Wide characters count twice towards the minimum, because each is a syllable or a word."""
@@ -269,6 +272,7 @@ class Judge:
             raise invalid(
                 PolicyReason.TOO_SHORT if length < smallest else PolicyReason.TOO_LONG,
                 f"{shown(label)} has {counted}; {smallest} to {largest} are allowed",
+                limit=smallest if length < smallest else largest,
             )
 
 
@@ -277,7 +281,7 @@ def _split_scope(label: str) -> tuple[str, str]:
     scope, slash, rest = label.partition("/")
     if not (scope and slash):
         message = f"{shown(label)} has no scope; write <scope>/<label>, such as ann/hello"
-        raise invalid(PolicyReason.BAD_FORM, message)
+        raise bad_form("SCOPE", message)
     return canonical_exact(scope) + slash, rest
 
 
@@ -305,19 +309,22 @@ def _check_bytes(text: str, bytes_max: int) -> None:
         raise invalid(
             PolicyReason.TOO_LONG,
             f"{shown(text)} has {size} bytes of UTF-8; at most {bytes_max} are allowed",
+            rule="BYTES",
+            limit=bytes_max,
         )
 
 
 def _refuse_reserved(label: str, hit: Hit) -> Refusal:
-    word = hit.word
+    word, rule = hit.word, ""
     if hit.looks_only:
-        finding = f"looks like the reserved word {shown(word)}"
+        finding, rule = f"looks like the reserved word {shown(word)}", "LOOK_ALIKE"
     elif label == word:
         finding = "is a reserved word"
     elif re.fullmatch(r"\*[^*?]+", word):
-        finding = f"must not end with {shown(word[1:])}"
+        finding, rule = f"must not end with {shown(word[1:])}", "SUFFIX"
     elif re.fullmatch(r"[^*?]+\*", word):
-        finding = f"must not begin with {shown(word[:-1])}"
+        finding, rule = f"must not begin with {shown(word[:-1])}", "PREFIX"
     else:
         finding = f"matches the reserved word {shown(word)}"
-    return Refusal(PolicyReason.RESERVED_WORD, f"{shown(label)} {finding}; choose another", word)
+    message = f"{shown(label)} {finding}; choose another"
+    return Refusal(PolicyReason.RESERVED_WORD, message, word, PolicyDetails(rule) if rule else None)

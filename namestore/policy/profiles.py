@@ -17,7 +17,7 @@ import idna
 import precis_i18n
 from precis_i18n.profile import Profile as PrecisProfile
 
-from namestore.core.names import LABEL_BYTES_MAX, canonical_label, shown, visible
+from namestore.core.names import canonical_label, shown, visible
 from namestore.core.policy import EVERY_DOMAIN, Policy, PolicyReason, Profile
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.policy.confusables import (
@@ -64,9 +64,15 @@ _PLAIN_DOMAIN = re.compile(rf"(?=.{{4,253}}\Z)(?:{_DOMAIN_LABEL}\.)+{_TOP_LABEL}
 EmailForm = Callable[[str], str]
 
 
-def invalid(reason: PolicyReason, message: str) -> InvalidName:
-    """Returns the exception to raise for a label, with the reason in `metadata["reason"]`."""
-    return InvalidName(message, field="name", reason=reason.value)
+def invalid(reason: PolicyReason, message: str, **details: str | int) -> InvalidName:
+    """Returns the exception for a label. Its metadata has `policy_reason` and `PolicyDetails`."""
+    texts = {key: str(each) for key, each in details.items() if each}
+    return InvalidName(message, field="name", policy_reason=reason.value, **texts)
+
+
+def bad_form(rule: str, message: str, character: str = "") -> InvalidName:
+    """Returns the exception for a label that breaks one of the rules in docs/errors.md."""
+    return invalid(PolicyReason.BAD_FORM, message, rule=rule, character=character)
 
 
 # -- exact and slug ------------------------------------------------------------------------------
@@ -78,17 +84,7 @@ def canonical_exact(label: str) -> str:
     Raises:
         InvalidName: The label is invalid in every namespace.
     """
-    if _PRINTABLE_ASCII.fullmatch(label):
-        return label
-    try:
-        return canonical_label(label)
-    except InvalidName as error:
-        # `canonical_label` refuses only long labels and forbidden code points.
-        size = len(label.encode(errors="surrogatepass"))
-        reason = (
-            PolicyReason.TOO_LONG if size > LABEL_BYTES_MAX else PolicyReason.FORBIDDEN_CHARACTER
-        )
-        raise invalid(reason, error.message) from error
+    return label if _PRINTABLE_ASCII.fullmatch(label) else canonical_label(label)
 
 
 def canonical_slug(label: str) -> str:
@@ -103,12 +99,12 @@ def canonical_slug(label: str) -> str:
     if _SLUG.fullmatch(label):
         return label.lower()
     if stranger := _SLUG_STRANGER.search(label):
-        raise invalid_character(label, stranger.start(), _SLUG_RULE)
+        raise invalid_character(label, stranger.start(), _SLUG_RULE, allowed="a-z0-9-")
     if "--" in label:
         finding = f"two hyphens in a row at position {label.index('--') + 1}"
     else:
         finding = f"a hyphen {'first' if label.startswith('-') else 'last'}"
-    raise invalid(PolicyReason.BAD_FORM, f"{shown(label)} has {finding}; {_SLUG_RULE} between them")
+    raise bad_form("HYPHENS", f"{shown(label)} has {finding}; {_SLUG_RULE} between them")
 
 
 def canonical_free_slug(label: str) -> str:
@@ -126,7 +122,7 @@ def canonical_free_slug(label: str) -> str:
             raise invalid(PolicyReason.NOT_STABLE, f"{shown(label)} has no stable lower-case form")
         _check_marks(canonical)
     if not any(map(str.isalnum, canonical)):
-        raise invalid(PolicyReason.BAD_FORM, f"{shown(label)} must contain a letter or a digit")
+        raise bad_form("NEEDS_LETTER_OR_DIGIT", f"{shown(label)} must contain a letter or a digit")
     return canonical
 
 
@@ -248,6 +244,7 @@ def _check_marks(text: str) -> None:
         raise invalid(
             PolicyReason.FORBIDDEN_CHARACTER,
             f"{shown(text)} contains {_described(odd.mark)}, which {odd.finding}; leave it out",
+            character=odd.mark,
         )
 
 
@@ -269,19 +266,22 @@ def _misdirected(text: str) -> InvalidName:
     kind = "a right-to-left username"
     if "L" in classes:
         finding = "mixes writing directions; write it in one script"
-    elif classes[0] not in ("R", "AL"):
+        return bad_form("DIRECTIONS", f"{shown(text)} {finding}")
+    if classes[0] not in ("R", "AL"):
         finding = f"begins with {_described(text[0])}; {kind} must begin with a letter"
-    elif "EN" in classes and "AN" in classes:
+        return bad_form("FIRST_CHARACTER", f"{shown(text)} {finding}", text[0])
+    if "EN" in classes and "AN" in classes:
         return _mixed_digits(text)
-    else:
-        last = [char for char, each in zip(text, classes, strict=True) if each != "NSM"][-1]
-        finding = f"ends with {_described(last)}; {kind} must end with a letter or a digit"
-    return invalid(PolicyReason.BAD_FORM, f"{shown(text)} {finding}")
+    last = [char for char, each in zip(text, classes, strict=True) if each != "NSM"][-1]
+    finding = f"ends with {_described(last)}; {kind} must end with a letter or a digit"
+    return bad_form("LAST_CHARACTER", f"{shown(text)} {finding}", last)
 
 
 def _mixed_digits(text: str) -> InvalidName:
     return invalid(
-        PolicyReason.MIXED_SCRIPTS, f"{shown(text)} mixes digits of two scripts; use only one"
+        PolicyReason.MIXED_SCRIPTS,
+        f"{shown(text)} mixes digits of two scripts; use only one",
+        rule="DIGITS",
     )
 
 
@@ -294,6 +294,7 @@ def _mixture(canonical: str) -> InvalidName:
                 PolicyReason.MIXED_SCRIPTS,
                 f"{shown(canonical)} mixes {script_name(first)} with {script_name(char)}: "
                 f"{_described(char)} at position {position + 1}; write it in one script",
+                character=char,
             )
     return invalid(
         PolicyReason.MIXED_SCRIPTS,
@@ -346,7 +347,7 @@ def email_form(policy: Policy) -> EmailForm:
     def canonical_email(label: str) -> str:
         local, at, domain = label.rpartition("@")
         if not at:
-            raise invalid(PolicyReason.BAD_FORM, f"{shown(label)} has no @; {_LOCAL_RULE}")
+            raise bad_form("EMAIL_ADDRESS", f"{shown(label)} has no @; {_LOCAL_RULE}")
         domain = canonical_domain(domain)
         domain = aliases.get(domain, domain)
         local = _canonical_local(local)
@@ -359,7 +360,7 @@ def email_form(policy: Policy) -> EmailForm:
             local = local.replace(".", "")
         canonical = f"{local}@{domain}"
         if not local:
-            raise invalid(PolicyReason.BAD_FORM, f"{shown(label)} has only a tag before the @")
+            raise bad_form("EMAIL_ADDRESS", f"{shown(label)} has only a tag before the @")
         if not free:
             _check_dots(local)  # without its tag, the local part may end with a dot
         if len(canonical.encode()) > ADDRESS_BYTES_MAX:
@@ -367,6 +368,8 @@ def email_form(policy: Policy) -> EmailForm:
                 PolicyReason.TOO_LONG,
                 f"{shown(label)} has more than {ADDRESS_BYTES_MAX} bytes, which is the maximum "
                 "for an address",
+                rule="BYTES",
+                limit=ADDRESS_BYTES_MAX,
             )
         return canonical
 
@@ -398,14 +401,14 @@ def canonical_domain(domain: str) -> str:
             raise idna.IDNAError("it has no stable canonical form")
     except (idna.IDNAError, UnicodeError) as error:
         finding = f"{shown(domain)} is not a valid domain: {visible(str(error))}"
-        raise invalid(PolicyReason.BAD_FORM, finding) from error
+        raise bad_form("EMAIL_DOMAIN", finding) from error
     _check_marks(readable)
     return readable
 
 
 def _canonical_local(local: str) -> str:
     if not local:
-        raise invalid(PolicyReason.BAD_FORM, f"there is nothing before the @; {_LOCAL_RULE}")
+        raise bad_form("EMAIL_ADDRESS", f"there is nothing before the @; {_LOCAL_RULE}")
     if stranger := _LOCAL_STRANGER.search(local):
         raise invalid_character(local, stranger.start(), _LOCAL_RULE)
     canonical = canonical_username(local) if not local.isascii() else local.lower()
@@ -417,6 +420,8 @@ def _canonical_local(local: str) -> str:
             PolicyReason.TOO_LONG,
             f"{shown(local)} has more than {LOCAL_BYTES_MAX} bytes, which is the maximum before "
             "the @",
+            rule="EMAIL_LOCAL_BYTES",
+            limit=LOCAL_BYTES_MAX,
         )
     return canonical
 
@@ -424,7 +429,7 @@ def _canonical_local(local: str) -> str:
 def _check_dots(local: str) -> None:
     if not all(local.split(".")):
         finding = "has a leading, trailing or repeated dot before the @"
-        raise invalid(PolicyReason.BAD_FORM, f"{shown(local)} {finding}")
+        raise bad_form("EMAIL_DOTS", f"{shown(local)} {finding}")
 
 
 def _domains(field: str, domains: Iterable[str]) -> set[str]:
@@ -442,11 +447,16 @@ def _domain(field: str, domain: str) -> str:
 # -- messages ------------------------------------------------------------------------------------
 
 
-def invalid_character(text: str, position: int, rule: str) -> InvalidName:
-    """Reports the character at `position` (from 0). `rule` is a clause about what is allowed."""
+def invalid_character(text: str, position: int, rule: str, allowed: str = "") -> InvalidName:
+    """Reports the character at `position` (from 0).
+
+    `rule` is a clause about what is allowed. `allowed` says the same for programs, if it can.
+    """
     return invalid(
         PolicyReason.FORBIDDEN_CHARACTER,
         f"{shown(text)} contains {_described(text[position])} at position {position + 1}; {rule}",
+        character=text[position],
+        allowed=allowed,
     )
 
 

@@ -790,7 +790,7 @@ def checked_name(text: str, field: str) -> str:
         return normalized_name(text)
     except InvalidName as error:
         where = "" if field == "name" else f"{field}: "
-        raise InvalidName(where + error.message, field=field) from None
+        raise InvalidName(where + error.message, **{**error.metadata, "field": field}) from None
 
 
 def checked_namespace(text: str, field: str) -> str:

@@ -11,7 +11,7 @@ are as requested, or not set.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from operator import attrgetter
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -276,6 +276,8 @@ def _fill_refusal(response: Refusable, result: Result) -> bool:
         refusal = result.refusal
         response.revision = result.revision
         response.message = refusals.sentence(refusal.message)
+        if refusal.details:
+            response.policy_details.CopyFrom(pb.PolicyDetails(**asdict(refusal.details)))
         if refusal.reason is PolicyReason.RESERVED_WORD:
             response.refusal = pb.RESERVED_WORD
             response.in_way = refusal.word

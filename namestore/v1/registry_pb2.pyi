@@ -372,6 +372,7 @@ class RegisterResponse(_message.Message):
     IN_WAY_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     POLICY_REASON_FIELD_NUMBER: _builtins.int
+    POLICY_DETAILS_FIELD_NUMBER: _builtins.int
     registered: _builtins.bool
     """True for one request per holding of a name, and for all its retries."""
     refusal: Global___Refusal.ValueType
@@ -398,6 +399,12 @@ class RegisterResponse(_message.Message):
     def until(self) -> _timestamp_pb2.Timestamp:
         """HELD_BACK: when any owner can register the name."""
 
+    @_builtins.property
+    def policy_details(self) -> Global___PolicyDetails:
+        """INVALID_BY_POLICY and RESERVED_WORD: what you need to write the message in another language.
+        Unset if there is nothing to add to the reason.
+        """
+
     def __init__(
         self,
         *,
@@ -409,14 +416,51 @@ class RegisterResponse(_message.Message):
         in_way: _builtins.str = ...,
         message: _builtins.str = ...,
         policy_reason: _builtins.str = ...,
+        policy_details: Global___PolicyDetails | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["record", b"record", "until", b"until"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["policy_details", b"policy_details", "record", b"record", "until", b"until"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_way", b"in_way", "message", b"message", "policy_reason", b"policy_reason", "record", b"record", "refusal", b"refusal", "registered", b"registered", "revision", b"revision", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_way", b"in_way", "message", b"message", "policy_details", b"policy_details", "policy_reason", b"policy_reason", "record", b"record", "refusal", b"refusal", "registered", b"registered", "revision", b"revision", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RegisterResponse: _TypeAlias = RegisterResponse  # noqa: Y015
+
+@_typing.final
+class PolicyDetails(_message.Message):
+    """The parameters of a refusal by a policy. Those that do not apply are empty."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RULE_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    CHARACTER_FIELD_NUMBER: _builtins.int
+    ALLOWED_FIELD_NUMBER: _builtins.int
+    rule: _builtins.str
+    """Narrows the reason, such as HYPHENS for BAD_FORM: see docs/errors.md. More may be added."""
+    limit: _builtins.int
+    """TOO_SHORT and TOO_LONG: the smallest or largest number of characters; of bytes of UTF-8 if
+    `rule` is BYTES.
+    """
+    character: _builtins.str
+    """The character that breaks the rule, perhaps in lower case."""
+    allowed: _builtins.str
+    """FORBIDDEN_CHARACTER: the allowed characters, written like `characters` of a policy."""
+    def __init__(
+        self,
+        *,
+        rule: _builtins.str = ...,
+        limit: _builtins.int = ...,
+        character: _builtins.str = ...,
+        allowed: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "character", b"character", "limit", b"limit", "rule", b"rule"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PolicyDetails: _TypeAlias = PolicyDetails  # noqa: Y015
 
 @_typing.final
 class RegisterManyRequest(_message.Message):
@@ -652,6 +696,7 @@ class CheckResponse(_message.Message):
         UNTIL_FIELD_NUMBER: _builtins.int
         MESSAGE_FIELD_NUMBER: _builtins.int
         POLICY_REASON_FIELD_NUMBER: _builtins.int
+        POLICY_DETAILS_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """The canonical form. Empty if no namespace allows the name."""
         available: _builtins.bool
@@ -668,6 +713,8 @@ class CheckResponse(_message.Message):
         def until(self) -> _timestamp_pb2.Timestamp:
             """The other fields: see RegisterResponse."""
 
+        @_builtins.property
+        def policy_details(self) -> Global___PolicyDetails: ...
         def __init__(
             self,
             *,
@@ -678,10 +725,11 @@ class CheckResponse(_message.Message):
             until: _timestamp_pb2.Timestamp | None = ...,
             message: _builtins.str = ...,
             policy_reason: _builtins.str = ...,
+            policy_details: Global___PolicyDetails | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["until", b"until"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["policy_details", b"policy_details", "until", b"until"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["available", b"available", "in_way", b"in_way", "message", b"message", "name", b"name", "policy_reason", b"policy_reason", "refusal", b"refusal", "until", b"until"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["available", b"available", "in_way", b"in_way", "message", b"message", "name", b"name", "policy_details", b"policy_details", "policy_reason", b"policy_reason", "refusal", b"refusal", "until", b"until"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1132,6 +1180,7 @@ class RenameResponse(_message.Message):
     IN_WAY_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     POLICY_REASON_FIELD_NUMBER: _builtins.int
+    POLICY_DETAILS_FIELD_NUMBER: _builtins.int
     renamed: _builtins.bool
     refusal: Global___Refusal.ValueType
     """Unset when renamed."""
@@ -1146,6 +1195,8 @@ class RenameResponse(_message.Message):
 
     @_builtins.property
     def until(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def policy_details(self) -> Global___PolicyDetails: ...
     def __init__(
         self,
         *,
@@ -1157,10 +1208,11 @@ class RenameResponse(_message.Message):
         in_way: _builtins.str = ...,
         message: _builtins.str = ...,
         policy_reason: _builtins.str = ...,
+        policy_details: Global___PolicyDetails | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["record", b"record", "until", b"until"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["policy_details", b"policy_details", "record", b"record", "until", b"until"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_way", b"in_way", "message", b"message", "policy_reason", b"policy_reason", "record", b"record", "refusal", b"refusal", "renamed", b"renamed", "revision", b"revision", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_way", b"in_way", "message", b"message", "policy_details", b"policy_details", "policy_reason", b"policy_reason", "record", b"record", "refusal", b"refusal", "renamed", b"renamed", "revision", b"revision", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1237,6 +1289,7 @@ class ClaimResponse(_message.Message):
     IN_WAY_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     POLICY_REASON_FIELD_NUMBER: _builtins.int
+    POLICY_DETAILS_FIELD_NUMBER: _builtins.int
     claimed: _builtins.bool
     refusal: Global___Refusal.ValueType
     """Unset when claimed."""
@@ -1253,6 +1306,8 @@ class ClaimResponse(_message.Message):
 
     @_builtins.property
     def until(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def policy_details(self) -> Global___PolicyDetails: ...
     def __init__(
         self,
         *,
@@ -1264,10 +1319,11 @@ class ClaimResponse(_message.Message):
         in_way: _builtins.str = ...,
         message: _builtins.str = ...,
         policy_reason: _builtins.str = ...,
+        policy_details: Global___PolicyDetails | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["record", b"record", "until", b"until"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["policy_details", b"policy_details", "record", b"record", "until", b"until"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claimed", b"claimed", "in_way", b"in_way", "message", b"message", "policy_reason", b"policy_reason", "record", b"record", "refusal", b"refusal", "revision", b"revision", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claimed", b"claimed", "in_way", b"in_way", "message", b"message", "policy_details", b"policy_details", "policy_reason", b"policy_reason", "record", b"record", "refusal", b"refusal", "revision", b"revision", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

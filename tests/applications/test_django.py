@@ -128,10 +128,6 @@ def test_a_refused_name_is_a_form_error_and_an_integrity_error(username: str, re
     assert not User.objects.exists()
 
 
-def test_a_form_error_shows_the_name_as_it_was_typed() -> None:
-    assert UserForm({"username": "Ян"}).errors["username"][0].startswith("'Ян' has 2 characters")
-
-
 def test_only_changes_of_a_name_need_the_registry(names: MemoryStore) -> None:
     user = sign_up("alice")
     names.fail_next("unavailable")

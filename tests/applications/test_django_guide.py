@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -220,6 +221,22 @@ def test_a_sweeper_frees_the_names_of_crashes_until_it_is_stopped(
         finally:
             sweeper.terminate()
     assert sweeper.returncode == 0
+
+
+def test_the_forms_of_their_guide_show_late_refusals(project: Path, tmp_path: Path) -> None:
+    copy = shutil.copytree(project, tmp_path / "project")
+    (copy / "accounts/admin.py").unlink()
+    guide = (ROOT / "docs/guides/django-forms.md").read_text()
+    for code in (*blocks(guide, "python"), *blocks(guide, "html")):
+        path = copy / code.split()[1]
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with path.open("a") as file:
+            file.write(code)
+    with (copy / "mysite/settings.py").open("a") as file:
+        social = "allauth.socialaccount"
+        file.write(f'INSTALLED_APPS += ["{social}", "{social}.providers.dummy"]\n')
+    shutil.copy(Path(__file__).with_name("late_refusals.py"), copy)
+    assert "Ran 4 tests" in shell(copy, "python manage.py test late_refusals", "")
 
 
 def test_an_existing_table_is_migrated_and_imported(project: Path, endpoints: str) -> None:

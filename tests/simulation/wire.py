@@ -5,7 +5,7 @@ It uses only the public interface: the messages of `namestore.v1`, and the error
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 import grpc
@@ -128,6 +128,7 @@ def register_response(result: RegisterResult) -> pb.RegisterResponse:
         in_way=result.in_way or "",
         message=result.message or "",
         policy_reason=result.policy_reason or "",
+        policy_details=result.policy_details and pb.PolicyDetails(**asdict(result.policy_details)),
     )
     if result.record:
         answer.record.CopyFrom(record_message(result.record))

@@ -297,6 +297,12 @@ export interface components {
             pending: boolean;
             movingFrom: string;
         };
+        PolicyDetails: {
+            rule: string;
+            limit: number;
+            character: string;
+            allowed: string;
+        };
         HoldBack: {
             percent: number;
             minimumS: string;
@@ -370,6 +376,7 @@ export interface components {
             inWay?: string;
             message?: string;
             policyReason?: string;
+            policyDetails?: components["schemas"]["PolicyDetails"];
             redirect?: components["schemas"]["NameRecord"];
             namespace?: components["schemas"]["Namespace"];
             conflicts?: components["schemas"]["PolicyConflict"][];
@@ -421,6 +428,7 @@ export interface components {
             inWay: string;
             message: string;
             policyReason: string;
+            policyDetails?: components["schemas"]["PolicyDetails"];
         };
         SettleResponse: {
             settled: string[];
@@ -450,6 +458,7 @@ export interface components {
             inWay: string;
             message: string;
             policyReason: string;
+            policyDetails?: components["schemas"]["PolicyDetails"];
         };
         GrantedInOrder: {
             firstRevision: string;
@@ -487,6 +496,7 @@ export interface components {
             until?: string;
             message: string;
             policyReason: string;
+            policyDetails?: components["schemas"]["PolicyDetails"];
         };
         CheckResponse: {
             results: components["schemas"]["CheckResponseResult"][];

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from django import db
+from django.core.exceptions import ValidationError
 
 from namestore import errors
 
@@ -14,6 +15,15 @@ class NameRefused(errors.NameRefused, db.IntegrityError):
 class RegistryUnavailable(errors.RegistryUnavailable, db.OperationalError):
     """As from a database that is down."""
 
+    for_users = ""  # the field's message for a form
+
 
 class InvalidRequest(errors.InvalidRequest, db.NotSupportedError):
     """The operation would bypass the registry, or lose rows."""
+
+
+def validation_error(error: NameRefused | RegistryUnavailable) -> ValidationError:
+    """Returns the error that validating the field would have raised for the same cause."""
+    if isinstance(error, RegistryUnavailable):
+        return ValidationError(error.for_users, "unavailable")
+    return ValidationError(error.message, str(error.refusal).lower())

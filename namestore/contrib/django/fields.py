@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, ClassVar, NamedTuple
 from weakref import WeakSet
@@ -15,17 +15,18 @@ from django.db import connections, models, router
 from django.db.models.fields import AutoFieldMixin
 from django.db.models.signals import class_prepared
 from django.dispatch import receiver
-from django.utils.translation import gettext_lazy
 
+from namestore.client.values import CheckResult
 from namestore.contrib.django import copies, writes
-from namestore.contrib.django.connections import Database
+from namestore.contrib.django.connections import Database, client
 from namestore.contrib.django.errors import InvalidRequest, NameRefused, RegistryUnavailable
+from namestore.contrib.django.refusals import UNAVAILABLE, message_for
 from namestore.contrib.rows import (
     SLUG_CHARS_MIN,
+    Answer,
     candidates,
     check_written,
     label_of,
-    message_for,
     shared_owner_warning,
     spelled,
     translated_errors,
@@ -47,6 +48,16 @@ class Row(NamedTuple):
     scope: Any = None
 
 
+class _Validator:
+    """Asks the registry for libraries that copy a field's `validators`, such as django-allauth."""
+
+    def __init__(self, field: UniqueNameField) -> None:
+        self._field = field
+
+    def __call__(self, value: str) -> None:
+        self._field.validate_name(value, None)
+
+
 class UniqueNameField(models.CharField):
     """A `CharField` that is unique across all databases that share a registry.
 
@@ -62,9 +73,7 @@ class UniqueNameField(models.CharField):
     """
 
     non_db_attrs = (*models.CharField.non_db_attrs, "namespace", "owner_field", "scope")
-    default_error_messages: ClassVar[dict[str, Any]] = {
-        "unavailable": gettext_lazy("This name cannot be checked now. Please try again later.")
-    }
+    default_error_messages: ClassVar[dict[str, Any]] = {"unavailable": UNAVAILABLE}
     copied_from: type[models.Model] | None = None  # the concrete model of a copy's original
 
     def __init__(
@@ -85,7 +94,7 @@ class UniqueNameField(models.CharField):
         if earlier is not cls and not earlier._meta.abstract:
             self.copied_from = earlier
         super().contribute_to_class(cls, *args, **kwargs)
-        self.validators = [*self._plain_validators(), self._validate_without_instance]
+        self.validators = [*self._plain_validators(), _Validator(self)]
         if _is_prepared(cls):  # a package adds the field to a finished class
             _connect(cls)
             if original := copies.replaced_by(self):
@@ -178,7 +187,7 @@ class UniqueNameField(models.CharField):
 
     # -- writing ------------------------------------------------------------------------------
 
-    def _candidates(self, instance: models.Model, label: str | None) -> Sequence[str]:
+    def _candidates(self, instance: models.Model | None, label: str | None) -> Sequence[str]:
         """Returns the labels to try for a value that is new or empty."""
         del instance
         return [label] if label else []
@@ -214,7 +223,7 @@ class UniqueNameField(models.CharField):
         if not labels and old_name is None:
             return new
         prefix = self._prefix(new, using)
-        with self.translated_errors(prefix):
+        with self.translated_errors():
             names = [prefix + label for label in labels]
             granted = database.change(
                 self.model._meta.db_table, self._owner(new, using), old_name, names
@@ -245,28 +254,26 @@ class UniqueNameField(models.CharField):
         writes.refuse_unless_bypassed(self, "bulk_create()")
         return super().pre_save(model_instance, add)
 
-    def translated_errors(self, prefix: str = "") -> AbstractContextManager[None]:
-        """Turns the registry's errors into Django's. Messages omit the `prefix` of the name."""
-        scope, messages = prefix.partition(":")[2], self.error_messages
-        return translated_errors(NameRefused, RegistryUnavailable, self.name, scope, messages)
+    @contextmanager
+    def translated_errors(self) -> Iterator[None]:
+        """Turns the registry's errors into Django's."""
+        try:
+            with translated_errors(NameRefused, RegistryUnavailable, self.name, self._message):
+                yield
+        except RegistryUnavailable as error:
+            error.for_users = str(self.error_messages["unavailable"])
+            raise
+
+    def _message(self, answer: Answer) -> str:
+        """Returns the application's message for a refusal, or ours in the active language."""
+        return str(self.error_messages.get(str(answer.refusal).lower()) or message_for(answer))
 
     # -- validating ---------------------------------------------------------------------------
 
     def clean(self, value: Any, model_instance: models.Model | None) -> Any:
         """Validates the value, and then asks the registry, unless the row has this name already."""
         value = super().clean(value, model_instance)
-        if model_instance is None:
-            self._validate_without_instance(value)
-        elif value:
-            using = router.db_for_write(self.model, instance=model_instance)
-            old = self.stored(model_instance, using)
-            others = [getattr(model_instance, column.attname) for column in self.columns[1:]]
-            new = Row(value, *others)
-            # A view may set the scope only after its form was validated.
-            knows_scope = self.scope is None or new.scope is not None
-            if knows_scope and (old is None or (old.label, old.scope) != (value, new.scope)):
-                with suppress(ObjectDoesNotExist):  # the foreign key reports that itself
-                    self._validate(model_instance, new, old, using)
+        self.validate_name(value, model_instance)
         return value
 
     def run_validators(self, value: Any) -> None:
@@ -276,40 +283,78 @@ class UniqueNameField(models.CharField):
         plain.run_validators(value)
 
     def _plain_validators(self) -> list[Any]:
-        own = UniqueNameField._validate_without_instance
-        return [each for each in self.validators if getattr(each, "__func__", None) is not own]
+        return [each for each in self.validators if not isinstance(each, _Validator)]
 
-    def _validate_without_instance(self, value: str) -> None:
-        """The validator for libraries that copy `validators`, such as django-allauth.
+    def validate_name(self, value: str | None, instance: models.Model | None) -> None:
+        """Raises `ValidationError` if the registry would refuse this name for the instance.
 
-        It accepts a name of this database, which may be that of the row being edited. Such
-        libraries check the column's uniqueness themselves.
+        Without an instance, it accepts a name of this database, which may be that of the row being
+        edited. The caller checks the column's uniqueness then.
         """
-        using = router.db_for_write(self.model)
-        rows = all_rows(self.model, using).filter(**{self.attname: value})
-        # PostgreSQL cannot compare a text with NUL.
-        if value and self.scope is None and ("\0" in value or not rows.exists()):
-            self._validate(None, Row(value, None), None, using)
-
-    def _validate(
-        self, instance: models.Model | None, new: Row, old: Row | None, using: str
-    ) -> None:
-        if instance is not None and len(self._candidates(instance, new.label)) > 1:
-            return  # a taken SHA is replaced
-        prefix, old_name = self._prefix(new, using), self._name(old, using)
-        names = [f"{prefix}{new.label}", *([old_name] if old_name else [])]
+        # A view may set the scope only after its form was validated.
+        if not value or not self.knows_scope(instance):
+            return
+        if instance is None and self.is_in_table(value):
+            return
         try:
-            answer, *own = Database(using).check(names, self._owner(new, using))
+            with suppress(ObjectDoesNotExist):  # the foreign key reports that itself
+                (answer,) = self.refusals([value], instance)
+                if answer is not None:
+                    raise self.error_for(answer)
         except (Unavailable, OutcomeUnknown) as error:
             raise ValidationError(self.error_messages["unavailable"], "unavailable") from error
-        if answer.refusal is None:
-            return
-        # A rename frees the old name, so that name is not in the way, and no limit applies.
-        if own and (answer.in_way == own[0].canonical or not answer.refusal.another_name_helps):
-            return
-        scope = prefix.partition(":")[2]
-        message = message_for(answer.refusal, answer.message or "", scope, self.error_messages)
-        raise ValidationError(message, answer.refusal.name.lower())
+
+    def knows_scope(self, instance: models.Model | None) -> bool:
+        """Returns True if the field has no scope, or the instance has a value for it."""
+        return all(getattr(instance, each.attname, None) is not None for each in self.columns[2:])
+
+    def is_in_table(self, value: str) -> bool:
+        """Returns True if a row of this database has exactly this value."""
+        rows = all_rows(self.model, router.db_for_write(self.model))
+        # PostgreSQL cannot compare a text with NUL.
+        return "\0" not in value and rows.filter(**{self.attname: value}).exists()
+
+    def refusals(
+        self, labels: Sequence[str], instance: models.Model | None, *, stale: bool = False
+    ) -> list[CheckResult | None]:
+        """Returns for each label why the instance could not have it, or None if it could.
+
+        Args:
+            labels: The values to check. They share one call; the row's own name needs none.
+            instance: The row, with its owner and its scope. None: a new row without a scope.
+            stale: Any node answers, and nothing is written, not even to end a rolled-back claim.
+
+        Raises:
+            NamestoreError: The registry did not answer.
+        """
+        using = router.db_for_write(self.model, instance=instance)
+        old = None if instance is None else self.stored(instance, using)
+        new = Row(None, *(getattr(instance, each.attname, None) for each in self.columns[1:]))
+        asked = [
+            label
+            for label in labels
+            if (old is None or (old.label, old.scope) != (label, new.scope))
+            and len(self._candidates(instance, label)) == 1  # a taken SHA is replaced
+        ]
+        if not asked:
+            return [None] * len(labels)
+        prefix, old_name = self._prefix(new, using), self._name(old, using)
+        names = [*(prefix + label for label in asked), *filter(None, [old_name])]
+        check = partial(client().check_many, stale=True) if stale else Database(using).check
+        answers = check(names, self._owner(new, using))
+
+        def prevents(answer: CheckResult) -> bool:
+            if answer.refusal is None or old_name is None:
+                return not answer
+            # A rename frees the old name, so that name is not in the way, and no limit applies.
+            return answer.in_way != answers[-1].canonical and answer.refusal.another_name_helps
+
+        found = {label: each for label, each in zip(asked, answers, strict=False) if prevents(each)}
+        return [found.get(label) for label in labels]
+
+    def error_for(self, answer: CheckResult) -> ValidationError:
+        """Returns a refusal as the error of a form. Its code is the refusal in lower case."""
+        return ValidationError(self._message(answer), str(answer.refusal).lower())
 
     # -- system checks ------------------------------------------------------------------------
 
@@ -385,7 +430,7 @@ class UniqueSlugField(UniqueNameField, models.SlugField):
             kwargs["populate_from"] = self.populate_from
         return name, path, args, kwargs
 
-    def _candidates(self, instance: models.Model, label: str | None) -> Sequence[str]:
+    def _candidates(self, instance: models.Model | None, label: str | None) -> Sequence[str]:
         return candidates(instance, label, self.populate_from, self.max_length)
 
     def check(self, **kwargs: Any) -> list[checks.CheckMessage]:

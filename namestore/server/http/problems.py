@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from dataclasses import asdict
 from http import HTTPStatus
 from typing import Any
 
@@ -19,6 +20,7 @@ from starlette.responses import Response
 
 from namestore import errors
 from namestore.core.names import shown
+from namestore.core.policy import details_in
 from namestore.rpc.errors import Code
 from namestore.rpc.responses import Refusable
 from namestore.server.http.mapping import camel, fields_of
@@ -101,7 +103,10 @@ def of_error(error: errors.NamestoreError, code: Code | None = None) -> dict[str
     status, retry = ANSWERS[type(error)]
     if code is Code.INTERNAL:
         status, retry = HTTPStatus.INTERNAL_SERVER_ERROR, SAFE
-    more = {camel(key): value for key, value in error.metadata.items()}
+    more: dict[str, Any] = {camel(key): value for key, value in error.metadata.items()}
+    if isinstance(error, errors.InvalidName) and (details := details_in(error.metadata)):
+        members = asdict(details)  # in the same form as for a refusal
+        more = {key: more[key] for key in more if key not in members} | {"policyDetails": members}
     detail = _key_reused(error) if isinstance(error, errors.RequestIdReused) else error.message
     return problem(status, detail, error.REASON, retry, more)
 

@@ -34,7 +34,7 @@ from namestore.core.commands import (
 )
 from namestore.core.keys import count_by_namespace, namespace_of
 from namestore.core.names import shown
-from namestore.core.policy import PolicyReason
+from namestore.core.policy import PolicyDetails, PolicyReason
 from namestore.core.queries import namespace_state
 from namestore.core.values import NamespaceState, Outcome, Verdict, decode_policy
 from namestore.errors import InvalidName, InvalidRequest
@@ -205,6 +205,7 @@ class Rules:
                     PolicyReason.BAD_FORM,
                     "a new policy is being applied, which spells this name "
                     f"{shown(spelling)}; use that spelling",
+                    details=PolicyDetails("NEW_POLICY"),
                 )
             judgements.append(Judgement(self.pending_version, keys))
         return canonical, tuple(judgements)

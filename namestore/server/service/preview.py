@@ -10,14 +10,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import partial
 from typing import cast
 from uuid import uuid4
 
 from namestore.core.commands import Register
 from namestore.core.limits import BATCH_REQUESTS_MAX
-from namestore.core.policy import PolicyReason
+from namestore.core.policy import PolicyReason, details_in
 from namestore.core.register import register
 from namestore.core.transaction import Transaction
 from namestore.errors import InvalidName, InvalidRequest, Overloaded
@@ -124,10 +124,12 @@ def _check(view: StateView, *, names: Sequence[str], owner: str, time_ms: int) -
             request = pb.RegisterRequest(name=name, owner=owner, request_id=_NEW_REQUEST)
             command = register_command(request)
         except InvalidName as error:
+            details = details_in(error.metadata)
             response.results.add(
                 refusal=pb.INVALID_BY_POLICY,
                 message=sentence(error.message),
-                policy_reason=PolicyReason.BAD_FORM.value,
+                policy_reason=error.metadata.get("policy_reason", PolicyReason.BAD_FORM.value),
+                policy_details=pb.PolicyDetails(**asdict(details)) if details else None,
             )
             continue
         answer = register_response(_decide(view, book, command, time_ms))
@@ -139,6 +141,7 @@ def _check(view: StateView, *, names: Sequence[str], owner: str, time_ms: int) -
             until=answer.until if answer.HasField("until") else None,
             message=answer.message,
             policy_reason=answer.policy_reason,
+            policy_details=answer.policy_details if answer.HasField("policy_details") else None,
         )
     return response
 

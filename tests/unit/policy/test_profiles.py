@@ -42,7 +42,7 @@ _BELOW = "".join(
 
 
 def _reason(refused: pytest.ExceptionInfo[InvalidName]) -> str:
-    return refused.value.metadata["reason"]
+    return refused.value.metadata["policy_reason"]
 
 
 def _is_readable(text: str) -> bool:

@@ -60,7 +60,7 @@ async def test_a_check_matches_the_registration(
     assert len(fake.calls.proposals) == proposed
     answer = await node.register(pb.RegisterRequest(name=name, owner=owner), 5.0)
     assert (check.refusal, check.available) == (refusal, answer.registered)
-    for field in ("refusal", "until", "message", "policy_reason"):
+    for field in ("refusal", "until", "message", "policy_reason", "policy_details"):
         assert getattr(check, field) == getattr(answer, field), field
     if check.available:
         assert (check.name, check.in_way) == (answer.record.name, "")

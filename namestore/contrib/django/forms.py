@@ -1,0 +1,39 @@
+"""The widget of the live check: see docs/guides/django-forms.md."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from django import forms
+from django.utils.translation import gettext_lazy
+
+from namestore.contrib.django.refusals import UNAVAILABLE
+
+__all__ = ["NameInput"]
+
+
+class NameInput(forms.TextInput):
+    """A text input that says, while the user types, whether the name is available.
+
+    The page must include `{{ form.media }}`. Without JavaScript, it is an ordinary input. It never
+    prevents the user from sending the form.
+
+    Args:
+        url: The URL of the field's `LiveCheckView`, such as `reverse_lazy("check-username")`.
+        attrs: The HTML attributes, as for any widget.
+    """
+
+    class Media:
+        """The script and the style are static files, so the page needs no inline code."""
+
+        css = {"all": ("namestore/live-check.css",)}  # noqa: RUF012  # Django's form
+        js = ("namestore/live-check.js",)
+
+    def __init__(self, url: object, attrs: Mapping[str, Any] | None = None) -> None:
+        own = {
+            "data-namestore-url": url,
+            "data-namestore-unavailable": UNAVAILABLE,
+            "data-namestore-alternatives": gettext_lazy("These names are available:"),
+        }
+        super().__init__({**own, **(attrs or {})})

@@ -1,0 +1,75 @@
+"""Finds values like a refused one that a field would accept."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from random import Random
+
+from django.core.exceptions import ValidationError
+from django.db import models
+
+from namestore.client.suggestions import alternatives
+from namestore.client.values import CheckResult, Refusal
+from namestore.contrib.django.fields import UniqueNameField
+from namestore.core.policy import PolicyReason
+
+COUNT = 3
+
+
+def suggestions(
+    field: UniqueNameField,
+    label: str,
+    answer: CheckResult,
+    instance: models.Model | None,
+    *,
+    stale: bool = False,
+) -> list[str]:
+    """Returns up to three available values for a label that `answer` refuses, the best first.
+
+    There are none if a number cannot help. Neither are there any for a reserved word, since
+    `admin2` would pass for staff, or for an email address, which would be another person's.
+
+    Raises:
+        NamestoreError: The registry did not answer.
+    """
+    can_help = answer.policy_reason in (None, PolicyReason.TOO_SHORT)
+    if not can_help or answer.refusal is Refusal.RESERVED_WORD or "@" in label:
+        return []
+    return available(field, numbered(field, label), instance, stale=stale)[:COUNT]
+
+
+def numbered(field: UniqueNameField, label: str) -> list[str]:
+    """Returns the label with numbers, shortened where the column or the policy may require it."""
+    name = f"{field.namespace}:{label}"
+    separator = "-" if isinstance(field, models.SlugField) else ""
+    endings = [separator + each[len(name) :] for each in alternatives(name, COUNT, Random())]
+    # The length that the policy allows is unknown, but it allows that of the label.
+    lengths = field.max_length or 2 * len(label) + 7, len(label)
+    return [
+        label[: length - len(ending)].rstrip(separator) + ending
+        for length in lengths
+        for ending in endings
+        if length > 2 * len(ending)
+    ]
+
+
+def available(
+    field: UniqueNameField,
+    labels: Iterable[str],
+    instance: models.Model | None,
+    *,
+    stale: bool = False,
+) -> list[str]:
+    """Returns the labels that the field's validators and the registry accept, in one call."""
+    valid = [label for label in dict.fromkeys(labels) if label and is_valid(field, label)]
+    answers = field.refusals(valid, instance, stale=stale)
+    return [label for label, answer in zip(valid, answers, strict=True) if answer is None]
+
+
+def is_valid(field: UniqueNameField, label: str) -> bool:
+    """Returns True if the field's own validators, such as its `max_length`, accept the label."""
+    try:
+        field.run_validators(label)
+    except ValidationError:
+        return False
+    return True
