@@ -65,7 +65,9 @@ class Command(BaseCommand):
                     self.stderr.write(str(error))
                     is_working = False
                 self.stdout.flush()
-                db.connections.close_all()  # a connection may break, or time out in the pause
+                for alias in aliases:  # a connection may be broken, or time out in the pause
+                    with suppress(db.Error):
+                        db.connections[alias].close()
                 stop.wait(pause_seconds)
 
     def _sweep(self, aliases: Sequence[str], verbosity: int, *, shows_idle: bool) -> None:
