@@ -15,6 +15,9 @@ The first level says whether the request was applied:
     │   ├── ChangeUnderWay      another change of members, policy or name is in progress
     │   ├── NameTaken           (client) the slug, reservation or claim was not granted
     │   ├── NameRefused         (frameworks) a row cannot have its name
+    │   ├── DocumentMissing     (documents) no document has the key
+    │   ├── DocumentExists      (documents) another document has the key
+    │   ├── DocumentBusy        (documents) other calls keep changing the document; retry
     │   ├── ReservationExpired  (client) the reservation ended before it was confirmed
     │   └── SlugsExhausted      (client) all slugs that were tried are taken
     ├── AccessDenied            not applied; missing credentials or rights
@@ -33,6 +36,8 @@ The first level says whether the request was applied:
     ├── OutcomeUnknown          perhaps applied; retry with the same request_id
     ├── ClientMisuse            (client) closed, used after a fork, or from a foreign event loop
     ├── ConfigError             invalid configuration
+    │   ├── WrongCollection     (documents) it is missing, or not the one that has the names
+    │   ├── InconsistentStore   (documents) its reads can miss acknowledged writes
     │   └── NotInstalled        an optional package is missing
     ├── StorageError            the data directory cannot be used
     │   ├── DirectoryInUse
@@ -154,6 +159,18 @@ class NameRefused(Refused):
         super().__init__(message, **metadata)
         self.field = metadata.get("field", "")
         self.refusal = refusal
+
+
+class DocumentMissing(Refused):
+    """The collection has no document with the key."""
+
+
+class DocumentExists(Refused):
+    """A new document has the key of another one."""
+
+
+class DocumentBusy(Refused):
+    """Other calls changed the document during each attempt. Trying again is safe."""
 
 
 class ReservationExpired(Refused):
@@ -287,6 +304,14 @@ class ClientMisuse(NamestoreError):
 
 class ConfigError(NamestoreError):
     """The configuration is invalid. The message names the key, its value and the remedy."""
+
+
+class WrongCollection(ConfigError):
+    """The collection does not exist, or a stamp or a claim belongs to another one."""
+
+
+class InconsistentStore(ConfigError):
+    """The reads of a store of documents can miss writes that it has acknowledged."""
 
 
 class NotInstalled(ConfigError, ImportError):

@@ -96,7 +96,8 @@ def test_examples_pass_a_strict_type_checker(tmp_path: Path) -> None:
         for number, program in enumerate(filter(None, programs)):
             name = f"{page.stem.replace('-', '_')}_{number}.py"
             (tmp_path / name).write_text("\n".join((APPLICATION, *program)))
-    (tmp_path / "mypy.ini").write_text(f"[mypy]\ncache_dir = {README.parent}/.mypy_cache/examples")
+    settings = f"[mypy]\ncache_dir = {README.parent}/.mypy_cache/examples\n"
+    (tmp_path / "mypy.ini").write_text(f"{settings}[mypy-boto3]\nignore_missing_imports = True")
     signature = "def sign_up(names: NameStore, username: str, account: str) -> str: ..."
     (tmp_path / "accounts.pyi").write_text(f"from namestore import NameStore\n{signature}\n")
     # Some functions of the examples have no types, and some are shown twice.

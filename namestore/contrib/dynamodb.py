@@ -1,0 +1,141 @@
+"""Unique names in DynamoDB, with boto3. See docs/guides/dynamodb.md."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import cached_property
+from typing import Any, SupportsBytes
+
+from namestore._stores import STAMP, Document, Store
+from namestore.errors import ConfigError, InvalidRequest, WrongCollection
+
+__all__ = ["DynamoStore"]
+
+# The type of a key's attribute, by the beginning of its text in an owner.
+_TYPES = {"": "S", "int": "N", "bytes": "B"}
+
+
+class DynamoStore(Store):
+    """A table of DynamoDB, for `namestore.documents.UniqueNames`. Its reads are consistent.
+
+    It needs the actions `DescribeTable`, `GetItem`, `PutItem`, `UpdateItem` and `DeleteItem`, and
+    `Scan` for reconciling.
+
+    Args:
+        table: Such as `boto3.resource("dynamodb").Table("users")`. The store uses only its client,
+            which threads can share.
+
+    Raises:
+        ConfigError: `table` is something else.
+    """
+
+    def __init__(self, table: Any) -> None:
+        if not hasattr(table, "table_name"):
+            raise ConfigError('DynamoStore needs a table: boto3.resource("dynamodb").Table(name)')
+        self._client, self._name = table.meta.client, table.table_name
+
+    @property
+    def key_fields(self) -> Sequence[str]:
+        """See `Store`."""
+        return [*self._key_types]
+
+    @cached_property
+    def _key_types(self) -> dict[str, str]:
+        table = self._describe()
+        types = {e["AttributeName"]: e["AttributeType"] for e in table["AttributeDefinitions"]}
+        schema = sorted(table["KeySchema"], key=lambda each: each["KeyType"] != "HASH")
+        return {each["AttributeName"]: types[each["AttributeName"]] for each in schema}
+
+    def _describe(self) -> Any:
+        try:
+            return self._client.describe_table(TableName=self._name)["Table"]
+        except self._client.exceptions.ResourceNotFoundException as error:
+            raise WrongCollection(
+                f"there is no table {self._name!r} in {self._client.meta.region_name}; check the "
+                "name, the region and the account"
+            ) from error
+
+    async def origin(self) -> str:
+        """See `Store`."""
+        table = self._describe()
+        created = int(table["CreationDateTime"].timestamp())
+        return f"dynamodb/{table['TableArn']}/{created}/{table.get('TableId', '')}"
+
+    async def read(self, key: Document, fields: Sequence[str]) -> Document | None:
+        """See `Store`."""
+        item: Document | None = self._client.get_item(Key=key, **self._reading(fields)).get("Item")
+        return item
+
+    async def scan(self, fields: Sequence[str]) -> list[Document]:
+        """See `Store`."""
+        pages = self._client.get_paginator("scan").paginate(**self._reading(fields))
+        return [item for page in pages for item in page["Items"]]
+
+    def _reading(self, fields: Sequence[str]) -> dict[str, Any]:
+        names = {f"#f{place}": field for place, field in enumerate(fields)}
+        return {
+            "TableName": self._name,
+            "ConsistentRead": True,
+            "ProjectionExpression": ", ".join(names),
+            "ExpressionAttributeNames": names,
+        }
+
+    async def insert(self, document: Document) -> bool:
+        """See `Store`."""
+        return self._applies(
+            self._client.put_item,
+            Item=document,
+            ConditionExpression="attribute_not_exists(#key)",
+            ExpressionAttributeNames={"#key": self.key_fields[0]},
+        )
+
+    async def update(self, key: Document, stamp: str | None, values: Document) -> bool:
+        """See `Store`."""
+        request = self._condition(key, stamp)
+        written, removed = [], []
+        for place, (field, value) in enumerate(values.items()):
+            request["ExpressionAttributeNames"][f"#f{place}"] = field
+            if value is None:
+                removed.append(f"#f{place}")
+            else:
+                request["ExpressionAttributeValues"][f":f{place}"] = value
+                written.append(f"#f{place} = :f{place}")
+        change = f"SET {', '.join(written)}" + (f" REMOVE {', '.join(removed)}" if removed else "")
+        return self._applies(self._client.update_item, UpdateExpression=change, **request)
+
+    async def delete(self, key: Document, stamp: str | None) -> bool:
+        """See `Store`."""
+        return self._applies(self._client.delete_item, **self._condition(key, stamp))
+
+    def _condition(self, key: Document, stamp: str | None) -> dict[str, Any]:
+        # Without `attribute_exists`, an update would create a deleted item again.
+        absent = "" if stamp else "attribute_not_exists(#stamp) OR "
+        return {
+            "Key": key,
+            "ConditionExpression": f"attribute_exists(#key) AND ({absent}#stamp = :stamp)",
+            "ExpressionAttributeNames": {"#key": self.key_fields[0], "#stamp": STAMP},
+            "ExpressionAttributeValues": {":stamp": stamp},
+        }
+
+    def _applies(self, call: Callable[..., object], **request: object) -> bool:
+        try:
+            call(TableName=self._name, **request)
+        except self._client.exceptions.ConditionalCheckFailedException:
+            return False
+        return True
+
+    def spell(self, value: object) -> str | None:
+        """See `Store`. boto3 returns bytes as its class `Binary`."""
+        return super().spell(bytes(value) if isinstance(value, SupportsBytes) else value)
+
+    def owner_of(self, document: Document) -> str:
+        """See `Store`."""
+        owner = super().owner_of(document)
+        for (field, kind), text in zip(self._key_types.items(), owner.split("/"), strict=True):
+            if _TYPES.get(text.rpartition(":")[0]) != kind:
+                raise InvalidRequest(
+                    f"the key's field {field!r} is {document[field]!r}, but the table gives it the "
+                    f"type {kind}",
+                    field=field,
+                )
+        return owner

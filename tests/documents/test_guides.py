@@ -1,0 +1,44 @@
+"""The code in the guides for MongoDB and DynamoDB runs, and prints what its comments say."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from namestore.localcluster import LocalCluster
+from tests.support.dynamodb import DynamoDB
+from tests.support.mongodb import ReplicaSet
+from tests.support.programs import run_python
+
+pytestmark = pytest.mark.cluster
+
+GUIDES = Path(__file__).parents[2] / "docs/guides"
+
+
+@pytest.fixture
+def endpoints(tmp_path: Path) -> Iterator[str]:
+    with LocalCluster.create(tmp_path, nodes=1, base_port=0) as cluster:
+        cluster.bring_up()
+        yield cluster.endpoints
+
+
+def follow(guide: str, endpoints: str, mongodb_url: str = "", **environment: str) -> None:
+    """Changes only the addresses, and the timeout for busy machines."""
+    code = "\n".join(re.findall(r"```python\n(.*?)```", (GUIDES / guide).read_text(), re.DOTALL))
+    code = re.sub(r'"127\.0\.0\.1:.*"', f'"{endpoints}", timeout=60', code)
+    code = code.replace("mongodb://127.0.0.1:27017", mongodb_url)
+    ran = run_python(code, env=os.environ | environment)
+    assert ran.stdout.splitlines() == re.findall(r"print\(.*\)  # (.*)", code), ran.stderr
+    assert (ran.returncode, ran.stderr) == (0, "")
+
+
+def test_the_guide_for_mongodb_can_be_followed(mongodb: ReplicaSet, endpoints: str) -> None:
+    follow("mongodb.md", endpoints, mongodb.url)
+
+
+def test_the_guide_for_dynamodb_can_be_followed(dynamodb: DynamoDB, endpoints: str) -> None:
+    follow("dynamodb.md", endpoints, **dynamodb.environment)

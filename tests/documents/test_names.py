@@ -1,0 +1,439 @@
+"""`namestore.documents` on MongoDB and on an emulator of DynamoDB, with the registry for tests."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any
+
+import pytest
+
+from namestore import NameStore, Policy, Refusal, errors
+from namestore.claims import Swept
+from namestore.contrib.dynamodb import DynamoStore
+from namestore.contrib.mongodb import MongoStore
+from namestore.documents import STAMP, AsyncUniqueNames, Slug, Store, UniqueNames
+from namestore.reconcile import Kind
+from namestore.testing import MemoryStore
+
+pytestmark = pytest.mark.slow
+
+FIELDS = {"username": "user", "email": "email"}
+
+
+class Died(BaseException):
+    """Ends a call where it is, like the death of its process."""
+
+
+class Site:
+    """A collection with its names. Keys are in `_id` in both stores."""
+
+    def __init__(self, names: MemoryStore, new: Callable[[], Any]) -> None:
+        self.names, self._new, self.raw = names, new, new()
+        self.is_mongodb = "pymongo" in type(self.raw).__module__
+        self.store = self.new_store()
+        self.users = self.open(self.store)
+
+    def new_store(self) -> Store:
+        return MongoStore(self.raw) if self.is_mongodb else DynamoStore(self.raw)
+
+    def open(self, store: Store | None = None, **options: Any) -> UniqueNames:
+        """Returns the names as another process has them."""
+        options = {"database": "eu", "fields": FIELDS} | options
+        return UniqueNames(self.names, store or self.new_store(), **options)
+
+    def other(self, *, is_copy: bool = False) -> Site:
+        """Returns another collection with the same settings."""
+        other = Site(self.names, self._new)
+        for document in self.documents() if is_copy else ():
+            other.insert(**document)
+        return other
+
+    def insert(self, **document: Any) -> None:
+        if self.is_mongodb:
+            self.raw.insert_one(document)
+        else:
+            self.raw.put_item(Item=document)
+
+    def documents(self) -> list[dict[str, Any]]:
+        return list(self.raw.find() if self.is_mongodb else self.raw.scan()["Items"])
+
+    def held(self) -> dict[str, str]:
+        """Returns the owner of each name, with a question mark if it is pending."""
+        with self.names.export("") as records:
+            return {each.name: each.owner + "?" * each.pending for each in records}
+
+    def assert_has(self, **owners: str) -> None:
+        """The documents and the registry have exactly these usernames."""
+        found = {each["username"]: each["_id"] for each in self.documents() if "username" in each}
+        assert found == owners
+        assert self.held() == {f"user:{name}": owner for name, owner in owners.items()}
+
+    @contextmanager
+    def around(self, operation: str, hook: Callable[[Callable[[], Any]], Any]) -> Iterator[None]:
+        """Lets a coroutine function stand between `users` and an operation of its store."""
+        real = getattr(self.store, operation)
+        setattr(self.store, operation, lambda *arguments: hook(partial(real, *arguments)))
+        try:
+            yield
+        finally:
+            delattr(self.store, operation)
+
+    @contextmanager
+    def dying(self, operation: str, *, after: bool) -> Iterator[None]:
+        async def die(call: Callable[[], Any]) -> None:
+            if after:
+                await call()
+            raise Died
+
+        with self.around(operation, die), pytest.raises(Died):
+            yield
+
+
+@pytest.fixture(params=["mongodb", "dynamodb"])
+def site(request: pytest.FixtureRequest, namestore: MemoryStore) -> Site:
+    server = request.getfixturevalue(request.param)
+    is_mongodb = request.param == "mongodb"
+    return Site(
+        namestore, server.new_collection if is_mongodb else partial(server.new_table, _id="S")
+    )
+
+
+@pytest.fixture
+def users(site: Site) -> UniqueNames:
+    """Has the document "1" with the name "alice"."""
+    site.users.create({"_id": "1", "username": "alice"})
+    return site.users
+
+
+# -- changes --------------------------------------------------------------------------------------
+
+
+def test_names_follow_a_document_from_sign_up_to_deletion(site: Site) -> None:
+    given = {"_id": "1", "username": "alice", "email": "a@example.org", "city": "Oslo"}
+    assert site.users.create(given) == given
+    assert site.held() == {"user:alice": "1", "email:a@example.org": "1"}
+
+    assert site.users.set(given, username="alina", email="") == {
+        "username": "alina",
+        "email": None,
+    }
+    site.assert_has(alina="1")
+    (document,) = site.documents()
+    assert document.keys() == {"_id", "username", "city", STAMP}
+    assert [each[:13] for each in document[STAMP].split()] == [f"{site.users.identity()}."] * 2
+
+    site.users.delete("1")
+    assert (site.documents(), site.held()) == ([], {})
+
+
+def test_a_refusal_changes_no_field_and_leaves_no_document(site: Site, users: UniqueNames) -> None:
+    site.names.register("email:taken@example.org", "elsewhere")
+    before = site.documents(), site.held()
+    for call in (
+        lambda: users.set("1", username="alina", email="taken@example.org"),
+        lambda: users.create({"_id": "2", "username": "bob", "email": "taken@example.org"}),
+    ):
+        with pytest.raises(errors.NameRefused) as raised:
+            call()
+        assert (raised.value.field, raised.value.refusal) == ("email", Refusal.TAKEN)
+        assert (site.documents(), site.held()) == before
+
+
+def test_the_policy_decides_and_the_document_keeps_its_spelling(site: Site) -> None:
+    site.names.put_namespace("user", Policy(profile="username"))
+    site.users.create({"_id": "1", "username": "Alice"})
+    for name in ("ALICE", "not valid"):
+        with pytest.raises(errors.NameRefused):
+            site.users.create({"_id": "2", "username": name})
+    site.users.set("1", username="aLiCe")
+    assert [each["username"] for each in site.documents()] == ["aLiCe"]
+    assert site.names.lookup("user:alice").display_name == "user:aLiCe"
+
+
+def test_slugs_are_generated_unless_they_are_chosen(site: Site) -> None:
+    posts = site.open(fields={"slug": Slug("post", populate_from="title")})
+    slugs = [posts.create({"_id": key, "title": "Hi there"})["slug"] for key in "12"]
+    assert slugs == ["hi-there", "hi-there-2"]
+    assert len(posts.create({"_id": "3"})["slug"]) == 7
+    with pytest.raises(errors.NameRefused):
+        posts.set("2", slug="hi-there")
+    posts.set("1", slug="mine")
+    assert posts.set("2", slug="") == {"slug": "hi-there"}
+
+
+def test_of_simultaneous_sign_ups_exactly_one_gets_the_name(site: Site) -> None:
+    def sign_up(key: str) -> str | None:
+        with suppress(errors.NameRefused):
+            return site.users.create({"_id": key, "username": "alice"})["_id"]
+        return None
+
+    with ThreadPoolExecutor(6) as threads:
+        (winner,) = filter(None, threads.map(sign_up, "123456"))
+    site.assert_has(alice=winner)
+    assert len(site.documents()) == 1
+
+
+def test_names_that_the_registry_never_had_can_be_changed(site: Site) -> None:
+    site.insert(_id="1", username="old\0", email="a@example.org")
+    site.insert(_id="2", username="old\0", **{STAMP: None})
+    site.users.set("1", username="alice", email=None)
+    site.users.delete("2")
+    site.assert_has(alice="1")
+
+
+# -- writers that die, pause or repeat ------------------------------------------------------------
+
+
+def test_a_sweep_commits_written_claims_and_spares_young_ones(
+    site: Site, users: UniqueNames
+) -> None:
+    with site.dying("update", after=True):
+        users.set("1", username="alina")
+    with site.dying("update", after=False):
+        users.create({"_id": "2", "username": "bob"})
+    assert users.sweep() == Swept(committed=1, rolled_back=0, open=1)
+    assert users.sweep(grace=0) == Swept(committed=0, rolled_back=1, open=0)
+    site.assert_has(alina="1")
+    with site.dying("delete", after=True):
+        users.delete("1")
+    assert users.sweep() == Swept(committed=1, rolled_back=0, open=0)
+    site.assert_has()
+
+
+def test_a_writer_does_not_wait_for_a_sweep(site: Site, users: UniqueNames) -> None:
+    site.names.put_namespace("user", Policy(names_per_owner_max=1))
+    users.create({"_id": "2"})
+    for first, second in (("bob", "bob"), ("carol", "dave")):  # pending, and then over the limit
+        users.set("2", username=None)
+        with site.dying("update", after=False):
+            users.set("2", username=first)
+        users.set("2", username=second)
+        site.assert_has(alice="1", **{second: "2"})
+    with site.dying("delete", after=True):
+        users.delete("1")
+    users.set("2", username="alice")
+    site.assert_has(alice="2")
+
+
+def test_a_write_that_the_driver_repeats_counts_once(site: Site) -> None:
+    async def twice(call: Callable[[], Any]) -> bool:
+        await call()
+        return await call()
+
+    with site.around("insert", twice), site.around("update", twice), site.around("delete", twice):
+        site.users.create({"_id": "1", "username": "alice"})
+        site.assert_has(alice="1")
+        site.users.delete("1")
+    site.assert_has()
+
+
+def test_a_writer_that_is_always_fenced_gives_up(site: Site, users: UniqueNames) -> None:
+    sweeper = site.open()
+
+    async def late(call: Callable[[], Any]) -> bool:
+        sweeper.sweep(grace=0)
+        return await call()
+
+    with site.around("update", late), pytest.raises(errors.DocumentBusy):
+        users.set("1", username="alina")
+    site.assert_has(alice="1")
+
+
+def test_a_late_write_does_not_bring_a_deleted_document_back(site: Site) -> None:
+    site.insert(_id="1")
+
+    async def late(call: Callable[[], Any]) -> bool:
+        site.open().delete("1")
+        return await call()
+
+    with site.around("update", late), pytest.raises(errors.DocumentMissing):
+        site.users.set("1", username="alice")
+    assert (site.documents(), site.held()) == ([], {})
+
+
+# -- bad input and outages ------------------------------------------------------------------------
+
+
+def test_bad_input_changes_nothing(site: Site, users: UniqueNames) -> None:
+    for call, error in (
+        (lambda: users.set("2", username="bob"), errors.DocumentMissing),
+        (lambda: users.delete("2"), errors.DocumentMissing),
+        (lambda: users.create({"_id": "1", "username": "bob"}), errors.DocumentExists),
+        (lambda: users.create({"_id": "2", STAMP: "x"}), errors.InvalidRequest),
+        (lambda: users.create({"_id": "2" * 257, "username": "bob"}), errors.InvalidRequest),
+        (lambda: users.delete({"_id": {"$ne": ""}}), errors.InvalidRequest),
+        (lambda: users.set("1", city="Oslo"), errors.InvalidRequest),
+        (lambda: users.set("1", username=17), errors.InvalidRequest),
+        (lambda: site.open(fields={"_id": "user"}).delete("1"), errors.ConfigError),
+        (lambda: site.open(fields={"a": "user", "b": "user"}), errors.ConfigError),
+        (lambda: site.open(fields={"profile.name": "user"}), errors.ConfigError),
+        (lambda: site.open(fields={"username": "user:"}), errors.ConfigError),
+        (lambda: site.open(fields={"slug": Slug("post", length_max=8)}), errors.ConfigError),
+        (lambda: site.open(database="eu users"), errors.ConfigError),
+        (lambda: site.open(replaces="5d41402abc4b"), errors.ConfigError),
+        (
+            lambda: UniqueNames(site.names, site.raw, database="eu", fields=FIELDS),
+            errors.ConfigError,
+        ),
+        (
+            lambda: AsyncUniqueNames(site.names.aio, site.store, database="eu", fields=FIELDS),
+            errors.ConfigError,
+        ),
+    ):
+        with pytest.raises(error):
+            call()
+    site.assert_has(alice="1")
+    assert len(site.documents()) == 1
+
+
+@pytest.mark.usefixtures("users")
+def test_without_the_registry_nothing_changes(site: Site) -> None:
+    before = site.documents()
+    with NameStore("127.0.0.1:1", timeout=0.05) as nobody:
+        users = UniqueNames(nobody, site.store, database="eu", fields=FIELDS)
+        for call in (
+            lambda: users.create({"_id": "2", "username": "bob"}),
+            lambda: users.set("1", username="alina"),
+            lambda: users.delete("1"),
+        ):
+            with pytest.raises(errors.RegistryUnavailable, match="username was not changed"):
+                call()
+        users.set("1", username="alice")  # needs no call
+    assert site.documents() == before
+
+
+def test_a_claim_without_an_answer_does_not_block_the_next_attempt(site: Site) -> None:
+    site.names.fail_next("unknown", applied=True)
+    with pytest.raises(errors.RegistryUnavailable):
+        site.users.create({"_id": "1", "username": "alice"})
+    assert site.documents() == []
+    site.users.create({"_id": "2", "username": "alice"})
+    site.assert_has(alice="2")
+
+
+@pytest.mark.parametrize("is_repeated", (False, True))
+def test_a_written_change_succeeds_without_the_registry(
+    site: Site, users: UniqueNames, caplog: pytest.LogCaptureFixture, is_repeated: bool
+) -> None:
+    async def then_fail(call: Callable[[], Any]) -> bool:
+        site.names.fail_next("unavailable")
+        return await call() and not is_repeated
+
+    with site.around("update", then_fail), caplog.at_level(logging.WARNING):
+        users.set("1", username="alina")
+    assert "until the next sweep" in caplog.text
+    users.sweep()
+    site.assert_has(alina="1")
+
+
+def test_stale_reads_are_noticed(site: Site, users: UniqueNames) -> None:
+    (stale,) = site.documents()
+    users.set("1", username="alina")
+
+    async def from_cache(_: object) -> dict[str, Any]:
+        return stale
+
+    with site.around("read", from_cache), pytest.raises(errors.InconsistentStore):
+        users.set("1", username="bob")
+    users.sweep(grace=0)
+    site.assert_has(alina="1")
+
+
+def test_a_missing_collection_is_refused(site: Site) -> None:
+    site.raw.drop() if site.is_mongodb else site.raw.delete()
+    for call in (lambda: site.users.create({"_id": "1", "username": "a"}), site.users.sweep):
+        with pytest.raises(errors.WrongCollection):
+            call()
+    assert site.held() == {}
+
+
+@pytest.mark.parametrize("is_copy", (False, True))
+def test_a_wrong_collection_frees_no_name(site: Site, users: UniqueNames, is_copy: bool) -> None:
+    wrong = site.other(is_copy=is_copy).users
+    with site.dying("update", after=True):
+        users.create({"_id": "2", "username": "bob"})
+    with pytest.raises(errors.WrongCollection, match=users.identity()):
+        wrong.sweep(grace=0)
+    with pytest.raises(errors.NameRefused):
+        wrong.create({"_id": "3", "username": "bob"})
+    with pytest.raises(errors.WrongCollection if is_copy else errors.DocumentMissing):
+        wrong.delete("1")
+    with pytest.raises(errors.WrongCollection if is_copy else errors.InvalidRequest):
+        wrong.reconcile(fix=True, release=True)
+    users.sweep()
+    site.assert_has(alice="1", bob="2")
+
+
+def test_a_sweep_does_its_own_work_before_it_reports_another_collection(site: Site) -> None:
+    other = site.other()
+    for each, name in ((other, "alice"), (site, "bob")):
+        with each.dying("update", after=True):
+            each.users.create({"_id": name, "username": name})
+    with pytest.raises(errors.WrongCollection):
+        site.users.sweep()
+    assert site.held() == {"user:alice": "alice?", "user:bob": "bob"}
+
+
+def test_a_collection_that_is_dropped_during_a_sweep_frees_no_name(
+    mongodb: Any, namestore: MemoryStore
+) -> None:
+    site = Site(namestore, mongodb.new_collection)
+    with site.dying("update", after=True):
+        site.users.create({"_id": "1", "username": "alice"})
+
+    async def while_restoring(call: Callable[[], Any]) -> Any:
+        site.raw.drop()
+        site.raw.database.create_collection(site.raw.name)
+        return await call()
+
+    with site.around("read", while_restoring), pytest.raises(errors.WrongCollection):
+        site.users.sweep(grace=0)
+    assert site.held() == {"user:alice": "1?"}
+
+
+def test_a_second_database_name_cannot_replace_an_unsettled_stamp(site: Site) -> None:
+    with site.dying("update", after=True):
+        site.users.create({"_id": "1", "username": "alice"})
+    with pytest.raises(errors.NamestoreError, match="database"):
+        site.open(database="typo").set("1", email="a@example.org")
+    site.users.sweep(grace=0)
+    site.assert_has(alice="1")
+
+
+# -- reconciling ----------------------------------------------------------------------------------
+
+
+def test_a_restored_collection_takes_the_place_of_the_old_one(
+    site: Site, users: UniqueNames
+) -> None:
+    with site.dying("update", after=True):
+        users.create({"_id": "2", "username": "bob"})
+    restored = site.other(is_copy=True)
+    successor = restored.open(replaces=[users.identity()])
+    assert successor.sweep() == Swept(committed=1, rolled_back=0, open=0)
+    assert successor.reconcile(fix=True)["username"].matching == 2
+    restored.users.delete("1")  # without `replaces`
+    restored.assert_has(bob="2")
+
+
+def test_reconciling_imports_names_and_protects_them_from_copies(site: Site) -> None:
+    site.insert(_id="1", username="alice", email="")
+    site.insert(_id="2")
+    (missing,) = site.users.reconcile()["username"].differences
+    assert (missing.kind, site.held()) == (Kind.MISSING, {})
+    assert not site.users.reconcile(fix=True)["username"].remaining
+    with pytest.raises(errors.WrongCollection):
+        site.other(is_copy=True).users.delete("1")
+    site.assert_has(alice="1")
+
+
+def test_reconciling_releases_only_its_own_names(site: Site, users: UniqueNames) -> None:
+    site.other().open(database="us").create({"_id": "2", "username": "bob"})
+    site.names.register_many(["user:carol"], owner="3", database="eu")
+    (gone,) = users.reconcile(release=True)["username"].differences
+    assert (gone.name, gone.fixed) == ("user:carol", True)
+    assert site.held() == {"user:alice": "1", "user:bob": "2"}
