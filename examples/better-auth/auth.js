@@ -1,0 +1,37 @@
+// better-auth for one region. Usernames and email addresses are unique across all regions.
+
+import { betterAuth } from "better-auth";
+import { mongodbAdapter } from "better-auth/adapters/mongodb";
+import { username } from "better-auth/plugins";
+import { MongoClient, ObjectId } from "mongodb";
+import { Client, UniqueNames } from "namestore";
+import { mongodb } from "namestore/mongodb";
+import { withUniqueNames } from "./unique-names.js";
+
+const { REGION, PORT, MONGODB_URL, NAMESTORE_URLS } = process.env;
+
+export const mongo = new MongoClient(MONGODB_URL);
+const db = mongo.db(`auth_${REGION}`);
+const fields = { username: "user", email: "email" };
+
+export const users = new UniqueNames({
+  client: new Client(NAMESTORE_URLS.split(",")),
+  store: mongodb(await db.createCollection("user")),
+  database: `${REGION}-users`,
+  fields,
+});
+
+export const auth = betterAuth({
+  baseURL: `http://127.0.0.1:${PORT}`,
+  database: withUniqueNames(mongodbAdapter(db), {
+    users,
+    fields: Object.keys(fields),
+    keyOf: (id) => new ObjectId(id),
+  }),
+  emailAndPassword: { enabled: true },
+  plugins: [username()],
+  user: {
+    changeEmail: { enabled: true, updateEmailWithoutVerification: true },
+    deleteUser: { enabled: true },
+  },
+});

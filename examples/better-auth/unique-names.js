@@ -1,0 +1,109 @@
+// Wraps a database adapter of better-auth, so that users get and lose names only through namestore.
+// Database hooks cannot do this: they cannot add a condition to a write. Copy this file.
+
+import { APIError } from "better-auth/api";
+import { getAuthTables } from "better-auth/db";
+import { DocumentMissing, NameRefused, RegistryUnavailable } from "namestore";
+
+/**
+ * Returns an adapter for the option `database` of better-auth.
+ *
+ * @param createAdapter Such as `mongodbAdapter(db)`.
+ * @param users The `UniqueNames` of the collection of users.
+ * @param fields Its fields with names. They must have the same names in better-auth.
+ * @param keyOf Turns the id of a user into the key of its document.
+ */
+export function withUniqueNames(createAdapter, { users, fields, keyOf }) {
+  return (options) => {
+    const schema = getAuthTables(options).user.fields;
+    // A new user has no names at first. The index of a required field admits only one such user.
+    const optional = Object.fromEntries(
+      fields.map((field) => [field, { ...schema[field], required: false }]),
+    );
+    const additionalFields = { ...options.user?.additionalFields, ...optional };
+    const adapter = createAdapter({ ...options, user: { ...options.user, additionalFields } });
+
+    const hasNames = (data) => fields.some((field) => data?.[field] !== undefined);
+    const withoutNames = (data) =>
+      Object.fromEntries(Object.entries(data).filter(([field]) => !fields.includes(field)));
+
+    async function setNames(id, data) {
+      const names = {};
+      for (const field of fields.filter((each) => data[each] !== undefined)) {
+        const { input = (name) => name } = schema[field].transform ?? {};
+        names[field] = await input(data[field]); // such as lower case, as the adapter would
+      }
+      return users.set(keyOf(id), names).catch(rethrow);
+    }
+
+    async function deleteUser(id) {
+      await users.delete(keyOf(id)).catch((error) => {
+        if (!(error instanceof DocumentMissing)) rethrow(error);
+      });
+    }
+
+    const forUsers = {
+      async create(call) {
+        const user = await adapter.create({ ...call, data: withoutNames(call.data) });
+        try {
+          return { ...user, ...(await setNames(user.id, call.data)) };
+        } catch (error) {
+          await deleteUser(user.id).catch(() => {}); // a user without names cannot sign in
+          throw error;
+        }
+      },
+
+      async update(call) {
+        if (!hasNames(call.update)) return adapter.update(call);
+        const user = await adapter.findOne({ model: "user", where: call.where });
+        if (!user) return null;
+        const same = { model: "user", where: [{ field: "id", value: user.id }] };
+        // In this order, no crash lets a new address inherit the verification of the old one.
+        if (call.update.emailVerified === false) {
+          await adapter.update({ ...same, update: { emailVerified: false } });
+        }
+        await setNames(user.id, call.update);
+        return adapter.update({ ...same, update: withoutNames(call.update) });
+      },
+
+      async delete(call) {
+        const user = await adapter.findOne(call);
+        if (user) await deleteUser(user.id);
+      },
+
+      async deleteMany(call) {
+        let count = 0;
+        for (let user; (user = await adapter.findOne(call)); count++) await deleteUser(user.id);
+        return count;
+      },
+
+      // These cannot follow the protocol. better-auth itself does not use them for names.
+      updateMany: (call) => (hasNames(call.update) ? refuse() : adapter.updateMany(call)),
+      incrementOne: (call) => (hasNames(call.set) ? refuse() : adapter.incrementOne(call)),
+      consumeOne: refuse,
+    };
+
+    // No transactions: a sweep must see a new user before the user claims a name.
+    const wrapped = { ...adapter, transaction: (run) => run(wrapped) };
+    for (const [method, forUser] of Object.entries(forUsers)) {
+      wrapped[method] = (call) => (call.model === "user" ? forUser(call) : adapter[method](call));
+    }
+    return wrapped;
+  };
+}
+
+async function refuse() {
+  throw new Error("this call would bypass namestore; update or delete one user at a time");
+}
+
+function rethrow(error) {
+  if (error instanceof NameRefused) {
+    const { refusal: code, field, message } = error;
+    // If better-auth hides which addresses have accounts, it also hides a 403 of a sign-up.
+    throw new APIError(field === "email" ? "FORBIDDEN" : "BAD_REQUEST", { code, field, message });
+  }
+  if (error instanceof RegistryUnavailable) {
+    throw new APIError("SERVICE_UNAVAILABLE", { message: "Names cannot change now. Try again." });
+  }
+  throw error;
+}
