@@ -20,7 +20,8 @@ TABLES = """
 CREATE TABLE "User" (id text PRIMARY KEY, username text, email text, namestore_stamp text);
 CREATE TABLE posts (
     blog bigint, id serial, title text, path text, namestore_stamp text, PRIMARY KEY (blog, id)
-);
+) PARTITION BY LIST (blog);
+CREATE TABLE first PARTITION OF posts DEFAULT;
 """
 
 pytestmark = [pytest.mark.full, pytest.mark.slow]

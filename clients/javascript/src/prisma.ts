@@ -8,10 +8,20 @@ const UNIQUE_VIOLATION = "P2002";
 const TABLE_MISSING = "P2021";
 const PAGE_ROWS = 1000;
 
+const TRANSACTION = { maxWait: 10_000, timeout: 10_000 }; // milliseconds
+
+// The table is the one that the transaction has just read, and so has locked. Its name would not do:
+// Prisma does not tell the schema, and another schema can have a table of the same name.
 const POSTGRESQL_ORIGIN = `
   SELECT (SELECT system_identifier FROM pg_control_system())::text AS "system",
     (SELECT oid FROM pg_database WHERE datname = current_database())::text AS "database",
-    to_regclass($1::text)::oid::text AS "table", pg_is_in_recovery() AS "standby"`;
+    (SELECT string_agg(DISTINCT coalesce(pg_partition_root(c.oid)::oid, c.oid)::text, ',')
+      FROM pg_locks l JOIN pg_class c ON c.oid = l.relation
+      WHERE l.pid = pg_backend_pid() AND c.relkind IN ('r', 'p')
+        AND c.relnamespace <> 'pg_catalog'::regnamespace) AS "table",
+    pg_is_in_recovery() AS "standby"`;
+
+type OriginRow = Record<"system" | "database" | "table" | "standby", unknown>;
 
 /** The part of a `PrismaClient` that the store calls, besides the model. */
 export interface PrismaClient {
@@ -19,11 +29,16 @@ export interface PrismaClient {
   $queryRawUnsafe(query: string, ...values: unknown[]): PromiseLike<unknown>;
 }
 
+interface Transactions {
+  $transaction<Result>(
+    work: (transaction: PrismaClient & Document) => Promise<Result>,
+    options: typeof TRANSACTION,
+  ): Promise<Result>;
+}
+
 export interface PrismaOptions {
   /** The fields of the primary key. Default: `["id"]`. All programs must give the same list. */
   key?: readonly string[];
-  /** The table as SQL names it, such as `auth.users` after `@@map`. Default: the model's name. */
-  table?: string;
   /** For other databases than PostgreSQL: `host:port/database`, as the client connects to it. */
   address?: string;
 }
@@ -50,7 +65,7 @@ export function prisma<Client extends PrismaClient>(
   name: Exclude<keyof Client, `$${string}` | number | symbol>,
   options: PrismaOptions = {},
 ): Store {
-  checkKeys(options, ["key", "table", "address"], ConfigError);
+  checkKeys(options, ["key", "address"], ConfigError);
   if (typeof client?.$connect !== "function" || typeof client.$queryRawUnsafe !== "function") {
     throw new ConfigError("give a PrismaClient for an SQL database, not that of a transaction");
   }
@@ -71,43 +86,45 @@ export function prisma<Client extends PrismaClient>(
   }
   // Prisma ignores a condition that is undefined, but the stamp is null then.
   const where = (key: Key, stamp: string | null) => ({ ...key, [STAMP]: stamp });
-  const missing = (table: string, cause?: unknown) =>
-    new WrongCollection(
-      `the table ${table} does not exist; check the database, and set the option table if it has ` +
-        "another name or schema",
-      { cause },
-    );
 
-  async function originAt(place: string, from: Model): Promise<string> {
-    const table = options.table ?? from.$name;
-    await from.findFirst({ select: only([STAMP]) }).catch((error) => {
-      throw Object(error).code === TABLE_MISSING ? missing(table, error) : error;
+  async function touch(table: Model): Promise<void> {
+    await table.findFirst({ select: only([STAMP]) }).catch((cause) => {
+      if (Object(cause).code !== TABLE_MISSING) throw cause;
+      const message = `the table of the model ${table.$name} does not exist`;
+      throw new WrongCollection(`${message}; check the database and the schema`, { cause });
     });
-    return `address/${place}/${table}`;
   }
 
-  async function originInPostgresql(table: string): Promise<string> {
-    let rows: unknown;
-    try {
-      rows = await client.$queryRawUnsafe(POSTGRESQL_ORIGIN, table);
-    } catch (cause) {
+  async function originAt(place: string, table: Model): Promise<string> {
+    await touch(table);
+    return `address/${place}/${table.$name}`;
+  }
+
+  async function originInPostgresql(): Promise<string> {
+    let cause: unknown;
+    const [row] = await (client as Client & Transactions).$transaction(async (transaction) => {
+      await touch(transaction[name] as Model);
+      try {
+        return (await transaction.$queryRawUnsafe(POSTGRESQL_ORIGIN)) as OriginRow[];
+      } catch (error) {
+        cause = error;
+        return [];
+      }
+    }, TRANSACTION);
+    if (!row?.table) {
       await client.$queryRawUnsafe("SELECT 1"); // throws if the database is only unreachable
       throw new ConfigError(
         "the database does not tell its identity as PostgreSQL does; set the option address",
         { field: "address", cause },
       );
     }
-    const [row] = rows as [Record<"system" | "database" | "table" | "standby", unknown>];
     if (row.standby) throw new InconsistentStore("this database is a standby; use the primary");
-    if (!row.table) throw missing(table);
     return `postgresql/${row.system}/${row.database}/${row.table}`;
   }
 
   return {
     origin: async () => ({
-      text: await (address
-        ? originAt(address, model)
-        : originInPostgresql(options.table ?? `"${model.$name}"`)),
+      text: await (address ? originAt(address, model) : originInPostgresql()),
       key: keyFields,
     }),
 

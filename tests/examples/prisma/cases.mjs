@@ -20,22 +20,24 @@ const sweep = (users) => users.sweep({ graceMs: 0 });
 /** Returns names whose writer pauses at a step: before or after a call of the store or registry. */
 function pausing(isStep) {
   let reach, resume;
-  let count = 0;
   const paused = new Promise((done) => (reach = done));
   const resumed = new Promise((done) => (resume = done));
   const step = async (name) => {
-    if (!isStep(name, ++count)) return;
+    if (!isStep(name)) return;
     reach(true);
     await resumed;
   };
-  const stepped = (name, call) => async (...values) => {
-    await step(`before ${name}`);
-    const result = await call(...values);
-    await step(`after ${name}`);
-    return result;
-  };
+  const stepped =
+    (name, call) =>
+    async (...values) => {
+      await step(`before ${name}`);
+      const result = await call(...values);
+      await step(`after ${name}`);
+      return result;
+    };
   const store = prisma(db, "user");
-  for (const name of ["read", "insert", "update", "delete"]) store[name] = stepped(name, store[name]);
+  for (const name of ["read", "insert", "update", "delete"])
+    store[name] = stepped(name, store[name]);
   const slow = new Client(NAMESTORE_URLS, { timeoutMs: 60_000, fetch: stepped("call", fetch) });
   return { users: namesIn(store, { client: slow }), paused, resume };
 }
@@ -50,15 +52,21 @@ async function rows() {
   return all;
 }
 
-/** After one sweep, the registry equals the rows. Then deletes them all. */
-async function checkAndClear() {
+/** After one sweep, the registry equals the rows. */
+async function check() {
   await Promise.all([sweep(eu), sweep(us)]);
   const stored = (await rows()).flatMap((row) =>
-    Object.entries(fields).flatMap(([field, space]) => (row[field] ? `${space}:${row[field]} ${row.id} false` : [])),
+    Object.entries(fields).flatMap(([field, space]) =>
+      row[field] ? `${space}:${row[field]} ${row.id} false` : [],
+    ),
   );
   const { records } = await (await fetch(`${NAMESTORE_URLS}/v1/names`)).json();
   const held = records.map(({ name, owner, pending }) => `${name} ${owner} ${pending}`);
   assert.deepEqual(held.sort(), stored.sort());
+}
+
+async function checkAndClear() {
+  await check();
   for (const row of await db.user.findMany()) await eu.delete(row);
   for (const row of await usDb.user.findMany()) await us.delete(row);
 }
@@ -68,10 +76,16 @@ after(() => Promise.all([db.$disconnect(), usDb.$disconnect()]));
 
 test("a sign-up, a rename and a deletion change the row and the registry", async () => {
   const ann = await eu.create({ username: "alice", email: "ann@example.org" });
-  await assert.rejects(us.create({ username: "bob", email: ann.email }), { ...refused, field: "email" });
+  await assert.rejects(us.create({ username: "bob", email: ann.email }), {
+    ...refused,
+    field: "email",
+  });
   await assert.rejects(eu.create({ id: ann.id, username: "bob" }), { name: "DocumentExists" });
   assert.equal((await rows()).length, 1);
-  assert.deepEqual(await eu.set(ann.id, { username: "alicia", email: null }), { username: "alicia", email: null });
+  assert.deepEqual(await eu.set(ann.id, { username: "alicia", email: null }), {
+    username: "alicia",
+    email: null,
+  });
   await us.create({ username: "alice", email: ann.email });
   await eu.delete(ann.id);
   await assert.rejects(eu.set(ann.id, { username: "bob" }), { name: "DocumentMissing" });
@@ -108,9 +122,14 @@ test("a key that is undefined, or a filter, matches no row", async () => {
 test("a write that waits for a lock checks the stamp afterwards", async () => {
   const store = prisma(db, "user");
   const isWaiting = async () =>
-    (await db.$queryRaw`SELECT 1 FROM pg_locks JOIN pg_stat_activity USING (pid)
-       WHERE NOT granted AND datname = current_database()`).length;
-  for (const write of [(key) => store.update(key, null, { username: "late" }), (key) => store.delete(key, null)]) {
+    (
+      await db.$queryRaw`SELECT 1 FROM pg_locks JOIN pg_stat_activity USING (pid)
+       WHERE NOT granted AND datname = current_database()`
+    ).length;
+  for (const write of [
+    (key) => store.update(key, null, { username: "late" }),
+    (key) => store.delete(key, null),
+  ]) {
     const { id } = await db.user.create({ data: {} });
     let written;
     const fence = async (transaction) => {
@@ -125,9 +144,13 @@ test("a write that waits for a lock checks the stamp afterwards", async () => {
 });
 
 test("of concurrent sign-ups and renames, one gets each name", async () => {
-  const signUp = (_, number) => [eu, us][number % 2].create({ username: "alice", email: `${number}@example.org` });
+  const signUp = (_, number) =>
+    [eu, us][number % 2].create({ username: "alice", email: `${number}@example.org` });
   const results = await Promise.allSettled(Array.from({ length: 20 }, signUp));
-  assert.deepEqual(results.flatMap(({ reason }) => reason?.name ?? []), Array(19).fill("NameRefused"));
+  assert.deepEqual(
+    results.flatMap(({ reason }) => reason?.name ?? []),
+    Array(19).fill("NameRefused"),
+  );
   const { id } = await eu.create({ username: "bob" });
   const renames = ["carol", "dave", "erin"].map((username) => eu.set(id, { username }));
   await Promise.all([...renames, sweep(eu), sweep(eu)]);
@@ -140,24 +163,22 @@ const changes = {
   deletion: (users, id) => users.delete(id),
 };
 for (const [name, change] of Object.entries(changes)) {
-  for (const resumes of [true, false]) {
-    test(`a ${name} ${resumes ? "pauses" : "stops for good"} at each step, while others sweep and compete`, async () => {
-      for (let step = 1; ; step++) {
-        const { id } = await eu.create({ username: "alice", email: "ann@example.org" });
-        const writer = pausing((_, count) => count === step);
-        const ended = change(writer.users, id).catch((error) => assert.equal(error.name, "NameRefused"));
-        if ((await Promise.race([writer.paused, ended])) !== true) return assert.ok(step > 8);
-        await sweep(eu);
-        await Promise.allSettled([us.create({ username: "alice" }), us.create({ username: "bob" })]);
-        await rows();
-        if (resumes) {
-          writer.resume();
-          await ended;
-        }
-        await checkAndClear();
-      }
-    });
-  }
+  test(`a ${name} pauses after each step, while others sweep and compete`, async () => {
+    for (let step = 1; ; step++) {
+      const { id } = await eu.create({ username: "alice" });
+      let count = 0;
+      const writer = pausing((each) => each.startsWith("after") && ++count === step);
+      const ended = change(writer.users, id).catch((error) =>
+        assert.equal(error.name, "NameRefused"),
+      );
+      if ((await Promise.race([writer.paused, ended])) !== true) return assert.ok(step > 4);
+      await check(); // as if the writer had died
+      await Promise.allSettled([us.create({ username: "alice" }), us.create({ username: "bob" })]);
+      writer.resume();
+      await ended;
+      await checkAndClear();
+    }
+  });
 }
 
 test("a sweep in another database or schema rolls no claim back", async () => {
@@ -170,9 +191,8 @@ test("a sweep in another database or schema rolls no claim back", async () => {
   await db.$executeRaw`CREATE SCHEMA staging`;
   try {
     await db.$executeRaw`CREATE TABLE staging."User" (LIKE "User")`;
-    const named = prisma(staging, "user", { table: 'staging."User"' });
-    await assert.rejects(sweep(namesIn(named)), { name: "WrongCollection" });
-    await assert.rejects(sweep(namesIn(prisma(staging, "user"))), { name: "ConfigError", field: "table" });
+    const copy = prisma(staging, "user");
+    await assert.rejects(sweep(namesIn(copy)), { message: /identity/ });
   } finally {
     await db.$executeRaw`DROP SCHEMA staging CASCADE`;
     await staging.$disconnect();
@@ -184,13 +204,20 @@ test("a standby, a transaction and a missing table or model are refused", async 
   const standby = connect(STANDBY_URL);
   await assert.rejects(sweep(namesIn(prisma(standby, "user"))), { name: "InconsistentStore" });
   await standby.$disconnect();
-  await db.$transaction(async (transaction) => assert.throws(() => prisma(transaction, "user"), /transaction/));
+  await db.$transaction(async (transaction) =>
+    assert.throws(() => prisma(transaction, "user"), /transaction/),
+  );
   assert.throws(() => prisma(db, "users"), /no model/);
-  await assert.rejects(sweep(namesIn(prisma(db, "post"))), { name: "WrongCollection", message: /option table/ });
+  const empty = connect(EU_URL, { schema: "empty" });
+  for (const options of [{}, { address: "host:5432/eu" }]) {
+    const missing = { name: "WrongCollection", message: /does not exist/ };
+    await assert.rejects(sweep(namesIn(prisma(empty, "user", options))), missing);
+  }
+  await empty.$disconnect();
 });
 
-test("a mapped table with a compound key is imported, gets slugs, and is swept", async () => {
-  const store = prisma(db, "post", { key: ["blog", "id"], table: "posts" });
+test("a mapped, partitioned table with a compound key is imported, gets slugs, and is swept", async () => {
+  const store = prisma(db, "post", { key: ["blog", "id"] });
   const options = { database: "eu-posts", fields: { slug: slug("post", { source: "title" }) } };
   const posts = namesIn(store, options);
   // More than a page of rows; only the last have names.
@@ -200,11 +227,16 @@ test("a mapped table with a compound key is imported, gets slugs, and is swept",
   await assert.rejects(posts.create({ blog: 1, slug: "old-1" }), refused);
   assert.equal((await posts.create({ blog: 2n ** 60n, title: "Old 0" })).slug, "old-0-2");
 
+  await db.$executeRaw`CREATE TABLE later PARTITION OF posts FOR VALUES IN (7)`; // the same identity
   const lost = async (...values) => {
     await store.update(...values);
     throw new Error("the answer is lost");
   };
-  await assert.rejects(namesIn({ ...store, update: lost }, options).create({ blog: 2n ** 60n + 1n, slug: "new" }), /lost/);
+  await assert.rejects(
+    namesIn({ ...store, update: lost }, options).create({ blog: 2n ** 60n + 1n, slug: "new" }),
+    /lost/,
+  );
   assert.equal((await sweep(posts)).committed, 1);
-  for (const post of await db.post.findMany({ where: { slug: { not: null } } })) await posts.delete(post);
+  for (const post of await db.post.findMany({ where: { slug: { not: null } } }))
+    await posts.delete(post);
 });
