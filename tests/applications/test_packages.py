@@ -17,10 +17,13 @@ from tests.support.programs import run_program
 pytestmark = pytest.mark.full
 
 LANGUAGES = {"LANGUAGE_CODE": "en", "LANGUAGES": [("en", "English"), ("de", "German")]}
+USERS = {"AUTH_USER_MODEL": "packages.User", "SECRET_KEY": "not secret"}
 # For each application: the modules that it needs, and Django's settings. None: SQLAlchemy.
 APPLICATIONS: dict[str, tuple[str, dict[str, Any] | None]] = {
+    "bakery": ("model_bakery", {"apps": []}),
     "clone": ("model_clone", {"apps": []}),
     "continuum": ("sqlalchemy_continuum", None),
+    "djoser": ("djoser", {"apps": ["rest_framework", "djoser"], **USERS}),
     "flask": ("flask_sqlalchemy alembic", None),
     "import_export": ("import_export", {"apps": ["import_export"]}),
     "model_utils": ("model_utils", {"apps": []}),
@@ -29,9 +32,11 @@ APPLICATIONS: dict[str, tuple[str, dict[str, Any] | None]] = {
     "pgbulk": ("pgbulk", {"apps": []}),
     "pghistory": ("pghistory", {"apps": ["pghistory", "pgtrigger"]}),
     "polymorphic": ("polymorphic", {"apps": ["polymorphic"]}),
+    "rest_framework": ("rest_framework", {"apps": ["rest_framework"]}),
     "reversion": ("reversion", {"apps": ["reversion"]}),
     "safedelete": ("safedelete", {"apps": ["safedelete"]}),
     "simple_history": ("simple_history", {"apps": ["simple_history"]}),
+    "social_auth": ("social_django", {"apps": ["social_django"], **USERS}),
     "soft_delete": ("django_softdelete", {"apps": []}),
     "sqlalchemy_utils": ("sqlalchemy_utils", None),
     "sqlmodel": ("sqlmodel", None),

@@ -8,7 +8,7 @@ from django.core.signals import request_finished
 from django.db.models.signals import post_migrate
 
 from namestore import _test_registries
-from namestore.contrib.django import connections, fields, policies
+from namestore.contrib.django import bakery, connections, fields, policies
 
 
 class NamestoreConfig(AppConfig):
@@ -21,6 +21,7 @@ class NamestoreConfig(AppConfig):
         """Connects the signals. It makes no call to the registry or a database."""
         connections.note_real_databases()
         fields.guard_shared_tables()
+        bakery.add_generators()
         checks.register(connections.check_settings)
         checks.register(policies.check_fields)
         checks.register(policies.check_registry, deploy=True)

@@ -21,6 +21,7 @@ from namestore.contrib.django import copies, writes
 from namestore.contrib.django.connections import Database, client
 from namestore.contrib.django.errors import InvalidRequest, NameRefused, RegistryUnavailable
 from namestore.contrib.django.refusals import UNAVAILABLE, message_for
+from namestore.contrib.django.rest_framework import validate_in_serializer
 from namestore.contrib.rows import (
     SLUG_CHARS_MIN,
     Answer,
@@ -51,11 +52,16 @@ class Row(NamedTuple):
 class _Validator:
     """Asks the registry for libraries that copy a field's `validators`, such as django-allauth."""
 
+    requires_context = True  # Django REST framework then passes its own field
+
     def __init__(self, field: UniqueNameField) -> None:
         self._field = field
 
-    def __call__(self, value: str) -> None:
-        self._field.validate_name(value, None)
+    def __call__(self, value: str, serializer_field: Any = None) -> None:
+        if serializer_field is None:
+            self._field.validate_name(value, None)
+        else:
+            validate_in_serializer(self._field, value, serializer_field)
 
 
 class UniqueNameField(models.CharField):
@@ -282,6 +288,14 @@ class UniqueNameField(models.CharField):
         plain.validators = self._plain_validators()
         plain.run_validators(value)
 
+    def is_valid(self, value: str) -> bool:
+        """Returns True if the value is not empty, and `run_validators` accepts it."""
+        try:
+            self.run_validators(value)
+        except ValidationError:
+            return False
+        return bool(value)
+
     def _plain_validators(self) -> list[Any]:
         return [each for each in self.validators if not isinstance(each, _Validator)]
 
@@ -294,7 +308,7 @@ class UniqueNameField(models.CharField):
         # A view may set the scope only after its form was validated.
         if not value or not self.knows_scope(instance):
             return
-        if instance is None and self.is_in_table(value):
+        if instance is None and self._is_in_table(value):
             return
         try:
             with suppress(ObjectDoesNotExist):  # the foreign key reports that itself
@@ -308,7 +322,7 @@ class UniqueNameField(models.CharField):
         """Returns True if the field has no scope, or the instance has a value for it."""
         return all(getattr(instance, each.attname, None) is not None for each in self.columns[2:])
 
-    def is_in_table(self, value: str) -> bool:
+    def _is_in_table(self, value: str) -> bool:
         """Returns True if a row of this database has exactly this value."""
         rows = all_rows(self.model, router.db_for_write(self.model))
         # PostgreSQL cannot compare a text with NUL.

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from random import Random
 
-from django.core.exceptions import ValidationError
 from django.db import models
 
 from namestore.client.suggestions import alternatives
@@ -61,15 +60,6 @@ def available(
     stale: bool = False,
 ) -> list[str]:
     """Returns the labels that the field's validators and the registry accept, in one call."""
-    valid = [label for label in dict.fromkeys(labels) if label and is_valid(field, label)]
+    valid = list(filter(field.is_valid, dict.fromkeys(labels)))
     answers = field.refusals(valid, instance, stale=stale)
     return [label for label, answer in zip(valid, answers, strict=True) if answer is None]
-
-
-def is_valid(field: UniqueNameField, label: str) -> bool:
-    """Returns True if the field's own validators, such as its `max_length`, accept the label."""
-    try:
-        field.run_validators(label)
-    except ValidationError:
-        return False
-    return True

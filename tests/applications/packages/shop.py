@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import re
+from pathlib import Path
+from typing import Any
 from uuid import uuid4
 
+from django.contrib.auth.models import AbstractUser
 from django.db import models
 
 from namestore.contrib.django.fields import UniqueNameField
@@ -15,6 +19,23 @@ class Named(models.Model):
 
     class Meta:
         abstract = True
+
+
+class AbstractAccount(AbstractUser):
+    uid = models.UUIDField(default=uuid4, unique=True)
+    username = UniqueNameField(namespace="user", owner_field="uid", max_length=150)
+
+    class Meta:
+        abstract = True
+
+
+def settings_in_guide(name: str) -> dict[str, Any]:
+    """Returns a setting as docs/guides/other-packages.md shows it."""
+    guide = (Path(__file__).parents[3] / "docs/guides/other-packages.md").read_text()
+    found: dict[str, Any] = {}
+    (code,) = (each for each in re.findall("(?s)```python(.*?)```", guide) if name in each)
+    exec(code, found)  # noqa: S102  (ours)
+    return {name: found[name]}
 
 
 def rename(shop: Named, name: str) -> None:

@@ -1,0 +1,109 @@
+"""Django REST framework and djoser: see docs/guides/other-packages.md.
+
+Serializers validate names without any set-up. The functions import the packages only when called.
+"""
+
+from __future__ import annotations
+
+import copy
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
+
+from django.core.exceptions import ValidationError
+from django.db import models
+
+from namestore.contrib.django.errors import NameRefused, RegistryUnavailable, validation_error
+
+if TYPE_CHECKING:
+    from namestore.contrib.django.fields import UniqueNameField
+
+__all__ = ["exception_handler"]
+
+
+def exception_handler(error: Exception, context: Mapping[str, Any]) -> Any:
+    """The `EXCEPTION_HANDLER` for errors that `save()` raises after the data was valid.
+
+    `NameRefused` becomes the status 400 with the error at the field, and `RegistryUnavailable` the
+    status 503. The framework's own handler answers these and all other errors, and rolls back the
+    request's transaction.
+    """
+    from rest_framework import exceptions, views
+
+    is_hidden = isinstance(error, exceptions.ValidationError) and error.get_codes() == [
+        "cannot_create_user"  # djoser's answer to any IntegrityError of a sign-up
+    ]
+    cause = error.__context__ if is_hidden else error
+    if isinstance(cause, NameRefused):
+        refusal = validation_error(cause)
+        key = _key_of(cause.field, context["view"])
+        error = exceptions.ValidationError({key: refusal.messages}, refusal.code)
+    elif isinstance(cause, RegistryUnavailable):
+        unavailable = exceptions.APIException(cause.for_users, "unavailable")
+        unavailable.status_code = HTTPStatus.SERVICE_UNAVAILABLE
+        error = unavailable
+    return views.exception_handler(error, context)
+
+
+def _key_of(name: str, view: Any) -> str:
+    """Returns the key that a model's field has in the view's serializer, such as new_username."""
+    with suppress(AttributeError, AssertionError):  # the view has no serializer
+        for key, field in view.get_serializer().fields.items():
+            if field.source == name and not field.read_only:
+                return str(key)
+    return name
+
+
+def validate_in_serializer(field: UniqueNameField, value: str, serializer_field: Any) -> None:
+    """Validates a serializer's value as a form would, for the row that the serializer edits."""
+    from rest_framework import exceptions, validators
+
+    # The framework runs all validators, so leave a mistake to another one that finds it.
+    if not field.is_valid(value):
+        return
+    try:
+        for each in serializer_field.validators:
+            if isinstance(each, validators.UniqueValidator):
+                each(value, serializer_field)
+    except exceptions.ValidationError:
+        return
+    field.validate_name(value, _row(field, serializer_field.parent))
+
+
+def _row(field: UniqueNameField, serializer: Any) -> models.Model | None:
+    """Returns the row with the owner and the scope that it will have. None: it is unknown."""
+    from rest_framework import exceptions, fields
+
+    data = getattr(serializer, "initial_data", None)
+    if not isinstance(data, Mapping):  # it is nested, or one of many
+        return None
+    edited = serializer.instance or _user_of_djoser(serializer)
+    row: models.Model = copy.copy(edited) if isinstance(edited, field.model) else field.model()
+    for column in field.columns[1:]:
+        for each in serializer.fields.values():
+            if each.source in (column.name, column.attname):
+                try:
+                    setattr(row, each.source, each.run_validation(each.get_value(data)))
+                except fields.SkipField:  # it is neither given nor has a default
+                    pass
+                except (exceptions.ValidationError, ValidationError):  # that field reports it
+                    return None
+    return row
+
+
+def _user_of_djoser(serializer: Any) -> Any:
+    """Returns the user whom one of djoser's serializers renames. It gives them no instance."""
+    from rest_framework import exceptions
+
+    djoser = sys.modules.get("djoser.serializers")
+    if djoser is None or not isinstance(serializer, djoser.UsernameSerializer):
+        return None
+    if not isinstance(serializer, djoser.UidAndTokenSerializer):
+        return getattr(serializer.context.get("request"), "user", None)
+    # Only with a valid token. Otherwise, the answer would show who holds a name.
+    with suppress(exceptions.ValidationError):
+        djoser.UidAndTokenSerializer.validate(serializer, {})
+        return serializer.user
+    return None
