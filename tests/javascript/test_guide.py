@@ -132,7 +132,7 @@ def test_documents_in_nodejs(project: Path, node: ServedNode, mongodb: Any) -> N
 
     users.insert_many([{"_id": 1, "username": "Bobby"}, {"_id": 2, "username": "admin"}])
     assert run(project, "import.mjs", **variables) == (
-        "missing user:admin int:2 This name is reserved.\n"
+        "missing user:admin int:2 'admin' is a reserved word; choose another.\n"
     )
     with NameStore(node.endpoint, timeout=60) as names:
         assert [(each.name, each.owner) for each in names.list("user:")] == [
@@ -178,7 +178,9 @@ def test_sign_ups_in_workerd(
 
     with (
         secure_node(tmp_path, authority, needs_certificate=False) as node,
-        NameStore(node.endpoint, tls=authority.certificate, token="admin-token") as names,
+        NameStore(
+            node.endpoint, tls=authority.certificate, token="admin-token", timeout=60
+        ) as names,
     ):
         names.put_namespace("user", PRESETS["username"])
         alive = node.http.replace("127.0.0.1", "localhost")

@@ -21,6 +21,7 @@ from namestore.client.slugs import slug_candidates
 from tests.support.certificates import Authority
 from tests.support.cluster import running_cluster
 from tests.support.javascript import npm, npm_project, packed
+from tests.support.mongodb import Mongod, ShardedCluster
 from tests.support.programs import run_program
 from tests.support.served_node import served_node
 from tests.support.servers import closed_port
@@ -31,6 +32,15 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("tarball")]
 
 TITLES = ("Hello, World!", "Don\u2019t ÆØÅ Straße Łódź İı ™ ﬁ", "a-long-title " * 9, "x" * 60)
 
+CREATE = """
+import { MongoClient } from "mongodb";
+import { Client, UniqueNames } from "namestore";
+import { mongodb } from "namestore/mongodb";
+const store = mongodb(new MongoClient(process.argv[1]).db(process.argv[2]).collection("users"));
+const client = new Client("http://127.0.0.1:1");
+await new UniqueNames({ client, store, database: "eu", fields: { name: "user" } }).create({});
+process.exit();
+"""
 REGISTER_WITHOUT_END = """
 import { Client } from "namestore";
 const names = new Client(process.argv[1], { timeoutMs: 60_000 });
@@ -106,6 +116,20 @@ def test_client(nodes: dict[str, Any], authority: Authority, tmp_path: Path) -> 
 
 def test_documents_in_mongodb(nodes: dict[str, Any], mongodb: Any) -> None:
     run_tests("documents.test.mjs", NODES=json.dumps(nodes), MONGODB_URL=mongodb.url)
+
+
+@pytest.mark.full
+def test_unsafe_ways_to_use_mongodb_are_refused(sharded_mongodb: ShardedCluster) -> None:
+    def error_of(url: str, collection: Any) -> str:
+        program = ("node", "--input-type=module", "-e", CREATE)
+        stderr = run_program(*program, url, collection.database.name, cwd=PACKAGE).stderr
+        assert [*collection.find()] == []
+        return stderr
+
+    with Mongod() as alone:
+        assert "InconsistentStore: " in error_of(alone.url, alone.new_collection())
+    by_region = sharded_mongodb.new_collection({"region": 1})
+    assert 'set key: ["region","_id"]' in error_of(sharded_mongodb.url, by_region)
 
 
 @pytest.mark.full

@@ -41,8 +41,18 @@ export interface Failure {
 export type Outcome<Name extends Call> = { answer: Answer<Name> } | { failure: Failure };
 
 // Node.js reports these codes only before a connection is ready, so nothing was sent.
-const NOT_SENT =
-  /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|ERR_TLS_CERT_ALTNAME_INVALID|CERT_HAS_EXPIRED|UNABLE_TO_VERIFY_LEAF_SIGNATURE|UNABLE_TO_GET_ISSUER_CERT_LOCALLY|SELF_SIGNED_CERT_IN_CHAIN|DEPTH_ZERO_SELF_SIGNED_CERT)$/;
+const NOT_SENT = new Set([
+  "ECONNREFUSED",
+  "ENOTFOUND",
+  "EAI_AGAIN",
+  "UND_ERR_CONNECT_TIMEOUT",
+  "ERR_TLS_CERT_ALTNAME_INVALID",
+  "CERT_HAS_EXPIRED",
+  "UNABLE_TO_VERIFY_LEAF_SIGNATURE",
+  "UNABLE_TO_GET_ISSUER_CERT_LOCALLY",
+  "SELF_SIGNED_CERT_IN_CHAIN",
+  "DEPTH_ZERO_SELF_SIGNED_CERT",
+]);
 
 /** A request that can be sent any number of times, to any node. */
 export class Request<Name extends Call> {
@@ -56,7 +66,8 @@ export class Request<Name extends Call> {
       [values ?? []].flat().map((value) => `${key}=${encoded(String(value))}&`),
     );
     this.#call = call;
-    this.#target = `${routeOf(call).path.replace(/\{\w+\}/, () => encoded(id))}?${parameters.join("")}`;
+    const path = routeOf(call).path.replace(/\{\w+\}/, () => encoded(id));
+    this.#target = `${path}?${parameters.join("")}`;
     const exact = (_: string, value: unknown) => {
       if (typeof value !== "bigint") return value;
       throw new InvalidRequest(`${value} is a bigint; convert it to a string`);
@@ -135,7 +146,7 @@ function ofNetwork(error: unknown): Failure {
   const { code = "", message } = Object(Object(error).cause ?? error);
   return {
     detail: message || code || String(error),
-    uncertain: !NOT_SENT.test(code),
+    uncertain: !NOT_SENT.has(code),
     cause: error,
   };
 }

@@ -221,7 +221,7 @@ export class ClaimCalls {
 /** Returns a name. Without a colon, such as "..", it could change the path of the request. */
 function named(name: string): string {
   if (typeof name === "string" && name.includes(":")) return name;
-  const message = `${JSON.stringify(name)} is not a name; write namespace:label, such as user:alice`;
+  const message = `${JSON.stringify(name)} is not a name; write it like user:alice`;
   throw new InvalidRequest(message, { reason: "INVALID_NAME", field: "name" });
 }
 

@@ -21,20 +21,20 @@ import { checkKeys } from "./transport.js";
 /** A field that has a slug. See `slug`. */
 export interface Slug {
   readonly namespace: string;
-  readonly source: string | undefined;
+  readonly populateFrom: string | undefined;
 }
 
 /**
  * Describes a field whose name is generated if it is empty, and replaced if it is a whole SHA that
  * is taken. Any other slug is the author's choice, and is tried once.
  *
- * @param options `source` is the field with the title. "Hello, World!" gives hello-world, then
- *   hello-world-2 to -9, then hello-world- with a short SHA. Accents are dropped, and so are other
- *   scripts than Latin. Without a title, the slug is a SHA of 7 digits, or more if they are taken.
+ * @param options `populateFrom` is the field with the title. "Hello, World!" gives hello-world,
+ *   then hello-world-2 to -9, then hello-world- with a short SHA. Accents and scripts other than
+ *   Latin are dropped. Without a title, the slug is a SHA of 7 digits, or more if they are taken.
  */
-export function slug(namespace: string, options: { source?: string } = {}): Slug {
-  checkKeys(options, ["source"], ConfigError);
-  return { namespace, source: options.source };
+export function slug(namespace: string, options: { populateFrom?: string } = {}): Slug {
+  checkKeys(options, ["populateFrom"], ConfigError);
+  return { namespace, populateFrom: options.populateFrom };
 }
 
 export interface UniqueNamesOptions<Field extends string> {
@@ -87,7 +87,7 @@ export class UniqueNames<Field extends string> {
       if (typeof value !== "string") this.#slugs.set(field, value);
     }
     need(this.#namespaces.size, "fields", 'an object such as { username: "user" }');
-    const titles = [...this.#slugs.values()].flatMap(({ source }) => source ?? []);
+    const titles = [...this.#slugs.values()].flatMap(({ populateFrom }) => populateFrom ?? []);
     const names = [...this.#namespaces.keys()];
     this.#collection = new Collection(store, { names, titles }, replaces);
     this.#stamps = new Stamps(client, this.#collection, database);
@@ -218,7 +218,9 @@ export class UniqueNames<Field extends string> {
       const old = nameIn(document, field);
       const generated = name === null ? undefined : this.#slugs.get(field);
       if (generated ? name === old : (name || null) === old) return [];
-      const title = generated?.source ? String(document.values[generated.source] ?? "") : "";
+      const title = generated?.populateFrom
+        ? String(document.values[generated.populateFrom] ?? "")
+        : "";
       const candidates = generated ? slugCandidates(name ?? "", title) : name ? [name] : [];
       return [{ field, namespace, old, candidates }];
     });
@@ -265,7 +267,7 @@ async function translated<Result>(work: Promise<Result>): Promise<Result> {
     return await work;
   } catch (cause) {
     if (!(cause instanceof Unavailable || cause instanceof OutcomeUnknown)) throw cause;
-    const message = `namestore is unavailable, so no document's names were changed; try again`;
+    const message = "namestore is unavailable, so no document's names were changed; try again";
     throw new RegistryUnavailable(`${message}. ${cause.message}`, { reason: cause.reason, cause });
   }
 }

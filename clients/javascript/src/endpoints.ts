@@ -3,16 +3,16 @@
  *
  * Invariant: while the endpoints belong to two clusters, the client makes no calls, because both
  * would grant the same name. The same holds while an endpoint belongs to a cluster whose successor
- * the client has seen open. So it calls one of several endpoints only after it has seen its status.
+ * the client has seen open. So it calls one of several endpoints only after it has seen it serve.
  */
 
 import type { Status } from "./api.js";
 import type { Failure, Outcome } from "./attempt.js";
 import { ConfigError } from "./errors.js";
 
-// How often a client that is in use asks for the status: normally, and while endpoints disagree.
+// How often a client that is in use asks for the status: normally, and while it cannot call.
 const PROBE_MS = 10_000;
-const PROBE_IN_CONFLICT_MS = 1000;
+const PROBE_AGAIN_MS = 1000;
 // How long a call waits for the status of the nodes that it does not use.
 const COMPARE_MS = 500;
 const PROBE_TIMEOUT_MS = 5000;
@@ -23,10 +23,16 @@ export class Endpoint {
   /** Why it last failed. Undefined: it has answered since. */
   failure: Failure | undefined;
   askedAt = Number.NEGATIVE_INFINITY;
-  /** The request for its status, until it ends. */
+  answeredAt = Number.NEGATIVE_INFINITY;
+  /** The last request for its status, until it ends. */
   probe: Promise<void> | undefined;
 
   constructor(readonly url: string) {}
+
+  /** True if it has said lately for which cluster it serves calls. */
+  get isReady(): boolean {
+    return this.status?.notServing === false && since(this.answeredAt) < 2 * PROBE_MS;
+  }
 }
 
 export class Endpoints {
@@ -56,16 +62,20 @@ export class Endpoints {
   async pick(among: readonly Endpoint[], timeoutMs: number): Promise<[Endpoint, Failure?]> {
     if (this.all.length === 1) return [this.#best(among)];
     const until = performance.now() + timeoutMs;
-    await this.#compare(Math.min(COMPARE_MS, timeoutMs));
+    const compareMs = Math.min(COMPARE_MS, timeoutMs / 2);
+    await this.#compare(compareMs);
     const best = this.#best(among);
-    if (!best.status) {
-      if (!best.probe || this.#isLost(best)) this.#probe(best);
+    if (!best.isReady) {
+      // An edge runtime drops a probe, and its timer, when the event that began it has ended.
+      if (!best.probe || since(best.askedAt) > PROBE_AGAIN_MS) this.#probe(best);
       await atMost(until - performance.now(), best.probe);
     }
+    if (this.#conflict()) await this.#compare(compareMs); // the other status may be out of date
     const conflict = this.#conflict();
     if (conflict) throw new ConfigError(conflict);
-    if (best.status) return [best];
-    return [best, { detail: "no answer", ...best.failure, uncertain: false }];
+    if (best.isReady) return [best];
+    const detail = best.status?.notServing ? "it has no leader, or is not ready" : "no answer";
+    return [best, { detail, ...best.failure, uncertain: false }];
   }
 
   /** Records a failure. If the node did not answer, another one may have its address next time. */
@@ -76,41 +86,42 @@ export class Endpoints {
 
   /** Renews the statuses that are old. A busy client does not wait for them. */
   async #compare(timeoutMs: number): Promise<void> {
-    const period = this.#conflict() ? PROBE_IN_CONFLICT_MS : PROBE_MS;
+    const disagree = this.#conflict() !== undefined;
     for (const each of this.all) {
-      const age = performance.now() - each.askedAt;
-      if (age >= 2 * period) each.status = undefined;
-      if (age >= period && (!each.probe || this.#isLost(each))) this.#probe(each);
+      if (since(each.askedAt) >= (disagree ? PROBE_AGAIN_MS : PROBE_MS)) this.#probe(each);
     }
-    const unknown = this.all.filter((each) => !each.status && !each.failure && each.probe);
-    if (!unknown.length) return;
-    const end = Math.max(...unknown.map((each) => each.askedAt)) + timeoutMs;
-    await atMost(end - performance.now(), Promise.all(unknown.map((each) => each.probe)));
+    const due = this.all.filter(
+      (each) => each.probe && !each.failure && (disagree || !each.isReady),
+    );
+    if (!due.length) return;
+    const waitedMs = Math.min(...due.map((each) => since(each.askedAt)));
+    await atMost(timeoutMs - waitedMs, Promise.all(due.map((each) => each.probe)));
   }
 
-  /** An edge runtime drops a request, and its timer, when the event that began it has ended. */
-  #isLost(endpoint: Endpoint): boolean {
-    return performance.now() - endpoint.askedAt > PROBE_TIMEOUT_MS;
-  }
-
+  /** Asks for the status. The last one counts until this ends, so a slow node stays a conflict. */
   #probe(endpoint: Endpoint): void {
-    endpoint.askedAt = performance.now();
-    endpoint.probe = this.#ask(endpoint.url, PROBE_TIMEOUT_MS).then((outcome) => {
-      endpoint.probe = undefined;
-      endpoint.status = "answer" in outcome ? outcome.answer : undefined;
-      endpoint.failure = "failure" in outcome ? outcome.failure : undefined;
-      // A closed cluster may be a mistake, or an exercise.
-      if (endpoint.status && !endpoint.status.closure) {
-        for (const id of endpoint.status.predecessorIds) this.#replaced.add(id);
+    const askedAt = performance.now();
+    const probe = this.#ask(endpoint.url, PROBE_TIMEOUT_MS).then((outcome) => {
+      if (endpoint.probe === probe) endpoint.probe = undefined;
+      if ("failure" in outcome) {
+        if (endpoint.answeredAt > askedAt) return; // a later probe was answered
+        endpoint.status = undefined;
+        endpoint.failure = outcome.failure;
+        return;
       }
+      const status = outcome.answer;
+      Object.assign(endpoint, { status, failure: undefined, answeredAt: performance.now() });
+      // A closed cluster may be a mistake, or an exercise.
+      if (!status.closure) for (const id of status.predecessorIds) this.#replaced.add(id);
     });
+    Object.assign(endpoint, { askedAt, probe });
   }
 
   #best(among: readonly Endpoint[]): Endpoint {
-    const rank = ({ status, failure }: Endpoint): number => {
-      if (!status) return failure ? 5 : 4;
-      if (failure || status.notServing) return 3;
-      return status.nodeId === status.leaderId ? 1 : 2;
+    const rank = ({ isReady, status, failure }: Endpoint): number => {
+      if (!isReady) return failure ? 5 : 4;
+      if (failure) return 3;
+      return status?.nodeId === status?.leaderId ? 1 : 2;
     };
     return among.reduce((best, each) => (rank(each) < rank(best) ? each : best));
   }
@@ -151,6 +162,10 @@ function checked(given: unknown): string {
     );
   }
   return text.replace(/\/+$/, "");
+}
+
+function since(time: number): number {
+  return performance.now() - time;
 }
 
 /** Waits for a promise, but not longer than this. */

@@ -1,4 +1,4 @@
-/** The public names. Stores and TLS are in `namestore/mongodb`, `/dynamodb`, `/prisma` and `/node`. */
+/** The public names. The stores and TLS have modules of their own: see package.json. */
 
 export type { CheckResult, NameRecord, OpenClaim, Refusal } from "./api.js";
 export type { Fetch, FetchInit } from "./attempt.js";

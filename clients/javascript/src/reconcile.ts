@@ -1,8 +1,8 @@
 /**
  * Compares the names in documents with the registry, and registers the missing ones.
  *
- * Invariant: it registers a name with the steps of any other change, and never takes one away. So it
- * is safe beside the application, and beside itself.
+ * Invariant: it registers a name with the steps of any other change, and never takes one away. So
+ * it is safe beside the application, and beside itself.
  */
 
 import type { NameRecord } from "./api.js";
@@ -16,10 +16,11 @@ const DOCUMENTS_AT_ONCE = 16;
 export interface Difference {
   /**
    * - `missing`: a document has a name that the registry does not hold.
-   * - `wrong owner`: the registry holds it for another owner or database, as for a duplicate.
+   * - `wrong owner`: the registry holds it for another owner, as for a duplicate.
+   * - `wrong database`: the registry holds it for the same key in another collection, or in none.
    * - `without a document`: the registry holds a name for this database, but no document has it.
    */
-  kind: "missing" | "wrong owner" | "without a document";
+  kind: "missing" | "wrong owner" | "wrong database" | "without a document";
   /** With its namespace. */
   name: string;
   /** The document's key as an owner. Absent: there is no document. */
@@ -88,31 +89,27 @@ class Comparison {
     if (label === null) return;
     const { owner, key } = document;
     const name = `${this.namespace}:${label}`;
-    const isOwn = (record: NameRecord | undefined): record is NameRecord =>
-      record?.owner === owner && ["", this.stamps.database].includes(record.database);
+    const kindOf = (record: NameRecord | undefined) => {
+      if (record && record.owner !== owner) return "wrong owner";
+      if (!record || record.expireTime) return "missing"; // a claim takes its owner's reservation
+      return record.database === this.stamps.database ? undefined : "wrong database";
+    };
     const stillHas = (now: Snapshot | null) => now !== null && nameIn(now, this.field) === label;
     const note = (record: NameRecord | undefined, problem?: string) => {
-      if (isOwn(record)) {
+      const kind = kindOf(record);
+      if (kind) {
+        const details = { ...(record && { record }), ...(problem && { problem }) };
+        this.report.differences.push({ kind, name, owner, fixed: false, ...details });
+      } else if (record) {
         this.#records.delete(record.displayName);
         this.report.matching++;
-      } else {
-        const found = record ? { kind: "wrong owner" as const, record } : {};
-        const why = problem ? { problem } : {};
-        this.report.differences.push({
-          kind: "missing",
-          name,
-          owner,
-          fixed: false,
-          ...found,
-          ...why,
-        });
       }
     };
 
     const listed = this.#records.get(name);
-    const record = isOwn(listed) ? listed : await this.#lookUp(name);
-    if (isOwn(record)) return note(record);
-    if (record || !fix) {
+    const record = kindOf(listed) ? await this.#lookUp(name) : listed;
+    if (!kindOf(record)) return note(record);
+    if (!fix || kindOf(record) !== "missing") {
       if (stillHas(await this.stamps.collection.read(key))) note(record);
       return;
     }

@@ -24,7 +24,7 @@ const SPELLINGS: Record<string, string> = {
   œ: "oe",
 };
 
-/** Returns the slugs to try, best first. An empty `slug` is generated, from the title if possible. */
+/** Returns the slugs to try, best first. An empty `slug` is generated. */
 export function slugCandidates(slug: string, title: string): string[] {
   if (slug && !/^[0-9a-f]{40}$/.test(slug)) return [slug];
   const words = slugify(title);

@@ -2,7 +2,7 @@
  * Repeats a request at one node after another, with one Idempotency-Key, until its time is up.
  *
  * Invariant: an error that means "not applied" is only thrown if no attempt can have been applied.
- * `Refused` is an exception: it is the registry's decision about the key, and so about all attempts.
+ * `Refused` is an exception: it is the registry's decision about the key, so about all attempts.
  */
 
 import { type Answer, type Call, routeOf } from "./api.js";
@@ -19,7 +19,7 @@ import {
 } from "./errors.js";
 
 export interface ClientOptions {
-  /** A bearer token, or a function that returns one. The function is called for every request. */
+  /** A bearer token, or a function that returns one. Each request waits for the function. */
   token?: string | (() => string | Promise<string>) | undefined;
   /** The time for one call with all its attempts, in milliseconds. Default: 5000. */
   timeoutMs?: number | undefined;
@@ -86,7 +86,7 @@ export class Transport {
       const found = [...findings].map(([url, detail]) => `${url}: ${detail}`).join("; ");
       if (final && (!uncertain || final instanceof Refused)) return final;
       if (uncertain) {
-        const message = `${name} may have been applied; repeat it with the same idempotencyKey (${found})`;
+        const message = `${name} may have been applied; retry with idempotencyKey (${found})`;
         return new OutcomeUnknown(message, { idempotencyKey, cause });
       }
       const message = `no node served ${name} within ${timeoutMs} ms (${found})`;

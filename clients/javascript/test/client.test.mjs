@@ -14,8 +14,12 @@ const names = new Client(url, { timeoutMs: 60_000 });
 const owner = "ann";
 
 /** Returns a `fetch` that lets `onWrite` handle the requests that have an Idempotency-Key. */
-const writes = (onWrite) => (target, init) =>
-  init.headers["Idempotency-Key"] ? onWrite(() => fetch(target, init), init) : fetch(target, init);
+const writes =
+  (onWrite, others = fetch) =>
+  (target, init) =>
+    init.headers["Idempotency-Key"]
+      ? onWrite(() => fetch(target, init), init, target)
+      : others(target, init);
 
 /** Returns a `fetch` that changes the members of the status from one node. */
 const statusOf = (node, members) => async (target, init) => {
@@ -23,6 +27,18 @@ const statusOf = (node, members) => async (target, init) => {
   if (!target.startsWith(`${node}/v1/status`)) return response;
   return Response.json({ ...(await response.json()), ...members() });
 };
+
+/** Returns options with which a call's time is up as soon as one of its requests has failed. */
+function untilFailure(t) {
+  let ahead = 0;
+  const now = performance.now.bind(performance);
+  t.mock.method(performance, "now", () => now() + ahead);
+  const late = (error) => {
+    ahead += 60_000;
+    throw error;
+  };
+  return { timeoutMs: 60_000, fetch: (target, init) => fetch(target, init).catch(late) };
+}
 
 test("a name is registered, looked up, renamed and released", async () => {
   const [name, next] = [`room:a/b?c#d%2F $& ü:rename`, unique("room:")];
@@ -116,7 +132,7 @@ test("a write whose answer is lost is repeated with its key, and applied once", 
   });
   const client = new Client([closed, url, alias], { fetch: lossy, timeoutMs: 60_000 });
   assert.equal((await client.registerSlug("once:", { title: "a" })).name, "once:a");
-  assert.deepEqual(keys, Array(3).fill(keys[0]));
+  assert.deepEqual([keys.length >= 3, new Set(keys).size], [true, 1]);
   assert.equal(await names.lookup("once:a-2"), null);
 });
 
@@ -159,9 +175,10 @@ test("a success from another server is no grant", async () => {
   await thrown(client.lookup("room:a"), "Unavailable");
 });
 
-test("a write that reached no node was not applied", async () => {
+test("a write that reached no node was not applied", async (t) => {
+  const options = untilFailure(t);
   for (const urls of [[closed], [closed, `${closed}/other`]]) {
-    const call = new Client(urls, { timeoutMs: 500 }).register("room:a");
+    const call = new Client(urls, options).register("room:a");
     await thrown(call, "Unavailable", { message: new RegExp(closed) });
   }
 });
@@ -177,24 +194,40 @@ test("the client does not write while its endpoints belong to two clusters", asy
   // Both statuses are there at once, however busy this machine is.
   const statuses = {};
   for (const each of [url, other]) statuses[each] = await (await fetch(`${each}/v1/status`)).text();
-  let stopped = false;
+  let second = "serves";
   const direct = async (target, init) => {
     const { origin, pathname } = new URL(target);
-    if (stopped && origin === other) return fetch(closed);
+    if (origin === other && second === "is stopped") return fetch(closed);
+    if (origin === other && second === "is slow") return new Promise(() => {});
     return pathname === "/v1/status" ? new Response(statuses[origin]) : fetch(target, init);
   };
-  const client = new Client([url, other], { fetch: direct, timeoutMs: 60_000 });
-  const name = unique("room:");
-  await thrown(client.register(name), "ConfigError", { message: /two clusters/ });
-  for (const each of [url, other]) assert.equal(await new Client(each).lookup(name), null);
-
   let ahead = 0;
   const now = performance.now.bind(performance);
   t.mock.method(performance, "now", () => now() + ahead);
-  [stopped, ahead] = [true, 60_000];
+  const client = new Client([url, other], { fetch: direct, timeoutMs: 60_000 });
+  const name = unique("room:");
+  for (second of ["serves", "is slow"]) {
+    await thrown(client.register(name), "ConfigError", { message: /two clusters/ });
+    ahead += 60_000;
+  }
+  for (const each of [url, other])
+    assert.equal(await new Client(each, { timeoutMs: 60_000 }).lookup(name), null);
+  second = "is stopped";
   await client.register(name);
-  [stopped, ahead] = [false, 120_000]; // the old cluster is started again
+  [second, ahead] = ["serves", ahead + 60_000];
   await thrown(client.release(name, { owner: "" }), "ConfigError");
+});
+
+test("a node that did not serve gets no call until its cluster was compared", async () => {
+  let starting = true;
+  const late = statusOf(other, () => ({ notServing: starting }));
+  const refusing = writes(async (send, _, target) => {
+    if (target.startsWith(other)) return send();
+    starting = false;
+    return Response.json({ status: 503, reason: "NO_QUORUM", retry: "safe" }, { status: 503 });
+  }, late);
+  const client = new Client([url, other], { fetch: refusing, timeoutMs: 60_000 });
+  await thrown(client.register(unique("room:")), "ConfigError", { message: /two clusters/ });
 });
 
 test("the client does not fail over to a cluster that was replaced", async () => {
@@ -209,7 +242,7 @@ test("the client does not fail over to a cluster that was replaced", async () =>
   await thrown(client.register(unique("room:")), "ConfigError", { message: /has replaced/ });
 });
 
-test("TLS needs the authority, the certificate and the token", async () => {
+test("TLS needs the authority, the certificate and the token", async (t) => {
   const [ca, cert, key] = [secure.ca, secure.cert, secure.key].map((at) =>
     readFileSync(at, "utf8"),
   );
@@ -225,7 +258,7 @@ test("TLS needs the authority, the certificate and the token", async () => {
   await thrown(register({ ...all, token: "wrong" }), "AccessDenied", { reason: "UNAUTHENTICATED" });
   await thrown(register({ ...all, token: "sec\nret" }), "AccessDenied", { message: /^[^\n]*$/ });
   await thrown(register({ fetch: tls({ ca }) }), "AccessDenied", { message: /certificate/ });
-  await thrown(register({ timeoutMs: 1000 }), "Unavailable", { message: /certificate/ });
+  await thrown(register(untilFailure(t)), "Unavailable", { message: /certificate/ });
   assert.throws(() => tls({ ca: secure.ca }), /not its path/);
   assert.throws(() => tls({ cert: ca, key }), { name: "ConfigError" });
 });

@@ -79,10 +79,11 @@ async function crash() {
   throw new Error("crash");
 }
 
-/** Returns a client for which the requests to some paths fail. */
-function cutOff(path) {
-  const through = (target, init) => fetch(target.includes(path) ? closed : target, init);
-  return new Client(url, { fetch: through, timeoutMs: 1000 });
+/** Stops the clock by which claims get old. Returns a function that moves it. */
+function stopClock(t) {
+  let now = Date.now();
+  t.mock.method(Date, "now", () => now);
+  return (ms) => (now += ms);
 }
 
 test("names change together, or not at all", async () => {
@@ -119,7 +120,7 @@ test("one of several sign-ups with the same names gets them", async () => {
 
 test("a slug is generated if it is empty, and replaced only if it is a whole SHA", async () => {
   const { changed, user } = await site();
-  const posts = changed({ fields: { name: slug(user, { source: "title" }) } });
+  const posts = changed({ fields: { name: slug(user, { populateFrom: "title" }) } });
   const post = async (fields) => (await posts.create({ [id]: unique(), ...fields })).name;
   assert.deepEqual([await post({ title: "Hi!" }), await post({ title: "Hi?" })], ["hi", "hi-2"]);
   await thrown(post({ name: "hi" }), "NameRefused");
@@ -167,13 +168,19 @@ test("without the registry, no name changes", async () => {
 
 test("a change stands although its last call fails, and the next writer settles it", async () => {
   const { users, changed, held } = await site();
-  await changed({ client: cutOff("settle") }).create({ [id]: "a", name: "ann" });
+  const refusing = async (target, init) =>
+    target.includes(":settle") ? new Response("", { status: 403 }) : fetch(target, init);
+  await changed({ client: new Client(url, { fetch: refusing, timeoutMs: 60_000 }) }).create({
+    [id]: "a",
+    name: "ann",
+  });
   assert.deepEqual(await held(), { ann: "a?" });
   await users.set("a", { email: "a@x" });
   assert.deepEqual(await held(), { ann: "a" });
 });
 
-test("a sweep spares young claims, and then fences a paused writer", async () => {
+test("a sweep spares young claims, and then fences a paused writer", async (t) => {
+  stopClock(t);
   const { users, faulty, store, documents, held } = await site();
   const swept = [];
   const paused = faulty({
@@ -194,13 +201,13 @@ test("a sweep spares young claims, and then fences a paused writer", async () =>
 });
 
 test("a writer clears the claims of a crashed one, without a sweep", async (t) => {
+  const advance = stopClock(t);
   const { users, crashing, held } = await site();
   await assert.rejects(crashing.create({ [id]: "a", name: "ann" }), /crash/);
   await assert.rejects(crashing.create({ [id]: "b", name: "bob" }), /crash/);
   await users.set("a", { name: "ann" });
   await thrown(users.create({ [id]: "c", name: "bob" }), "NameRefused");
-  const later = Date.now() + 10_000;
-  t.mock.method(Date, "now", () => later);
+  advance(120_000);
   await users.create({ [id]: "d", name: "bob" });
   assert.deepEqual(await held(), { ann: "a", bob: "d" });
 });
@@ -296,6 +303,19 @@ test("reconciling imports documents, and reports what it must not repair", async
     eve: "e",
     fay: "f",
   });
+});
+
+test("reconciling takes an owner's reservation, but not its name in another collection", async () => {
+  const { users, store, user } = await site();
+  for (const name of ["ann", "bob"]) await store.insert({ [id]: name, name });
+  await client.register(`${user}:ann`, { owner: "ann", ttlMs: 600_000 });
+  const claimId = unique();
+  await client.claims.claim(claimId, { database: "us", owner: "bob", names: [`${user}:bob`] });
+  await client.claims.settle("us", { committed: [claimId] });
+  const { differences } = (await users.reconcile({ fix: true })).name;
+  const found = differences.map(({ kind, fixed }) => `${kind} ${fixed}`);
+  assert.deepEqual(found.sort(), ["missing true", "wrong database false"]);
+  assert.equal((await client.lookup(`${user}:ann`)).expireTime, undefined);
 });
 
 test("reconciling does not register a name that its document has just given up", async () => {
