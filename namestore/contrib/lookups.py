@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
@@ -105,11 +105,12 @@ class Finder:
     def _renamed_to(self, record: NameRecord) -> list[str]:
         """Returns the record's name, and those to which its unsettled renames lead."""
         found = [record.name]
-        for name in found:  # which grows
-            for claim in self.wait(self.names.claims.list(record.database, names=[name])):
-                is_next = (claim.owner, claim.old_name) == (record.owner, name)
-                if is_next and claim.name and claim.name not in found:
-                    found.append(claim.name)
+        with suppress(errors.PermissionDenied):  # the row is moving to another database
+            for name in found:  # which grows
+                for claim in self.wait(self.names.claims.list(record.database, names=[name])):
+                    is_next = (claim.owner, claim.old_name) == (record.owner, name)
+                    if is_next and claim.name and claim.name not in found:
+                        found.append(claim.name)
         return found
 
     def _name(self, value: str, scope: Values) -> str:

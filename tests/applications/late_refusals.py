@@ -2,7 +2,6 @@
 
 from unittest.mock import patch
 
-from accounts.models import User
 from allauth.socialaccount import views as social_views
 from allauth.socialaccount.models import SocialAccount, SocialLogin
 from allauth.socialaccount.providers.dummy.provider import DummyProvider
@@ -10,8 +9,9 @@ from django.db import connection
 from django.db.models.signals import pre_save
 from django.test import TestCase, override_settings
 from django.urls import path
-from mysite import urls
 
+from accounts.models import User
+from mysite import urls
 from namestore.contrib.django.views import NameErrorsMixin
 from namestore.testing import registry
 

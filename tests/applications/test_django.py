@@ -19,6 +19,7 @@ from django.core import serializers
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.core.management import CommandError, call_command
 from django.core.signals import request_finished
+from django.core.validators import validate_slug
 from django.db import IntegrityError, NotSupportedError, OperationalError, connections, models
 from django.db.migrations.state import ProjectState
 from django.db.models import Value
@@ -32,7 +33,7 @@ from namestore.contrib.django import bypass
 from namestore.contrib.django.connections import Database
 from namestore.errors import ConfigError, InvalidRequest, NameRefused
 from namestore.policy import policy_from
-from namestore.testing import MemoryStore
+from namestore.testing import MemoryStore, registry
 from tests.applications import django_site
 from tests.applications.databases import SCOPES, SERVERS, keep_deleted_rows
 from tests.applications.django_site.models import (
@@ -594,6 +595,17 @@ def test_the_table_of_claims_can_be_in_another_schema(names: MemoryStore) -> Non
     with override_settings(NAMESTORE={"ENDPOINTS": "a:1", "DATABASE": "eu", "SCHEMA": "shop"}):
         sign_up("alice")
     assert held(names) == ["user:alice"]
+
+
+@pytest.mark.parametrize("database_url", ("sqlite",), indirect=True)
+def test_djangos_own_rule_for_usernames_holds_until_the_registry_has_a_policy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(User, "username_validator", validate_slug, raising=False)
+    assert UserForm({"username": "o'neil"}).is_valid()
+    with registry():
+        assert not UserForm({"username": "<script>"}).is_valid()
+        assert UserForm({"username": "o'neil"}, instance=sign_up("o'neil")).is_valid()
 
 
 def test_commands_report_an_unavailable_registry(names: MemoryStore) -> None:

@@ -52,14 +52,18 @@ class ModelBackend(backends.ModelBackend):
         typed = kwargs.get(field) if username is None else username
         if typed is None or password is None:
             return None
-        name, found = str(typed), None
+        name, user = str(typed), None
+        # Not the manager's `get_by_natural_key`: a collation can match old names and look-alikes.
         with _despite_errors(), suppress(ObjectDoesNotExist):
-            found = get_by_name(model, name, field=field)
-        user = super().authenticate(request, found.get_username() if found else name, password)
-        if user is None and found is not None and getattr(found, field) == name:
+            user = get_by_name(model, name, field=field)
+        if user is None:
+            model().set_password(password)  # takes as long as checking it
+        elif user.check_password(password) and self.user_can_authenticate(user):
+            return user
+        elif getattr(user, field) == name:
             with _despite_errors():
-                database_of(model, name, field=field)  # the call that an unknown name has cost
-        return user
+                database_of(model, name, field=field)  # the call that any other name has cost
+        return None
 
     @sensitive_variables()
     async def aauthenticate(

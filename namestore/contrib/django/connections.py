@@ -173,6 +173,14 @@ def client() -> NameStore:
         return _shared_in_tests[0]
 
 
+def has_policy(namespace: str) -> bool:
+    """Asks the registry whether a namespace has a policy. Without the right, the settings say."""
+    try:
+        return client().get_namespace(namespace).policy is not None
+    except PermissionDenied:
+        return namespace in policies()
+
+
 def _is_test() -> bool:
     """Returns True while Django has set up both its test environment and a test database."""
     # Not `mail.outbox`, which the mail backend `locmem` also creates outside tests.

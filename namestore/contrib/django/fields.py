@@ -18,7 +18,7 @@ from django.dispatch import receiver
 
 from namestore.client.values import CheckResult
 from namestore.contrib.django import copies, writes
-from namestore.contrib.django.connections import Database, client
+from namestore.contrib.django.connections import Database, client, has_policy
 from namestore.contrib.django.errors import InvalidRequest, NameRefused, RegistryUnavailable
 from namestore.contrib.django.refusals import UNAVAILABLE, message_for
 from namestore.contrib.django.rest_framework import validate_in_serializer
@@ -315,8 +315,19 @@ class UniqueNameField(models.CharField):
                 (answer,) = self.refusals([value], instance)
                 if answer is not None:
                     raise self.error_for(answer)
+            self._validate_without_policy(value)
         except (Unavailable, OutcomeUnknown) as error:
             raise ValidationError(self.error_messages["unavailable"], "unavailable") from error
+
+    def _validate_without_policy(self, value: str) -> None:
+        """Keeps the rule of the field of `AbstractUser` that this replaces, until a policy does."""
+        validator = getattr(self.model, "username_validator", None)
+        if validator is not None and self.name == "username":
+            try:
+                validator(value)
+            except ValidationError:
+                if not self._is_in_table(value) and not has_policy(self.namespace):
+                    raise
 
     def knows_scope(self, instance: models.Model | None) -> bool:
         """Returns True if the field has no scope, or the instance has a value for it."""

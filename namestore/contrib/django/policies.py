@@ -49,7 +49,7 @@ def _check_field(field: UniqueNameField, policy: Policy | None) -> checks.CheckM
         preset = "slug" if hasattr(field, "populate_from") else "username"
         return checks.Warning(
             f"The namespace {field.namespace!r} has no policy in the settings. Without one, "
-            "'Alice' and 'alice' are two names, and '<script>' is valid.",
+            "'Alice' and 'alice' are two names, and the registry accepts '<script>'.",
             hint=f'Add "{field.namespace}": "{preset}" to NAMESTORE["POLICIES"], or '
             f'"{field.namespace}": {{}} for no rules. Then run manage.py namestore_policies.',
             obj=field,
