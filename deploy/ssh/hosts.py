@@ -66,7 +66,7 @@ if [ "$(nodes)" != "$1" ]; then
         runuser -u namestore -- /opt/namestore/bin/namestore-server \\
             --config /etc/namestore/cluster.toml --node "$1" --check-config >&2 &&
         systemctl cat "namestore@$1" >/dev/null
-    ) || exit {_UNSUITABLE}
+    ) || {{ rm -f /etc/namestore/tls/node.key; exit {_UNSUITABLE}; }}
     systemctl enable --quiet "namestore@$1"
 fi
 systemctl start --no-block "namestore@$1"

@@ -282,7 +282,7 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
     from namestore.backup.objects import ObjectStore
     from namestore.server.access.ports import claim, is_running, not_served
     from namestore.server.access.tls import CertificateWarnings, check_certificates
-    from namestore.storage.data_dir import check_restored, check_usable
+    from namestore.storage.data_dir import check_usable
 
     node = config.node(node_id)
     check_certificates(config, node_id)
@@ -296,7 +296,7 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
     try:
         if config.database is None:
             check_usable(node.data_dir, config.name, node_id)
-            check_restored(node.data_dir)
+            _check_complete(node.data_dir)
         else:
             from namestore.database.opening import check_database
 
@@ -324,6 +324,15 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
             except OSError as error:
                 raise not_served(address, key) from error
     return f"node {node_id} of cluster {config.name} can start as configured{database}"
+
+
+def _check_complete(data_dir: Path) -> None:
+    """Raises `StorageError` if a restore or a recovery of the data directory was interrupted."""
+    from namestore.server.recovery.recover import check_not_interrupted
+    from namestore.storage.data_dir import check_restored
+
+    check_restored(data_dir)
+    check_not_interrupted(data_dir)
 
 
 def _init(config: ClusterConfig) -> str:
@@ -432,9 +441,8 @@ def serve(
     opening: OpenEngine
     if config.database is None:
         from namestore.raft.node import open_engine
-        from namestore.storage.data_dir import check_restored
 
-        check_restored(config.node(node_id).data_dir)
+        _check_complete(config.node(node_id).data_dir)
         opening = partial(open_engine, waits=BackupCheck(config.backup))
     else:
         from namestore.database.engine import DatabaseEngine

@@ -234,3 +234,34 @@ def test_no_new_cluster_begins_beside_old_nodes_and_those_that_boot_later_stop(
         cluster.wait_until_serving("n2", timeout=SERVE_SECONDS)
         with cluster.connect("n2", timeout=SERVE_SECONDS) as names:
             assert names.lookup("user:early")
+
+
+@pytest.mark.full
+def test_the_steps_of_the_guide_undo_a_recovery(tmp_path: Path) -> None:
+    """The recovered node lacks a name, and the old nodes have stopped because of it."""
+    with running_cluster(tmp_path / "cluster") as cluster:
+        with cluster.connect(timeout=SERVE_SECONDS) as names:
+            assert names.register("user:early")
+            cluster.wait_until_equal(timeout=SERVE_SECONDS)
+            cluster.stop("n1")
+            assert names.register("user:late")
+        cluster.kill("n2")
+        cluster.kill("n3")
+        _server(cluster, "n1", "--recover-alone")
+        cluster.wait_until_serving("n1", timeout=SERVE_SECONDS)
+        new_id = cluster.statuses()["n1"].cluster_id
+        cluster.start("n2", "n3")
+        assert all(new_id in _last_words(cluster.process(each)) for each in ("n2", "n3"))
+
+        cluster.stop("n1")
+        (cluster.path / "n1").rename(cluster.path / "n1.old")
+        for node_id in ("n2", "n3"):
+            (cluster.path / node_id / "diverged").unlink()
+        cluster.start("n2", "n3")
+        _server(cluster, "n1", "--wipe-and-rejoin")
+        cluster.wait_until_serving(timeout=SERVE_SECONDS)
+        with cluster.connect("n1", timeout=SERVE_SECONDS) as names:
+            assert (bool(names.register("user:late")), bool(names.register("user:new"))) == (
+                False,
+                True,
+            )

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -107,6 +109,45 @@ def test_erased_data_leaves_every_file_of_a_quiet_cluster(cluster: LocalCluster)
             eventually(are_purged, "the purge", SERVE_SECONDS)
             assert [files_with(each, *secrets) for each in directories] == [set()] * 3
         assert names.register("email:17@example.org", "another")
+
+
+@pytest.mark.full
+def test_purges_under_load_and_kills_remove_the_data_and_keep_every_name(
+    cluster: LocalCluster,
+) -> None:
+    """Each node is killed once while the nodes purge."""
+    granted: list[str] = []
+    stop = threading.Event()
+
+    def load() -> None:
+        while not stop.wait(0.02):
+            wanted = [f"load:{len(granted) + number}" for number in range(20)]
+            assert all(names.register_many(wanted))
+            granted.extend(wanted)
+
+    def unpurged() -> list[bool]:
+        return [each.has_erased_data for each in cluster.statuses().values()]
+
+    with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as names, ThreadPoolExecutor() as pool:
+        loading = pool.submit(load)
+        try:
+            for victim in cluster.node_ids:
+                secrets = f"account-of-{victim}", f"{victim}@example"
+                names.register(f"email:{secrets[1]}.org", secrets[0])
+                erasing = pool.submit(names.erase, secrets[0], purge=True)
+                eventually(lambda: any(unpurged()), "the erasure", SERVE_SECONDS)
+                cluster.kill(victim)
+                cluster.start(victim)
+                erasing.result()
+                with cluster.connect(victim, timeout=SERVE_SECONDS) as own:
+                    assert own.lookup(f"email:{secrets[1]}.org") is None
+                eventually(lambda: unpurged() == [False] * 3, "the purge", SERVE_SECONDS)
+                assert files_with(cluster.path, *secrets) == set()
+        finally:
+            stop.set()
+        loading.result()
+        cluster.wait_until_equal(timeout=SERVE_SECONDS)
+        assert {record.name for record in names.list()} == set(granted)
 
 
 @pytest.mark.full

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import shutil
+from itertools import count
 from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -15,6 +17,7 @@ from namestore.cli.main import cli
 from namestore.core.commands import Open
 from namestore.core.keys import META_KEY
 from namestore.core.values import Cause, Verdict, encode_meta
+from namestore.database.connections import Connection
 from namestore.database.engine import DatabaseEngine
 from namestore.database.opening import check_database, initialize
 from namestore.localcluster.process import SERVER_COMMAND
@@ -54,6 +57,33 @@ def test_only_init_creates_the_tables(url: str, tmp_path: Path) -> None:
     before = execute(url, "SELECT xmin, * FROM namestore.head")
     assert not initialize(config_for(url))
     assert execute(url, "SELECT xmin, * FROM namestore.head") == before
+
+
+def test_an_interrupted_init_leaves_all_tables_or_none(
+    url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each attempt ends one statement later, without a word to the database, like a killed one."""
+    run, left = Connection.run, 0
+
+    def run_or_die(connection: Connection, *arguments: Any) -> list[Any]:
+        nonlocal left
+        rows, left = run(connection, *arguments), left - 1
+        if not left:
+            connection.close()
+            raise SystemExit
+        return rows
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Connection, "run", run_or_die)
+        for statements in count(1):
+            left = statements
+            with pytest.raises(SystemExit):
+                initialize(config_for(url))
+            if execute(url, "SELECT * FROM pg_namespace WHERE nspname = 'namestore'"):
+                break
+    assert not initialize(config_for(url))
+    with running_engine(url) as engine:
+        assert ask(engine, "user:ann") is Verdict.GRANTED
 
 
 @pytest.mark.parametrize(

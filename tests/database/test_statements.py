@@ -63,6 +63,21 @@ def test_an_error_ends_its_connection_and_a_fatal_one_proves_nothing(
         assert (raised.value.sqlstate, connection.is_open) == (sqlstate, False)
 
 
+def test_a_commit_that_reports_a_shutdown_is_repeated(url: str) -> None:
+    """That code does not show that the commit failed, even if it comes as a plain error."""
+    with running_engine(url) as engine:
+        execute(
+            url,
+            """CREATE SEQUENCE commits;
+            CREATE FUNCTION fail_once() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+                IF nextval('commits') = 1 THEN RAISE admin_shutdown; END IF; RETURN NULL;
+            END $$;
+            CREATE TRIGGER once AFTER INSERT ON namestore.state EXECUTE FUNCTION fail_once()""",
+        )
+        assert ask(engine, "user:ann") is Verdict.GRANTED
+        assert execute(url, "SELECT last_value FROM commits") == [(2,)]
+
+
 def test_prepared_statements_use_the_index_although_the_table_was_small(url: str) -> None:
     """Their plans stay while the table grows."""
     with opened_state(url) as (state, connection):

@@ -1,8 +1,8 @@
 """`--recover-alone`: the survivor of a lost majority becomes a new cluster of one.
 
 It rebuilds the state from the node's own state and log, and puts it into a new data directory, like
-a backup. Only then does the new directory replace the old one, which is kept beside it. An
-interruption at any point loses no data.
+a backup. Only then does the new directory replace the old one, which is kept beside it. After
+an interruption, run the same command again.
 
 All entries of the log count, even those that this node does not know to be committed, because the
 other nodes may have committed and acknowledged them. If the configured backup has entries that
@@ -13,6 +13,7 @@ the new cluster is closed until an operator opens it; see `core.closing`.
 from __future__ import annotations
 
 import asyncio
+import glob
 import shutil
 import time
 from collections.abc import Iterator
@@ -39,8 +40,8 @@ from namestore.storage.errors import unusable
 from namestore.storage.files import sync_directory
 from namestore.storage.interfaces import LogEntry, LogStore, StateStore
 
-# Follows the name of the data directory in the name of the old one.
-_ASIDE = ".before-"
+# Between the name of the data directory and the time of an attempt: for its old and its new data.
+_ASIDE, _BEGINNING = ".before-", ".beginning-"
 
 _log = get_logger(__name__)
 
@@ -61,9 +62,14 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
     path = config.node(node_id).data_dir
     now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     aside = path.with_name(f"{path.name}{_ASIDE}{now}")
-    beginning = path.with_name(f"{path.name}.beginning")
+    beginning = path.with_name(f"{path.name}{_BEGINNING}{now}")
+    for _, moved in _half_replaced(path):
+        try:
+            moved.rename(path)
+        except OSError as error:
+            raise unusable(path, f"be replaced by its old data in {moved}", error) from error
     if not path.exists():
-        raise StorageError(f"{path}: there is no data to recover{_remedy(path)}", path=str(path))
+        raise StorageError(f"{path}: there is no data to recover", path=str(path))
     try:
         check_not_diverged(path)
     except StateDiverged as error:
@@ -82,9 +88,7 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
         ):
             meta = state.meta
             if not meta.revision:
-                raise StorageError(
-                    f"{path}: there are no names to recover{_remedy(path)}", path=str(path)
-                )
+                raise StorageError(f"{path}: there are no names to recover", path=str(path))
             names = counted(meta.name_count, "name")
             if not confirm(
                 f"{node_id} becomes a new one-node cluster with {names}, as of "
@@ -97,7 +101,8 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
             # A node may have started meanwhile, and the file with the known members may be damaged.
             members = [KnownMember(m.node_id, m.raft_address, m.grpc_address) for m in last.members]
             check_stopped(config, node_id, members)
-            shutil.rmtree(beginning, ignore_errors=True)  # of an interrupted attempt
+            for left in _beginnings(path):  # by interrupted attempts
+                shutil.rmtree(left, ignore_errors=True)
             own = replace(config.node(node_id), data_dir=beginning)
             replaced = (*last.predecessors, last.cluster_id)
             alone = replace(config, nodes=(own,))
@@ -114,13 +119,29 @@ def recover_alone(config: ClusterConfig, node_id: str, confirm: Confirm) -> bool
     return True
 
 
-def _remedy(path: Path) -> str:
-    """Returns what to do if an interrupted attempt has moved the old data, but not the new."""
-    moved = sorted(path.parent.glob(f"{path.name}{_ASIDE}*"))
-    if not moved:
-        return ""
-    away = f"move {path} away, " if path.exists() else ""
-    return f"; {away}rename {moved[-1]} to {path.name}, and run this again"
+def check_not_interrupted(path: Path) -> None:
+    """Raises `StorageError` if a recovery has moved the old data away, but not the new in.
+
+    The node would start empty, and could begin a cluster in which every name is free.
+    """
+    for beginning, _ in _half_replaced(path):
+        raise StorageError(
+            f"{path}: --recover-alone was interrupted; run it again. To give the recovery up, "
+            f"delete {beginning}",
+            path=str(path),
+        )
+
+
+def _half_replaced(path: Path) -> Iterator[tuple[Path, Path]]:
+    """Yields the new and the old data of an attempt that has ended between its two renames."""
+    for beginning in _beginnings(path):
+        aside = path.with_name(path.name + _ASIDE + beginning.name.rpartition(_BEGINNING)[2])
+        if aside.exists():
+            yield beginning, aside
+
+
+def _beginnings(path: Path) -> list[Path]:
+    return list(path.parent.glob(f"{glob.escape(path.name)}{_BEGINNING}*"))
 
 
 @contextmanager

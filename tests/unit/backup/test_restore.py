@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import shutil
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -13,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from namestore import embedded
-from namestore._config import ClusterConfig, RaftConfig, dev_config
+from namestore._config import ClusterConfig, RaftConfig
 from namestore.backup.archive import Archive
 from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST, Until, choose, rebuild
@@ -25,7 +26,7 @@ from namestore.raft.node import open_engine
 from namestore.server.main import serve
 from namestore.server.recovery.recover import recover_alone
 from namestore.server.recovery.restore import BackupCheck, restore
-from namestore.storage.data_dir import check_restored
+from namestore.storage.data_dir import check_restored, stopped_state
 from namestore.v1.registry_pb2 import RegisterRequest
 from tests.support.eventually import eventually
 from tests.unit.backup.conftest import Registry
@@ -134,13 +135,31 @@ def test_no_cluster_starts_until_its_backup_is_readable(
     eventually(lambda: not check(), "the cluster may begin")
 
 
-def test_an_interrupted_recovery_can_be_repeated(tmp_path: Path) -> None:
-    """It may have moved the old data, but not the new. The error says how to begin again."""
-    data = tmp_path / "data"
-    old = tmp_path / "data.before-20261222T120000Z"
-    old.mkdir()
-    with pytest.raises(StorageError, match=f"rename {old} to data"):
-        recover_alone(dev_config(data), "dev", lambda _: True)
+async def test_a_node_does_not_start_empty_after_an_interrupted_recovery(
+    registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The recovery has moved the old data away, and the new data is not in its place yet."""
+    await registry.use(5)
+    names, config = registry.replica.meta.name_count, replace(registry.config, backup=None)
+    await asyncio.to_thread(registry.replica.stop, 30)
+    data, rename = config.node("dev").data_dir, Path.rename
+
+    def rename_or_fail(old: Path, new: Path) -> Path:
+        if new == data:
+            raise OSError(errno.EIO, "Input/output error")
+        return rename(old, new)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "rename", rename_or_fail)
+        with pytest.raises(StorageError, match="be replaced"):
+            await asyncio.to_thread(recover_alone, config, "dev", lambda _: True)
+    monkeypatch.setattr("namestore.server.process.ServerProcess", None)  # it must not get that far
+    with pytest.raises(StorageError, match="was interrupted; run it again"):
+        serve(config, "dev")
+    assert await asyncio.to_thread(recover_alone, config, "dev", lambda _: True)
+    with stopped_state(data) as state:
+        assert state.meta.name_count == names > 0
+    assert len(list(data.parent.glob(f"{data.name}.*"))) == 1
 
 
 async def _write(url: str, cluster_id: str, *moments: tuple[int, int]) -> None:
