@@ -459,6 +459,10 @@ def check_vendor(vendor: str) -> None:
 
 def check_schema(schema: object) -> None:
     """Raises `ConfigError` unless the name of a schema can be used for the table of claims."""
+    if schema == "":  # as on MySQL, if the settings of the connection name no database
+        raise ConfigError(
+            f"the schema or database that has the table {TABLE} is unknown; give it to {_SETTINGS}"
+        )
     if not isinstance(schema, str) or not _SCHEMA.fullmatch(schema):
         raise ConfigError(
             f"the schema for the table of claims is called {schema!r}; use 1 to 64 characters "

@@ -48,7 +48,7 @@ class Kind(Enum):
     MISSING: A row has a name that the registry does not hold, or that a closed one only reserves.
     WITHOUT_ROW: The registry holds a name that no row has.
     WRONG_OWNER: The registry holds a row's name for another owner.
-    DUPLICATE: Another row has the same name. Only a rename of one row repairs this.
+    DUPLICATE: Another row has the same name. Only a change of one row repairs this.
     WRONG_DATABASE: The record lacks the row's database, or names one that does not have the row.
     UNFINISHED_MOVE: Two databases may have the row. Repeat the move, or reconcile the other one.
     """
@@ -338,6 +338,9 @@ class _Comparison:
             other.differs(Kind.DUPLICATE, record, "Another row has this name.")
             for other in others.values()
         ]
+        if row.owner and row.database and rows.count(row) > 1:
+            problem = "The row has a copy in its database; rename or delete that one in SQL."
+            self._report.differences.append(row.differs(Kind.DUPLICATE, record, problem))
         if record is not None and record.expire_time and self._is_closed:
             # Its confirmation is lost, so it would expire although a row has the name.
             self._report.differences.append(row.differs(Kind.MISSING, record))

@@ -401,6 +401,11 @@ def import_command(
         layout = understand(stream, file_format, name_column, owner_column)
         layout.require_owners(session.owner)
         tell(f"reading {layout}")
+        if layout.is_export:
+            tell(
+                "  it lacks the names that are held back, also those that reconciling has freed; "
+                "to move a whole registry, use: namestore-cli backup create"
+            )
 
         def rows() -> Iterator[Row]:
             return (_checked(row, prefix) for row in read_rows(stream, layout))

@@ -8,6 +8,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
+from django.core.management import call_command
 from django.db import NotSupportedError, OperationalError, connections
 from django.db.transaction import atomic
 
@@ -103,6 +104,20 @@ def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
         User.objects.using("other").create(uid=user.uid, username="bob" if is_renamed else "alice")
     assert move(user, to="other").username == ("bob" if is_renamed else "alice")
     assert (User.objects.count(), places(names)) == (0, {} if is_renamed else {"user:alice": "us"})
+
+
+def test_a_copy_by_hand_is_refused_and_one_in_sql_can_get_its_name_back(names: MemoryStore) -> None:
+    names.put_namespace("user", policy_from({"hold_back": 3600}), expected_version=1)
+    user = User.objects.create(username="alice")
+    with pytest.raises(NameRefused):
+        User(uid=user.uid, username="alice").save(using="other")
+    with bypass():
+        User(uid=user.uid, username="alice").save(using="other")
+    user.delete()
+    with pytest.raises(NameRefused):
+        User.objects.create(username="alice")
+    call_command("namestore_reconcile", "--fix", verbosity=0)
+    assert places(names) == {"user:alice": "us"}
 
 
 def test_a_name_of_another_owner_does_not_move(names: MemoryStore) -> None:

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import ExitStack, suppress
+from pathlib import Path
 
 import pytest
 import sqlalchemy as sa
+from django.core.management import call_command
+from django.db import connections
+from django.test import override_settings
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from namestore.claims import TABLE, Swept
@@ -14,13 +19,17 @@ from namestore.contrib.sqlalchemy import attach
 from namestore.errors import ConfigError, NameRefused
 from namestore.localcluster.process import HOST, free_ports
 from namestore.testing import MemoryStore
+from tests.applications import django_site
 from tests.applications.databases import MYSQLS, Databases
+from tests.applications.django_site.models import User
 from tests.applications.pages import Base, Page, Post, Site
 from tests.support.eventually import eventually
 from tests.support.mysql import MySQL
 from tests.support.programs import run_program
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
+
+GUIDE = Path(__file__).parents[2] / "docs/guides/mysql.md"
 
 
 @pytest.fixture(params=MYSQLS)
@@ -130,6 +139,35 @@ def test_a_collation_that_ignores_case_and_spaces_leaves_the_registry_right(
         session.commit()
     session.rollback()
     assert site.held() == ["post:rene"]
+
+
+def test_with_the_collation_of_the_guide_the_policy_alone_decides(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack, vendor: str
+) -> None:
+    site = Site(databases.new(vendor), namestore, stack)
+    (collation,) = re.findall(rf"(?i)`(\w+_bin)` on\s{vendor}", GUIDE.read_text())
+    session = site.begin()
+    session.execute(sa.text(f"ALTER TABLE posts MODIFY slug varchar(30) COLLATE {collation}"))
+    session.add_all(Post(slug=slug) for slug in ("rene", "Rene", "rené"))
+    session.commit()
+    assert site.held() == ["post:Rene", "post:rene", "post:rené"]
+
+
+def test_django_can_take_its_database_from_an_option_file(
+    databases: Databases, namestore: MemoryStore, vendor: str, tmp_path: Path
+) -> None:
+    server, _, name = databases.new(vendor).rpartition("/")
+    (tmp_path / "my.cnf").write_text(f"[client]\ndatabase = {name}\n")
+    django_site.connect("default", server)
+    connections.settings["default"]["OPTIONS"]["read_default_file"] = str(tmp_path / "my.cnf")
+    django_site.create_tables("default")
+    with override_settings(NAMESTORE={"ENDPOINTS": "a:1", "DATABASE": "eu", "SCHEMA": name}):
+        User.objects.create(username="alice")
+        call_command("namestore_sweep", verbosity=0)
+    with pytest.raises(ConfigError, match="SCHEMA"):
+        User.objects.create(username="bob")
+    connections.close_all()
+    assert [(each.name, each.pending) for each in namestore.list()] == [("user:alice", False)]
 
 
 def test_a_promoted_replica_settles_the_claims_of_its_primary_and_a_dump_does_not(

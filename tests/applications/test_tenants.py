@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from contextlib import ExitStack
 from pathlib import Path
@@ -16,12 +17,15 @@ from sqlalchemy.orm import Session
 from namestore.claims import TABLE, Swept
 from namestore.contrib.sqlalchemy import attach
 from namestore.errors import ConfigError, NameRefused
+from namestore.reconcile import Kind
 from namestore.testing import MemoryStore
 from tests.applications.databases import SERVERS, Databases
 from tests.applications.pages import Base, Page, Site
 from tests.support.programs import run_program
 
 pytestmark = pytest.mark.slow
+
+GUIDE = Path(__file__).parents[2] / "docs/guides/tenants.md"
 
 
 def new_tenant(engine: sa.Engine) -> str:
@@ -92,6 +96,31 @@ def test_reconciling_reads_all_tenants(
     assert site.held() == ["page:public"]
     with site.engine.begin() as connection:  # other tests share the server
         connection.exec_driver_sql(f"DROP TABLE {tenant}.{Page.__tablename__}")
+
+
+@pytest.mark.parametrize("vendor", SERVERS)
+def test_the_set_up_of_the_guide_works_and_a_clone_in_sql_is_reported(
+    databases: Databases, namestore: MemoryStore, vendor: str
+) -> None:
+    """The database has no table outside its tenants, apart from that of the claims."""
+    engine = sa.create_engine(databases.new(vendor), poolclass=sa.NullPool)
+    database = attach(engine, namestore, database="eu")
+    (creation,) = re.findall(r"(?m)^    (Base\.metadata.*)", GUIDE.read_text())
+    exec(creation, {"Base": Base, "engine": engine})  # noqa: S102
+    first, second = new_tenant(engine), new_tenant(engine)
+    with engine.begin() as connection:
+        for tenant in (first, second):
+            connection.exec_driver_sql(f"DROP TABLE {tenant}.{TABLE}")
+    with Session(engine.execution_options(schema_translate_map={None: first})) as session:
+        session.add(Page(name="home"))
+        session.commit()
+    assert database.reconcile(Base.metadata)["page"].matching == 1
+    with engine.begin() as connection:
+        connection.exec_driver_sql(f"INSERT INTO {second}.pages SELECT * FROM {first}.pages")  # noqa: S608
+    (copy,) = database.reconcile(Base.metadata)["page"].differences
+    assert (copy.kind, copy.name) == (Kind.DUPLICATE, "page:home")
+    with engine.begin() as connection:  # other tests share the server
+        connection.exec_driver_sql(f"DROP TABLE {first}.pages, {second}.pages")
 
 
 def test_reconciling_fails_if_row_level_security_hides_rows(

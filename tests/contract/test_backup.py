@@ -114,6 +114,8 @@ def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None
         names.put_namespace("user", Policy(hold_back=HoldBack.fixed(3600)))
         use(names)
         names.release("user:bob", owner="b")
+        names.register("post:missed", owner="c")
+        names.release("post:missed", owner="c", reconciling=True)
         original = content(names)
     assert run(tmp_path / "first", "create", there)[0] == 0
     restore(there, NEWEST, dev_config(tmp_path / "server"), "dev")
@@ -126,7 +128,8 @@ def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None
     with embedded.open(tmp_path / "last") as names:
         assert content(names) == original
         names.cluster.open()
-        assert names.register("user:bob", owner="x").refusal is Refusal.HELD_BACK
+        for name in ("user:bob", "post:missed"):
+            assert names.register(name, owner="x").refusal is Refusal.HELD_BACK
     code, (refused,) = run(tmp_path / "last", "restore", back)
     assert (code, "has data" in str(refused["message"])) == (3, True)
 

@@ -8,7 +8,7 @@ from django.core.signals import request_finished
 from django.db.models.signals import post_migrate
 
 from namestore import _test_registries
-from namestore.contrib.django import bakery, connections, fields, policies
+from namestore.contrib.django import bakery, connections, fields, policies, tenants
 
 
 class NamestoreConfig(AppConfig):
@@ -22,6 +22,7 @@ class NamestoreConfig(AppConfig):
         connections.note_real_databases()
         fields.guard_shared_tables()
         bakery.add_generators()
+        tenants.guard_clones()
         checks.register(connections.check_settings)
         checks.register(policies.check_fields)
         checks.register(policies.check_registry, deploy=True)

@@ -12,9 +12,11 @@ import django
 import pytest
 from django.apps import apps
 from django.conf import settings
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import IntegrityError, transaction
 
+from namestore.contrib.django import bypass
+from namestore.errors import InvalidRequest
 from namestore.testing import registry
 
 url = urlsplit(sys.argv[1])
@@ -62,3 +64,17 @@ with registry() as names:
     call_command("namestore_reconcile", "--fix", "--release")
     held = [(each.name, each.database) for each in names.list()]
     assert held == [("user:alice", "eu"), ("user:bob", "eu")], held
+
+    settings.TENANT_CREATION_FAKES_MIGRATIONS, settings.TENANT_BASE_SCHEMA = True, "one"
+    clone = type(one)(schema_name="clone")
+    with pytest.raises(InvalidRequest, match="Cloning the schema 'one' would write"):
+        clone.save(verbosity=0)
+    with bypass():
+        clone.save(verbosity=0)
+    with pytest.raises(CommandError, match="differences that remain: 1"):
+        call_command("namestore_reconcile", "--fix")
+    with clone, bypass():
+        accounts.all().delete()
+    call_command("namestore_reconcile")
+    settings.TENANT_BASE_SCHEMA = "clone"  # which has no names now
+    type(one)(schema_name="second").save(verbosity=0)

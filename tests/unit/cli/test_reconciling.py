@@ -65,6 +65,13 @@ def test_only_the_requested_repairs_are_made(
     assert store.owners == expected
 
 
+def test_a_copy_of_a_row_in_its_own_database_is_a_duplicate(run: Run) -> None:
+    """Without a database, the two may be a moving row and its copy."""
+    rows = "name,owner\nbob,2\nbob,2\n"
+    assert "duplicate 1" in run("reconcile", "user", "-", "--database", "eu", stdin=rows).stdout
+    assert "duplicate 0" in run("reconcile", "user", "-", stdin=rows).stdout
+
+
 def test_an_export_of_the_registry_has_no_differences(run: Run) -> None:
     for file_format in ("names", "csv", "jsonl"):
         exported = run("export", "user:", "--format", file_format).stdout

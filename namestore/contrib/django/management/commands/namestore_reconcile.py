@@ -63,11 +63,15 @@ class Command(BaseCommand):
         if isinstance(options["skip_schema"], str):  # from call_command
             options["skip_schema"] = [options["skip_schema"]]
         tables: dict[str, list[tuple[UniqueNameField, str]]] = {}
-        for model in apps.get_models():
-            for field in () if model._meta.proxy else name_fields(model):
-                for alias in database_names():
-                    _check_owners(field, alias, options["skip_schema"])
-                    tables.setdefault(field.namespace, []).append((field, alias))
+        fields = {  # several models can share a table
+            (field.model._meta.db_table, field.column, field.namespace): field
+            for model in apps.get_models()
+            for field in name_fields(model)
+        }
+        for field in fields.values():
+            for alias in database_names():
+                _check_owners(field, alias, options["skip_schema"])
+                tables.setdefault(field.namespace, []).append((field, alias))
         remaining = sum(self._reconcile(*each, options) for each in sorted(tables.items()))
         if remaining:
             advice = (
