@@ -26,13 +26,14 @@ from namestore.errors import NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications import django_site
-from tests.applications.django_site.models import Folder, Member, Note, User
+from tests.applications.django_site.models import Folder, Member, Note, Post, User
 from tools import translations
 
 POLICIES = {
     "user": {"preset": "username"},
     "note": {"preset": "slug", "scoped": True},
 }
+PostForm = modelform_factory(Post, fields=["title"])
 
 
 @pytest.fixture(autouse=True)
@@ -119,6 +120,7 @@ def test_a_live_check_knows_the_row_and_its_scope() -> None:
     slug = {"model": Note, "field": "slug"}
     assert check("hello", Note(author=user), **slug) == ("taken", ["hello-2", "hello-3", "hello-4"])
     assert check("hello", Note(author=other), **slug) == (None, [])
+    assert check("hello", model=Post, field="slug") == (None, [])
     with pytest.raises(ImproperlyConfigured, match="must return a row with its author"):
         check("hello", **slug)
     with pytest.raises(ImproperlyConfigured, match="UniqueNameField"):
@@ -177,9 +179,13 @@ def test_a_late_refusal_of_a_field_outside_the_form_is_shown_above_it(names: Mem
             form.instance.handle = "chosen"
             return super().form_valid(form)
 
+        def get_context_data(self, **given: Any) -> Any:
+            return super().get_context_data(**given, second=self.get_form(PostForm))
+
     names.register("handle:chosen", owner="another")
     response = View.as_view()(RequestFactory().post("/", {"username": "alice"}))
     assert response.context_data["form"].errors == {"__all__": ["Choose another handle."]}
+    assert isinstance(response.context_data["second"], PostForm)
 
 
 # -- translations ---------------------------------------------------------------------------------

@@ -224,6 +224,7 @@ def test_a_sweeper_frees_the_names_of_crashes_until_it_is_stopped(
     assert sweeper.returncode == 0
 
 
+@pytest.mark.full
 def test_the_forms_of_their_guide_show_late_refusals(project: Path, tmp_path: Path) -> None:
     copy = shutil.copytree(project, tmp_path / "project")
     (copy / "accounts/admin.py").unlink()

@@ -193,7 +193,7 @@ class UniqueNameField(models.CharField):
 
     # -- writing ------------------------------------------------------------------------------
 
-    def _candidates(self, instance: models.Model | None, label: str | None) -> Sequence[str]:
+    def _candidates(self, instance: models.Model, label: str | None) -> Sequence[str]:
         """Returns the labels to try for a value that is new or empty."""
         del instance
         return [label] if label else []
@@ -359,7 +359,8 @@ class UniqueNameField(models.CharField):
             label
             for label in labels
             if (old is None or (old.label, old.scope) != (label, new.scope))
-            and len(self._candidates(instance, label)) == 1  # a taken SHA is replaced
+            # A taken SHA is replaced.
+            and (instance is None or len(self._candidates(instance, label)) == 1)
         ]
         if not asked:
             return [None] * len(labels)
@@ -455,7 +456,7 @@ class UniqueSlugField(UniqueNameField, models.SlugField):
             kwargs["populate_from"] = self.populate_from
         return name, path, args, kwargs
 
-    def _candidates(self, instance: models.Model | None, label: str | None) -> Sequence[str]:
+    def _candidates(self, instance: models.Model, label: str | None) -> Sequence[str]:
         return candidates(instance, label, self.populate_from, self.max_length)
 
     def check(self, **kwargs: Any) -> list[checks.CheckMessage]:

@@ -88,22 +88,18 @@ def _row(field: UniqueNameField, serializer: Any) -> models.Model | None:
                     setattr(row, each.source, each.run_validation(each.get_value(data)))
                 except fields.SkipField:  # it is neither given nor has a default
                     pass
-                except (exceptions.ValidationError, ValidationError):  # that field reports it
-                    return None
+                except (exceptions.ValidationError, ValidationError, ValueError):
+                    return None  # that field reports it, or is the data of a row to be created
     return row
 
 
 def _user_of_djoser(serializer: Any) -> Any:
     """Returns the user whom one of djoser's serializers renames. It gives them no instance."""
-    from rest_framework import exceptions
-
     djoser = sys.modules.get("djoser.serializers")
     if djoser is None or not isinstance(serializer, djoser.UsernameSerializer):
         return None
     if not isinstance(serializer, djoser.UidAndTokenSerializer):
         return getattr(serializer.context.get("request"), "user", None)
     # Only with a valid token. Otherwise, the answer would show who holds a name.
-    with suppress(exceptions.ValidationError):
-        djoser.UidAndTokenSerializer.validate(serializer, {})
-        return serializer.user
-    return None
+    token = djoser.UidAndTokenSerializer(data=serializer.initial_data, context=serializer.context)
+    return token.user if token.is_valid() else None

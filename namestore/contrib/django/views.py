@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import math
 import time
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from hashlib import sha256
 from http import HTTPStatus
@@ -152,13 +153,16 @@ class NameErrorsMixin:
     transaction, as with `ATOMIC_REQUESTS`, what the view wrote before the error is rolled back.
     """
 
-    _form: BaseForm | None = None
+    _forms: tuple[BaseForm, ...] = ()  # those that the view has asked for
+    _again: Iterator[BaseForm] = iter(())  # the same ones, after an error
 
     def get_form(self, *args: Any, **kwargs: Any) -> Any:
-        """Returns the view's form, which is the same for the whole request."""
-        if self._form is None:
-            self._form = super().get_form(*args, **kwargs)  # type: ignore[misc]
-        return self._form
+        """Returns a form. After an error, the view gets the same forms as before."""
+        form = next(self._again, None)
+        if form is None:
+            form = super().get_form(*args, **kwargs)  # type: ignore[misc]
+            self._forms += (form,)
+        return form
 
     def post(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
         """Handles the form. After an error, it handles it again, now as an invalid one."""
@@ -171,9 +175,12 @@ class NameErrorsMixin:
                         savepoints.enter_context(transaction.atomic(connection.alias))
                 return post(request, *args, **kwargs)
         except (NameRefused, RegistryUnavailable) as error:
-            if self._form is None:
+            valid = [form for form in self._forms if form.is_valid()]
+            if not valid:
                 raise
-            _add_error(self._form, error)
+            with_field = (form for form in valid if error.metadata["field"] in form.fields)
+            _add_error(next(with_field, valid[0]), error)
+        self._again = iter(self._forms)
         if social_login:  # allauth drops it before it saves the user
             request.session[_PENDING_SOCIAL_LOGIN] = social_login
         return post(request, *args, **kwargs)

@@ -46,14 +46,17 @@ def run(held):
         user = User.objects.get()
         token = token or default_token_generator.make_token(user)
         uid = encode_uid(user.pk)
-        return post("reset_username_confirm/", new_username=name, uid=uid, token=token)
+        twice = {"new_username": name, "re_new_username": name}
+        return post("reset_username_confirm/", uid=uid, token=token, **twice)
 
     assert sign_up("alice") == 201
     assert sign_up("Alice") == {"username": ["taken"]}
     assert [rename(each) for each in ("Alice", "alina", "alice")] == [204] * 3
     assert rename("support") == {"new_username": ["reserved_word"]}
     assert reset("ALICE", token="wrong") == {"new_username": ["taken"]}  # as for any other user
-    assert reset("ALICE") == 204
+    assert reset("aLICE") == 204
+    with override_settings(DJOSER={"USERNAME_RESET_CONFIRM_RETYPE": True}):
+        assert reset("ALICE") == 204
 
     def be_faster(instance, **_):
         names.register(f"user:{instance.username}", owner="faster")

@@ -66,6 +66,8 @@ def scopes(shop, other):
     assert page.shop == shop
     hidden = serializer_for(Page, "shop", "slug", shop=HiddenField(default=shop))
     assert codes(hidden(data={"slug": "hello"})) == taken
+    nested = serializer_for(Page, "shop", "slug", shop=serializer_for(Shop, "name")())
+    assert codes(nested(data={"shop": {"name": "new-shop"}, "slug": "hello"})) == {}
 
 
 def late_errors(shop):
