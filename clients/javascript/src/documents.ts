@@ -198,8 +198,14 @@ export class UniqueNames<Field extends string> {
     if (inserted) return collection.snapshot({ ...inserted, [STAMP]: stamped[STAMP] });
     // A driver may have repeated an insert that worked.
     const found = await collection.read(await collection.keyOf(document));
-    if (found?.stamp === stamped[STAMP]) return { ...found, values: stamped };
-    throw new DocumentExists(`a document with the key ${found?.owner ?? "given"} exists already`);
+    if (found?.stamp !== stamped[STAMP]) {
+      throw new DocumentExists(`a document with the key ${found?.owner ?? "given"} exists already`);
+    }
+    // A late copy of that insert can bring its stamp back after a deletion, so no write may rely on
+    // it. If this one fails, so does the next, and then the document is read again.
+    const stamp = await collection.newId();
+    await collection.store.update(found.key, found.stamp, { [STAMP]: stamp });
+    return collection.snapshot({ ...document, [STAMP]: stamp });
   }
 
   /** Deletes the document of a sign-up that failed, unless it has names. */

@@ -46,12 +46,13 @@ export function dynamodb(client: DynamoDB, table: string): Store {
     }
   }
 
-  async function write(method: keyof DynamoDB, input: object): Promise<boolean> {
+  /** Returns how often the SDK sent a write, or 0 if its condition failed. */
+  async function write(method: keyof DynamoDB, input: object): Promise<number> {
     try {
-      await call(method, input);
-      return true;
+      const { $metadata } = await call<{ $metadata: { attempts?: number } }>(method, input);
+      return $metadata.attempts ?? 1;
     } catch (error) {
-      if (Object(error).name === "ConditionalCheckFailedException") return false;
+      if (Object(error).name === "ConditionalCheckFailedException") return 0;
       throw error;
     }
   }
@@ -77,7 +78,7 @@ export function dynamodb(client: DynamoDB, table: string): Store {
       const names = new Placeholders();
       const ConditionExpression = `attribute_not_exists(${names.name(partitionKey)})`;
       const input = { Item: itemOf(document), ConditionExpression, ...names.input };
-      return (await write("putItem", input)) ? document : null;
+      return (await write("putItem", input)) === 1 ? document : null;
     },
 
     async update(key, stamp, values) {
@@ -90,10 +91,11 @@ export function dynamodb(client: DynamoDB, table: string): Store {
       }
       const removal = removed.length ? ` REMOVE ${removed.join(", ")}` : "";
       const UpdateExpression = `SET ${set.join(", ")}${removal}`;
-      return write("updateItem", { UpdateExpression, ...where(key, stamp, names) });
+      return (await write("updateItem", { UpdateExpression, ...where(key, stamp, names) })) > 0;
     },
 
-    delete: (key, stamp) => write("deleteItem", where(key, stamp, new Placeholders())),
+    delete: async (key, stamp) =>
+      (await write("deleteItem", where(key, stamp, new Placeholders()))) > 0,
 
     async *scan(fields) {
       let page: { Items?: Item[]; LastEvaluatedKey?: Item } = {};

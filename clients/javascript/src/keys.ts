@@ -22,7 +22,7 @@ export function ownerOf(key: Key): string {
     if (text !== undefined) return text;
     throw new InvalidRequest(
       `the key's field ${field} is missing or invalid; it must be a string that is not empty, a ` +
-        "safe integer, a bigint, an ObjectId, a UUID or bytes",
+        "safe integer, a bigint of 64 bits, an ObjectId, a UUID or bytes",
       { field },
     );
   });
@@ -52,7 +52,9 @@ function textOf(value: unknown): string | undefined {
       ? value.replace(/[%/:]/g, encodeURIComponent)
       : undefined;
   }
-  if (typeof value === "bigint" || Number.isSafeInteger(value)) return `int:${value}`;
+  if (Number.isSafeInteger(value)) return `int:${value}`;
+  if (typeof value === "bigint")
+    return BigInt.asIntN(64, value) === value ? `int:${value}` : undefined;
   if (value instanceof Uint8Array) return value.length ? `bytes:${hex(value)}` : undefined;
   // A plain object, such as the body of a request, must not pass for a value of BSON.
   if (!value || Object.getPrototypeOf(value) === Object.prototype) return undefined;

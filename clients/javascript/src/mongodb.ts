@@ -1,6 +1,6 @@
 /** The store for MongoDB. It needs the package `mongodb`, which has `collection.db` since 6.20. */
 
-import { type Collection, Decimal128, type Document, ObjectId, UUID } from "mongodb";
+import { type Collection, type Document, ObjectId, UUID } from "mongodb";
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
 import { keyOf } from "./keys.js";
 import { type Key, STAMP, type Store } from "./store.js";
@@ -37,7 +37,7 @@ export function mongodb<Schema extends Document>(
     const message = 'key must list fields that are not nested, with _id, such as ["region", "_id"]';
     throw new ConfigError(message, { field: "key" });
   }
-  const where = (key: Key, stamp: string | null) => ({ ...filter(key), [STAMP]: stamp });
+  const where = (key: Key, stamp: string | null) => ({ ...key, [STAMP]: stamp });
 
   return {
     async origin() {
@@ -67,7 +67,7 @@ export function mongodb<Schema extends Document>(
       return { text: `mongodb/${hello.setName ?? ""}/${uuid}/${keyFields.join()}`, key: keyFields };
     },
 
-    read: (key, fields) => collection.findOne(filter(key), { ...READ, projection: only(fields) }),
+    read: (key, fields) => collection.findOne(key, { ...READ, projection: only(fields) }),
 
     async insert(document) {
       const complete = { ...document, _id: (document._id ?? new ObjectId()) as ObjectId };
@@ -111,15 +111,6 @@ async function checkShardKey({ db, namespace }: Collection, fields: readonly str
   throw new ConfigError(`the key lacks a field of the shard key; set key: ${key}`, {
     field: "key",
   });
-}
-
-function filter(key: Key): Document {
-  // The driver would silently cut a bigint to 64 bits.
-  const exact = (value: unknown) =>
-    typeof value === "bigint" && BigInt.asIntN(64, value) !== value
-      ? new Decimal128(String(value))
-      : value;
-  return Object.fromEntries(Object.entries(key).map(([field, value]) => [field, exact(value)]));
 }
 
 function only(fields: readonly string[]): Document {

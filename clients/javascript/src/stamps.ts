@@ -80,7 +80,7 @@ export class Stamps {
       const claimed = await this.#claimAll(document, changes);
       if (!claimed) continue;
       const { claims, names } = claimed;
-      const ids = claims.map((each) => each.claimId);
+      const ids = idsOf(claims);
       const worked = deletes
         ? await store.delete(document.key, document.stamp)
         : await store.update(document.key, document.stamp, { ...names, [STAMP]: ids.join(" ") });
@@ -151,19 +151,16 @@ export class Stamps {
   ): Promise<{ claims: Claim[]; names: Names } | undefined> {
     const claims: Claim[] = [];
     const names: Names = {};
-    const ids: string[] = [];
     try {
       for (const change of changes) {
         const claimId = await this.collection.newId();
-        ids.push(claimId);
         const name = await this.#claim(claimId, document.owner, change);
         claims.push({ claimId, name });
         names[change.field] = name || null;
       }
       return { claims, names };
     } catch (error) {
-      if (error instanceof NameRefused) ids.pop();
-      await orSweep(this.#settle("rolledBack", ids)); // safe, because no write was sent
+      await orSweep(this.#settle("rolledBack", idsOf(claims))); // safe, because no write was sent
       if (error instanceof NameRefused && (await this.#clear(document, error))) return undefined;
       throw error;
     }
@@ -236,7 +233,6 @@ export class Stamps {
   ): Promise<Swept> {
     const swept: Swept = { committed: 0, rolledBack: 0, open: 0 };
     const what = `a claim of the document ${ownerOf(key)}`;
-    const idsOf = (some: readonly Claim[]) => some.map((each) => each.claimId);
     const settle = async (how: "committed" | "rolledBack", ids: string[]) => {
       const settled = await this.#settle(how, ids);
       swept[how] += claims.filter((each) => settled.includes(each.claimId)).length;
@@ -275,6 +271,10 @@ export class Stamps {
     }
     return settled;
   }
+}
+
+function idsOf(claims: readonly Claim[]): string[] {
+  return claims.map((each) => each.claimId);
 }
 
 /** Otherwise, the node would refuse the whole request instead of the name. */

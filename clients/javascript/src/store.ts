@@ -25,7 +25,7 @@ export interface Store {
   origin(): Promise<Origin>;
   /** Returns these fields, as of the last acknowledged write. Null: there is no document. */
   read(key: Key, fields: readonly string[]): Promise<Document | null>;
-  /** Returns the new document with its key. Null: the key exists. */
+  /** Returns the new document with its key. Null: the key exists, or the insert was repeated. */
   insert(document: Document): Promise<Document | null>;
   /** Sets fields, or removes those that are null. Returns false if the condition failed. */
   update(key: Key, stamp: string | null, values: Record<string, string | null>): Promise<boolean>;

@@ -10,7 +10,9 @@ const { url, closed } = JSON.parse(process.env.NODES);
 const client = new Client(url, { timeoutMs: 60_000 });
 
 // `id` is the field of the key. `open(name)` returns a store, and `create(name)` its collection.
-const { id, open, create } = await (process.env.MONGODB_URL ? onMongodb() : onDynamodb());
+const { id, open, create, insertRepeatedly } = await (process.env.MONGODB_URL
+  ? onMongodb()
+  : onDynamodb());
 
 async function onMongodb() {
   const { mongodb } = await import("namestore/mongodb");
@@ -21,14 +23,25 @@ async function onMongodb() {
     id: "_id",
     open: (name) => mongodb(db.collection(name)),
     create: (name) => db.createCollection(name),
+    insertRepeatedly: async (store, item) => (await store.insert(item)) && store.insert(item),
   };
 }
 
 async function onDynamodb() {
   const { dynamodb } = await import("namestore/dynamodb");
   const db = new (await import("@aws-sdk/client-dynamodb")).DynamoDB();
+  let failures = 0;
+  const timeOut = (next) => async (request) => {
+    if (failures-- > 0) throw Object.assign(new Error("no answer"), { name: "TimeoutError" });
+    return next(request);
+  };
+  db.middlewareStack.add(timeOut, { step: "deserialize" });
   return {
     id: "key", // a reserved word
+    insertRepeatedly(store, item) {
+      failures = 1;
+      return store.insert(item);
+    },
     open: (name) => dynamodb(db, name),
     create: (TableName) =>
       db.createTable({
@@ -227,6 +240,28 @@ test("a write that a driver repeats is a success", async () => {
   await users.create({ [id]: "b", name: "bob" });
   await users.delete("b");
   assert.deepEqual([await documents(), await held()], [{ a: "ann" }, { ann: "a" }]);
+});
+
+test("a late copy of an insert does not let a paused writer pass its fence", async () => {
+  const { users, faulty, store, documents } = await site();
+  let late;
+  const paused = faulty({
+    insert(document) {
+      late = () => store.insert(document);
+      return insertRepeatedly(store, document);
+    },
+    async update(key, stamp, values) {
+      if (values.name) {
+        await users.sweep({ graceMs: 0 });
+        await users.delete("a");
+        await users.create({ [id]: "b", name: "ann" });
+        await late();
+      }
+      return store.update(key, stamp, values);
+    },
+  });
+  await thrown(paused.create({ [id]: "a", name: "ann" }), "NameRefused");
+  assert.deepEqual(await documents(), { b: "ann" });
 });
 
 test("a store that returns old documents is refused", async () => {

@@ -43,6 +43,7 @@ test("all types of a whole number have one owner, and other values have none", (
     "x".repeat(257),
     1.5,
     2 ** 53,
+    2n ** 63n,
     null,
     true,
     forged,
