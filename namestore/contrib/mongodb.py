@@ -19,6 +19,8 @@ from namestore.errors import ConfigError, InconsistentStore, WrongCollection
 
 __all__ = ["MongoStore"]
 
+# Without a majority, a linearizable read and a write would wait for ever.
+_TIMEOUT_MS = 10_000
 # Keys must not depend on how an application decodes its documents.
 _CODEC: CodecOptions[Any] = CodecOptions(uuid_representation=UuidRepresentation.STANDARD)
 
@@ -27,7 +29,8 @@ class MongoStore(Store):
     """A collection in a replica set or a sharded cluster, for `namestore.documents`.
 
     It uses the primary, the write concern "majority" and the read concern "linearizable", whatever
-    the client's settings are. It needs the role `readWrite`.
+    the client's settings are. It waits ten seconds for a majority, or the client's `timeoutMS`. It
+    needs the role `readWrite`.
 
     Args:
         collection: Of a `MongoClient` or an `AsyncMongoClient`.
@@ -49,7 +52,9 @@ class MongoStore(Store):
                 f"key is {key!r}; list the fields of the shard key and '_id', all at the top level"
             )
         self.is_async = isinstance(collection, AsyncCollection)
-        self._inserts: Any = collection.with_options(write_concern=WriteConcern("majority"))
+        self._inserts: Any = collection.with_options(
+            write_concern=WriteConcern("majority", _TIMEOUT_MS, j=True)
+        )
         self._collection = self._inserts.with_options(
             codec_options=_CODEC,
             read_preference=ReadPreference.PRIMARY,
@@ -65,16 +70,16 @@ class MongoStore(Store):
         """See `Store`."""
         database, name = self._collection.database, self._collection.name
         hello = await resolved(database.command("hello"))
+        if not hello["isWritablePrimary"]:
+            raise InconsistentStore(
+                "this MongoDB server is not the primary; connect without directConnection"
+            )
         if hello.get("msg") == "isdbgrid":
             await self._check_shard_key()
         elif "setName" not in hello:
             raise InconsistentStore(
                 "a standalone MongoDB has no linearizable reads; start it with --replSet, and "
                 "initiate the replica set. One member is enough"
-            )
-        elif not hello["isWritablePrimary"]:
-            raise InconsistentStore(
-                "this MongoDB server is not the primary; connect without directConnection"
             )
         listing: Any = await resolved(
             database.command("listCollections", filter={"name": name}, codec_options=_CODEC)
@@ -99,7 +104,9 @@ class MongoStore(Store):
 
     async def read(self, key: Document, fields: Sequence[str]) -> Document | None:
         """See `Store`."""
-        found: Document | None = await resolved(self._collection.find_one(key, fields))
+        found: Document | None = await resolved(
+            self._collection.find_one(key, fields, max_time_ms=_TIMEOUT_MS)
+        )
         return found
 
     async def scan(self, fields: Sequence[str]) -> list[Document]:

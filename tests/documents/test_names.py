@@ -93,7 +93,7 @@ class Site:
             yield
 
 
-@pytest.fixture(params=["mongodb", "dynamodb"])
+@pytest.fixture(params=[pytest.param("mongodb", marks=pytest.mark.full), "dynamodb"])
 def site(request: pytest.FixtureRequest, namestore: MemoryStore) -> Site:
     server = request.getfixturevalue(request.param)
     is_mongodb = request.param == "mongodb"
@@ -175,6 +175,14 @@ def test_of_simultaneous_sign_ups_exactly_one_gets_the_name(site: Site) -> None:
         (winner,) = filter(None, threads.map(sign_up, "123456"))
     site.assert_has(alice=winner)
     assert len(site.documents()) == 1
+
+
+def test_fields_are_claimed_in_one_order(site: Site, users: UniqueNames) -> None:
+    """Otherwise, each of two calls could get one name, and both would be refused."""
+    site.users.create({"_id": "2", "username": "bob", "email": "b@example.org"})
+    with pytest.raises(errors.NameRefused) as raised:
+        users.set("1", email="b@example.org", username="bob")
+    assert raised.value.field == "username"
 
 
 def test_names_that_the_registry_never_had_can_be_changed(site: Site) -> None:

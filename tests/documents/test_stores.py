@@ -124,7 +124,7 @@ def test_the_store_overrides_the_settings_of_its_client(
         users.delete(users.create({"username": "alice"}))
     assert commands["find"]["readConcern"] == {"level": "linearizable"}
     for write in ("insert", "update", "delete"):
-        assert commands[write]["writeConcern"] == {"w": "majority"}
+        assert commands[write]["writeConcern"] == {"w": "majority", "j": True, "wtimeout": 10_000}
 
 
 def test_the_origin_in_mongodb_is_as_documented(
@@ -182,6 +182,23 @@ def test_a_server_without_linearizable_reads_is_refused(namestore: MemoryStore) 
 
 
 @pytest.mark.full
+def test_the_role_read_write_is_enough(namestore: MemoryStore, tmp_path: Path) -> None:
+    key_file = tmp_path / "key"
+    key_file.touch(0o600)
+    key_file.write_text("secret")
+    with ReplicaSet(f"--keyFile={key_file}") as server:
+        server.client.admin.command("createUser", "root", pwd="secret", roles=["root"])
+        with MongoClient(server.url, username="root", password="secret") as root:
+            roles = [{"role": "readWrite", "db": "shop"}]
+            root.admin.command("createUser", "shop", pwd="secret", roles=roles)
+        with MongoClient(
+            server.url, username="shop", password="secret", timeoutMS=60_000
+        ) as client:
+            store = MongoStore(client.shop.create_collection("users"))
+            assert_sweep_finds(namestore, store, {"_id": 1}, "int:1")
+
+
+@pytest.mark.full
 def test_sharding_keeps_the_identity_and_resharding_needs_replaces(
     sharded_mongodb: ShardedCluster, namestore: MemoryStore
 ) -> None:
@@ -193,18 +210,16 @@ def test_sharding_keeps_the_identity_and_resharding_needs_replaces(
 
     collection.create_index("region")
     admin.command("shardCollection", collection.full_name, key={"region": 1})
-    for shard in admin.command("listShards")["shards"]:
-        admin.command("moveChunk", collection.full_name, find={"region": "eu"}, to=shard["_id"])
-        assert users.identity() == identity
+    home = sharded_mongodb.client.config.databases.find_one(collection.database.name)["primary"]
+    (other,) = {each["_id"] for each in admin.command("listShards")["shards"]} - {home}
+    admin.command("moveChunk", collection.full_name, find={"region": "eu"}, to=other)
+    assert users.identity() == identity
     users.set(bob, username="bobby")
     with pytest.raises(errors.ConfigError, match=r"key=\('region', '_id'\)"):
         UniqueNames(namestore, MongoStore(collection), **SETTINGS).sweep()
 
-    # A rewrite under the same name, as by resharding. That command would take five minutes.
-    documents = list(collection.find())
-    collection.drop()
-    admin.command("shardCollection", collection.full_name, key={"_id": "hashed"})
-    collection.insert_many(documents)
+    at_once = {"demoMode": True, "numInitialChunks": 2}  # otherwise, it takes five minutes
+    admin.command("reshardCollection", collection.full_name, key={"_id": "hashed"}, **at_once)
     with pytest.raises(errors.WrongCollection, match=identity):
         UniqueNames(namestore, store, **SETTINGS).delete(bob)
     UniqueNames(namestore, store, replaces=[identity], **SETTINGS).delete(bob)
