@@ -112,18 +112,27 @@ class Stamps:
         wanted |= {field: wanted[field] or "" for field in self._slugs}
         rest = {field: value for field, value in document.items() if field not in wanted}
         rest = {**self.store.new_key(), **rest}
-        key, fence = self._key(rest), await self._new_id()
-        inserted = {**rest, STAMP: fence}
-        if not await self.store.insert(inserted):  # the driver may have repeated the insert
-            found = await self.store.read(key, [STAMP])
-            if found is None or found.get(STAMP) != fence:
-                raise errors.DocumentExists(f"a document with the key {key} exists already")
+        key = self._key(rest)
+        inserted: Document = {**rest, STAMP: await self._new_id()}
+        if not (is_new := await self.store.insert(inserted)):
+            inserted = await self._after_repeated_insert(inserted)
         try:
-            written = await self._change(inserted, wanted, is_new=True)
+            written = await self._change(inserted, wanted, is_new=is_new)
         except errors.NamestoreError:
             await self._remove_unnamed(key)
             raise
         return rest | {field: name for field, name in written.items() if name}
+
+    async def _after_repeated_insert(self, inserted: Document) -> Document:
+        """Replaces the first fence, because a late copy of the insert could bring it back."""
+        key = self._key(inserted)
+        found = await self.store.read(key, [STAMP])
+        if found is None or found.get(STAMP) != inserted[STAMP]:
+            raise errors.DocumentExists(f"a document with the key {key} exists already")
+        await self._fence(inserted)
+        if (document := await self._read_again(inserted)) is None:
+            raise _missing(key)
+        return document
 
     async def _remove_unnamed(self, key: Document) -> None:
         try:

@@ -61,7 +61,7 @@ class Store(ABC):
 
     @abstractmethod
     async def insert(self, document: Document) -> bool:
-        """Adds a document. Returns False if its key exists."""
+        """Adds a document. Returns False if its key exists, or if the request may arrive again."""
 
     @abstractmethod
     async def update(self, key: Document, stamp: str | None, values: Document) -> bool:

@@ -82,12 +82,13 @@ class DynamoStore(Store):
 
     async def insert(self, document: Document) -> bool:
         """See `Store`."""
-        return self._applies(
+        answer = self._write(
             self._client.put_item,
             Item=document,
             ConditionExpression="attribute_not_exists(#key)",
             ExpressionAttributeNames={"#key": self.key_fields[0]},
         )
+        return answer is not None and not answer["ResponseMetadata"]["RetryAttempts"]
 
     async def update(self, key: Document, stamp: str | None, values: Document) -> bool:
         """See `Store`."""
@@ -101,11 +102,11 @@ class DynamoStore(Store):
                 request["ExpressionAttributeValues"][f":f{place}"] = value
                 written.append(f"#f{place} = :f{place}")
         change = f"SET {', '.join(written)}" + (f" REMOVE {', '.join(removed)}" if removed else "")
-        return self._applies(self._client.update_item, UpdateExpression=change, **request)
+        return self._write(self._client.update_item, UpdateExpression=change, **request) is not None
 
     async def delete(self, key: Document, stamp: str | None) -> bool:
         """See `Store`."""
-        return self._applies(self._client.delete_item, **self._condition(key, stamp))
+        return self._write(self._client.delete_item, **self._condition(key, stamp)) is not None
 
     def _condition(self, key: Document, stamp: str | None) -> dict[str, Any]:
         # Without `attribute_exists`, an update would create a deleted item again.
@@ -117,12 +118,12 @@ class DynamoStore(Store):
             "ExpressionAttributeValues": {":stamp": stamp},
         }
 
-    def _applies(self, call: Callable[..., object], **request: object) -> bool:
+    def _write(self, call: Callable[..., object], **request: object) -> Any:
+        """Returns the answer, or None if the condition failed."""
         try:
-            call(TableName=self._name, **request)
+            return call(TableName=self._name, **request)
         except self._client.exceptions.ConditionalCheckFailedException:
-            return False
-        return True
+            return None
 
     def spell(self, value: object) -> str | None:
         """See `Store`. boto3 returns bytes as its class `Binary`."""

@@ -11,6 +11,7 @@ from typing import Any
 from uuid import UUID, uuid4
 
 import pytest
+from botocore.exceptions import ReadTimeoutError
 from bson import Binary, Decimal128, Int64, ObjectId
 from pymongo import AsyncMongoClient, MongoClient, monitoring
 from pymongo.errors import DuplicateKeyError
@@ -254,3 +255,34 @@ def test_all_reads_of_dynamodb_are_consistent(dynamodb: DynamoDB, namestore: Mem
     users.reconcile()
     table.meta.client.meta.events.unregister("provide-client-params", note)
     assert reads["GetItem"] is reads["Scan"] is True
+
+
+def test_a_late_copy_of_an_insert_lets_no_fenced_writer_pass(
+    dynamodb: DynamoDB, namestore: MemoryStore
+) -> None:
+    """The first request of an insert arrives after the document was deleted."""
+    table, inserts = dynamodb.new_table(), []
+    store = DynamoStore(table)
+    other, update = UniqueNames(namestore, DynamoStore(table), **SETTINGS), store.update
+
+    def hold_first_back(request: Any, **_: object) -> None:
+        inserts.append(json.loads(request.body))
+        if len(inserts) == 1:
+            raise ReadTimeoutError(endpoint_url=request.url)
+
+    async def after_a_pause(key: Any, stamp: str, values: Any) -> bool:
+        if "username" in values and not table.get_item(Key={"id": "2"}).get("Item"):
+            other.delete("1")
+            other.create({"id": "2", "username": "alice"})
+            dynamodb.client.put_item(**inserts[0])
+        return await update(key, stamp, values)
+
+    store.update = after_a_pause
+    events = table.meta.client.meta.events
+    events.register("before-send.dynamodb.PutItem", hold_first_back)
+    try:
+        with pytest.raises(errors.NameRefused):
+            UniqueNames(namestore, store, **SETTINGS).create({"id": "1", "username": "alice"})
+    finally:
+        events.unregister("before-send.dynamodb.PutItem", hold_first_back)
+    assert [each["id"] for each in table.scan()["Items"]] == ["2"]
