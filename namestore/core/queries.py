@@ -8,7 +8,7 @@ so a linearizable read is at least as late as every acknowledged write.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import compress, islice, takewhile
 from typing import Protocol
@@ -180,10 +180,12 @@ def open_claims(view: View, after: tuple[int, str] = (0, "")) -> Iterator[OpenCl
             yield decode_open_claim(data)
 
 
-def sharing_keys(view: View, namespace: str, own_keys: Sequence[UniqueKey]) -> list[str]:
-    """The held and the held-back names that have one of these unique keys of a namespace."""
+def sharing_keys(view: View, keys_by_name: Mapping[str, Sequence[UniqueKey]]) -> list[str]:
+    """The held and the held-back names that have one of these unique keys. Reads in one call."""
     txn = Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)
-    return [name for key in own_keys for name in names_with(txn, namespace, key)]
+    wanted = [(keys.namespace_of(name), key) for name, own in keys_by_name.items() for key in own]
+    txn.prefetch(keys.unique_key(kind, namespace, key) for namespace, (kind, key) in wanted)
+    return [name for namespace, key in wanted for name in names_with(txn, namespace, key)]
 
 
 def claims_on(view: View, names: Sequence[str], after: tuple[int, str]) -> list[OpenClaim]:

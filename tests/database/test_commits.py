@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -214,6 +215,10 @@ def test_the_round_trips_of_a_call_do_not_grow_with_its_candidates(
             free = f"user:first{number}"
             assert names.register_first([*refused, free], "bob").name == free
             assert len(trips) <= 8
+        imitations = [each.replace("pend", "p\u0435nd") for each in pending]
+        with patch.object(Tables, "get", autospec=True, side_effect=Tables.get) as get:
+            assert len(names.claims.list("eu", names=imitations)) == 80
+        assert get.call_count <= 20  # `trips` omits pages; housekeeping counts here
 
 
 async def test_a_call_with_too_many_round_trips_fails_alone(

@@ -22,7 +22,7 @@ from typing import TypeVar
 
 from namestore._engine import Engine, RemoteState
 from namestore.core import queries
-from namestore.core.keys import name_keys, namespace_of
+from namestore.core.keys import name_keys
 from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.core.values import Record, StateMeta
 from namestore.errors import InvalidRequest, NoDatabase, Overloaded
@@ -393,14 +393,8 @@ def list_claims(
 ) -> pb.ListClaimsResponse:
     """Returns those of the next thousand claims that pass the filters. An empty one passes all."""
     response, book = pb.ListClaimsResponse(), rulebook(view, names)
-    names = [
-        each
-        for name in names
-        for each in (
-            canonical_name(book, name),
-            *queries.sharing_keys(view, namespace_of(name), unique_keys(book, name)),
-        )
-    ]
+    rivals = queries.sharing_keys(view, {name: unique_keys(book, name) for name in names})
+    names = [*(canonical_name(book, name) for name in names), *rivals]
     found = queries.claims_on(view, names, after) if names else queries.open_claims(view, after)
     claims = list(islice(found, PAGE_SIZE_MAX))
     for claim in claims:
