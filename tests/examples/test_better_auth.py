@@ -126,7 +126,8 @@ def _site(tmp_path_factory: pytest.TempPathFactory, mongodb: Any) -> Iterator[Si
     directory = tmp_path_factory.mktemp("better-auth")
     installed = shutil.ignore_patterns("node_modules", "package-lock.json")
     shutil.copytree(ROOT / "examples" / "better-auth", directory / "project", ignore=installed)
-    project = npm_project(directory / "project")
+    # The option spares npm from resolving the many optional peers of better-auth.
+    project = npm_project(directory / "project", "--legacy-peer-deps")
     (project / "faults.js").write_text(FAULTS)
     with served_node(directory / "node") as node, NameStore(node.endpoint, timeout=60) as names:
         names.put_namespace("user", PRESETS["username"])

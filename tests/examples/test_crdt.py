@@ -18,8 +18,9 @@ from typing import Any
 
 import pytest
 
-from namestore import PRESETS, testing
+from namestore import PRESETS, embedded, testing
 from namestore.aio import NameStore
+from namestore.core.commands import KeepEvents, encode_command
 from namestore.errors import OutcomeUnknown, RevisionCompacted
 from namestore.localcluster.process import free_ports
 from namestore.policy import policy_from
@@ -266,16 +267,22 @@ async def test_each_rule_is_needed(rule: str, tmp_path: Path) -> None:
 
 
 async def test_a_follower_whose_position_is_lost_starts_from_an_export(tmp_path: Path) -> None:
-    async with new_world(tmp_path) as world:
-        ann = await world.eu.sign_up("alice", "")
-        await world.names.rename("user:alice", "user:alicia", ann)
-
-        def watch(*_: object, **__: object) -> None:
-            del world.names.watch
-            raise RevisionCompacted("the feed no longer has this revision")
-
-        world.names.watch = watch
-        assert await world.converge(world.eu) == {"alicia": ann}
+    async with await embedded.open_async(tmp_path / "registry", timeout=60) as names:
+        with closing(World(names, "", tmp_path, "")) as world:
+            ann = await world.eu.sign_up("alice", "")
+            await world.converge(world.eu)
+            await names.rename("user:alice", "user:alicia", ann)
+            keep = encode_command(KeepEvents(b"keep", 1, 10**9))
+            decided = names._network.node._node.decide([keep], 1, 60)
+            await asyncio.wrap_future(
+                asyncio.run_coroutine_threadsafe(decided, names._network.loop)
+            )
+            for part in range(4):
+                await names.register_many([f"post:{part}-{number}" for number in range(300)])
+            with pytest.raises(RevisionCompacted):
+                async with names.watch(from_revision=world.eu.replica.position() + 1) as feed:
+                    await anext(feed)
+            assert await world.converge(world.eu) == {"alicia": ann}
 
 
 async def test_a_sign_up_without_an_answer_leaves_no_name(tmp_path: Path) -> None:

@@ -218,7 +218,10 @@ test("a standby, a transaction and a missing table or model are refused", async 
 
 test("a mapped, partitioned table with a compound key is imported, gets slugs, and is swept", async () => {
   const store = prisma(db, "post", { key: ["blog", "id"] });
-  const options = { database: "eu-posts", fields: { slug: slug("post", { populateFrom: "title" }) } };
+  const options = {
+    database: "eu-posts",
+    fields: { slug: slug("post", { populateFrom: "title" }) },
+  };
   const posts = namesIn(store, options);
   // More than a page of rows; only the last have names.
   const old = (_, id) => ({ blog: id % 2, id: -id, slug: id < 2 ? `old-${id}` : null });
