@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from django.core.cache import cache
 from django.core.exceptions import ImproperlyConfigured
+from django.core.validators import validate_slug
 from django.db import connections
 from django.db.transaction import atomic
 from django.forms import modelform_factory
@@ -24,7 +25,7 @@ from namestore.contrib.django import views
 from namestore.contrib.django.refusals import MESSAGES, message_for
 from namestore.errors import NameRefused
 from namestore.policy import policy_from
-from namestore.testing import MemoryStore
+from namestore.testing import MemoryStore, registry
 from tests.applications import django_site
 from tests.applications.django_site.models import Folder, Member, Note, Post, User
 from tools import translations
@@ -125,6 +126,13 @@ def test_a_live_check_knows_the_row_and_its_scope() -> None:
         check("hello", **slug)
     with pytest.raises(ImproperlyConfigured, match="UniqueNameField"):
         check("hello", field="bio")
+
+
+def test_a_live_check_keeps_djangos_rule_without_a_policy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(User, "username_validator", validate_slug, raising=False)
+    assert check("o'neil") == (None, [])
+    with registry():
+        assert check("<script>") == ("invalid", [])
 
 
 def test_each_visitor_has_a_limit(names: MemoryStore, monkeypatch: pytest.MonkeyPatch) -> None:

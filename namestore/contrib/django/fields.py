@@ -315,11 +315,11 @@ class UniqueNameField(models.CharField):
                 (answer,) = self.refusals([value], instance)
                 if answer is not None:
                     raise self.error_for(answer)
-            self._validate_without_policy(value)
+            self.validate_without_policy(value)
         except (Unavailable, OutcomeUnknown) as error:
             raise ValidationError(self.error_messages["unavailable"], "unavailable") from error
 
-    def _validate_without_policy(self, value: str) -> None:
+    def validate_without_policy(self, value: str) -> None:
         """Keeps the rule of the field of `AbstractUser` that this replaces, until a policy does."""
         validator = getattr(self.model, "username_validator", None)
         if validator is not None and self.name == "username":

@@ -21,6 +21,7 @@ from django.utils.cache import add_never_cache_headers
 from django.utils.translation import gettext
 from django.views import View
 
+from namestore.contrib.django.connections import policies
 from namestore.contrib.django.errors import NameRefused, RegistryUnavailable, validation_error
 from namestore.contrib.django.fields import UniqueNameField
 from namestore.contrib.django.suggestions import suggestions
@@ -122,6 +123,8 @@ class LiveCheckView(View):
         try:
             label = form_field.clean(typed)
             field.run_validators(label)
+            if field.namespace not in policies():  # then it may ask the leader for the policy
+                field.validate_without_policy(label)
         except ValidationError as error:
             return _answer(False, error.messages[0], error.error_list[0].code)
         (refusal,) = field.refusals([label], instance, stale=True)
