@@ -6,7 +6,6 @@ under a name only if it has that name now, or had it before a rename that the ca
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -14,7 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 from namestore import errors
 from namestore.client.values import NameRecord
-from namestore.contrib.rows import Values, label_of
+from namestore.contrib.rows import Values, is_storable, label_of, spelled
 from namestore.core.limits import BATCH_REQUESTS_MAX
 
 Row_co = TypeVar("Row_co", covariant=True)
@@ -22,15 +21,18 @@ Row_co = TypeVar("Row_co", covariant=True)
 # The names of one owner that a look-up compares, if no row has the registry's spelling.
 OWNED_MAX = BATCH_REQUESTS_MAX
 
-# No name has these characters, and databases cannot compare them.
-_UNSTORABLE = re.compile("[\0\ud800-\udfff]")
-
 
 class Rows(Protocol[Row_co]):
     """The rows in which a caller searches. A scope is as for `label_of`."""
 
-    def named(self, value: str, scope: Values) -> Row_co | None:
-        """Returns the caller's row with exactly this value, whatever the column's collation."""
+    def named(
+        self, value: str, scope: Values, owner: str | None
+    ) -> Iterable[tuple[Row_co, Values]]:
+        """Returns the rows that the database finds for a value and a scope, and for an owner.
+
+        Each comes with its value, and with its scope if that is one of its own columns. An owner
+        of None means any.
+        """
         ...
 
     def owned(self, owner: str) -> Iterable[Values]:
@@ -58,30 +60,39 @@ class Finder:
 
     def row(self, rows: Rows[Row_co], value: str, scope: Values, *, follow: bool) -> Row_co | None:
         """Returns the row that has a name, or None. An exact match makes no call."""
-        if not value or _UNSTORABLE.search(value):
+        if not value or not is_storable(label_of(value, scope)):
             return None
-        if (row := rows.named(value, scope)) is not None:
+        if (row := _exact(rows, value, scope)) is not None:
             return row
-        if (record := self.record(value, scope, follow=follow)) is None:
+        record, is_renamed = self._resolve(value, scope, follow=follow)
+        if record is None:
             return None
         prefix, spelling = self._name("", scope), record.display_name
         if spelling.startswith(prefix):
-            row = rows.named(spelling.removeprefix(prefix), scope)
+            # An imported row can share the new name, but only the owner's row had the old one.
+            owner = record.owner if is_renamed else None
+            row = _exact(rows, spelling.removeprefix(prefix), scope, owner)
         return self._changed_row(rows, record, follow=follow) if row is None else row
 
     def record(self, value: str, scope: Values, *, follow: bool) -> NameRecord | None:
         """Returns the record of a name, or with `follow` that of its new name. One call."""
+        return self._resolve(value, scope, follow=follow)[0]
+
+    def _resolve(
+        self, value: str, scope: Values, *, follow: bool
+    ) -> tuple[NameRecord | None, bool]:
+        """Returns the result of `record`, and whether it is that of a new name."""
         try:
             with self._translated_errors():
                 result = self.wait(self.names.resolve(self._name(value, scope)))
         except errors.InvalidName:
-            return None
+            return None, False
         record: NameRecord | None = result.record or (result.redirect if follow else None)
         if record is not None and not record.create_revision:
             raise errors.PermissionDenied(
                 f"finding a row by its name needs the right read:{self.namespace}:"
             )
-        return record
+        return record, result.record is None
 
     def _changed_row(
         self, rows: Rows[Row_co], record: NameRecord, *, follow: bool
@@ -94,13 +105,13 @@ class Finder:
         }
         if not owned or (record.display_name in owned and not record.pending):
             held = owned.get(record.display_name)
-            return held and rows.named(*held)
+            return held and _exact(rows, *held, record.owner)
         with self._translated_errors():
             wanted = self._renamed_to(record) if follow and record.pending else [record.name]
             checked = self.wait(self.names.check_many(owned))
         by_canonical = {each.canonical: owned[each.name] for each in checked}
         held = next((by_canonical[name] for name in wanted if name in by_canonical), None)
-        return held and rows.named(*held)
+        return held and _exact(rows, *held, record.owner)
 
     def _renamed_to(self, record: NameRecord) -> list[str]:
         """Returns the record's name, and those to which its unsettled renames lead."""
@@ -123,3 +134,14 @@ class Finder:
         except (errors.Unavailable, errors.OutcomeUnknown) as error:
             message = f"{self.field} was not looked up, because namestore is unavailable"
             raise self.unavailable(f"{message}: {error.message}", field=self.field) from error
+
+
+def _exact(
+    rows: Rows[Row_co], value: str, scope: Values, owner: str | None = None
+) -> Row_co | None:
+    """Returns the row with exactly this value and scope. A collation can match other texts."""
+    for row, stored in rows.named(value, scope, owner):
+        pairs = zip(stored, [value, *scope], strict=False)
+        if all(spelled(own) == spelled(wanted) for own, wanted in pairs if isinstance(own, str)):
+            return row
+    return None

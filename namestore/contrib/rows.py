@@ -6,6 +6,7 @@ Applications on different frameworks can share a namespace, so no layer has its 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum
@@ -32,6 +33,11 @@ def spelled(value: object) -> str:
     if isinstance(value, Enum):
         value = value.value
     return "" if value is None else str(value)
+
+
+def is_storable(text: str) -> bool:
+    """Returns False for NUL and surrogates. No name has them, and databases cannot compare them."""
+    return not re.search("[\0\ud800-\udfff]", text)
 
 
 def label_of(value: str, scope: Values) -> str:

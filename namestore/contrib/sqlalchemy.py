@@ -801,11 +801,15 @@ class _Rows:
     entity: Any
     own: _Field
 
-    def named(self, value: str, scope: Values) -> Any:
-        name, _, *scopes = (getattr(self.entity, key) for key in self.own.keys)
-        same = (column == each for column, each in zip(scopes, scope, strict=True))
-        found = self.session.scalars(self.query.where(name == value, *same)).unique().all()
-        return next((row for row in found if getattr(row, self.own.keys[0]) == value), None)
+    def named(self, value: str, scope: Values, owner: str | None) -> Iterable[tuple[Any, Values]]:
+        name_key, owner_key, *scope_keys = self.own.keys
+        wanted = {name_key: value, **dict(zip(scope_keys, scope, strict=True))}
+        same = [getattr(self.entity, key) == each for key, each in wanted.items()]
+        if owner is not None:
+            typed = _for_query(self.own.columns[1], owner)
+            same.append(getattr(self.entity, owner_key).in_(typed or ()))
+        found = self.session.scalars(self.query.where(*same)).unique()
+        return [(row, [getattr(row, key) for key in wanted]) for row in found]
 
     def owned(self, owner: str) -> Iterable[Values]:
         name, column, *scope = self.own.columns

@@ -53,6 +53,14 @@ with patch("django.core.mail.EmailMessage.send", side_effect=OSError("the mail s
 assert not User.objects.exists()
 assert sign_up("alice")[0] == 302
 
+def log_in(name, password):
+    return post(Client(), "/accounts/login/", login=name, password=password)[0]
+
+wide = chr(0xFF41) + "lice"
+assert log_in(wide, "6 long words") == 302
+assert {log_in("alice", "a guess") for _ in range(5)} == {200}
+assert log_in(wide, "6 long words") == 200, "each spelling has its own limit"
+
 staff = Client()
 staff.force_login(User.objects.create_superuser("the-boss"))
 status, page = post(staff, reverse("admin:accounts_user_add"), username="paypa1")

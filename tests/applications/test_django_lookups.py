@@ -82,6 +82,7 @@ def test_only_an_exact_match_works_while_the_registry_is_down(names: MemoryStore
     with pytest.raises(errors.RegistryUnavailable) as raised:
         find(User, "alice")
     assert isinstance(raised.value, OperationalError)
+    assert "try again later" in str(vars(raised.type)["for_users"])  # for forms and APIs
 
 
 def test_an_old_name_finds_its_row_only_on_request_and_until_it_changes_hands() -> None:
@@ -94,6 +95,14 @@ def test_an_old_name_finds_its_row_only_on_request_and_until_it_changes_hands() 
     successor = User.objects.using("other").create(username="alice")
     assert find(User, "ALICE", follow_renames=True) is None
     assert find(User.objects.using("other"), "ALICE").uid == successor.uid
+
+
+def test_an_old_name_does_not_find_an_imported_row_that_shares_the_new_one() -> None:
+    django_site.create_tables("other")
+    change(User.objects.using("other").create(username="Alice"), username="Alicia")
+    with bypass():
+        User.objects.create(username="Alicia")
+    assert find(User, "alice", follow_renames=True) is None
 
 
 @on_each_database
@@ -136,6 +145,16 @@ def test_a_scoped_name_is_found_within_its_scope() -> None:
     for city in ("a/b", None):
         folder = Folder.objects.create(city=city, path="Home")
         assert find(Folder, "HOME", field="path", scope=city) == folder
+
+
+@on_each_database
+def test_a_scope_matches_exactly_whatever_the_collation() -> None:
+    folder = Folder.objects.create(city="Bonn", path="Home")
+    cities = ("Bonn", "BONN", "Bonn\0", "\ud800")
+    assert [find(Folder, "Home", field="path", scope=each) for each in cities] == [
+        folder,
+        *[None] * 3,
+    ]
 
 
 def test_rows_that_a_manager_or_a_queryset_hides_are_not_found(

@@ -56,6 +56,15 @@ def test_the_command_applies_what_the_deployment_check_reports(namestore: Memory
         assert namestore.get_namespace("post").policy == PRESETS["slug"]
 
 
+def test_a_rule_is_dropped_only_on_request(namestore: MemoryStore) -> None:
+    namestore.put_namespace("user", PRESETS["username"])
+    with settings_with({"post": "slug", "user": {"length_max": 20}}):  # the preset is forgotten
+        assert "look_alikes" in apply().partition("exit 1")[2]
+        assert [each.policy for each in namestore.list_namespaces()] == [PRESETS["username"]]
+        assert "exit" not in apply("--drop-rules")
+        assert deployment_problems() == []
+
+
 def test_a_conflict_in_one_namespace_stops_all_policies(namestore: MemoryStore) -> None:
     namestore.register_many(["user:paypal", "user:paypa1"])
     with settings_with(POLICIES):

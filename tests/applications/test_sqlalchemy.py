@@ -695,6 +695,11 @@ def test_a_row_is_found_by_any_spelling(
         assert [find(others, each, follow_renames=True) for each in ("zoél", "Chloé")] == [None] * 2
     assert find(others, "BOBBY") is bobby
 
+    assert names.register("user:former", owner="elsewhere")  # its new name is a duplicate here
+    assert names.release("user:bobby", owner=str(bobby.id))
+    assert names.rename("user:former", "user:bobby", "elsewhere", override=True)
+    assert find(User, "former", follow_renames=True) is None
+
     names.fail_next("unavailable")
     assert find(User, "Chloé") is user
     with pytest.raises(RegistryUnavailable):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from django import db
 from django.core.exceptions import ValidationError
 
 from namestore import errors
+from namestore.contrib.django.refusals import UNAVAILABLE
 
 
 class NameRefused(errors.NameRefused, db.IntegrityError):
@@ -15,7 +18,7 @@ class NameRefused(errors.NameRefused, db.IntegrityError):
 class RegistryUnavailable(errors.RegistryUnavailable, db.OperationalError):
     """As from a database that is down."""
 
-    for_users = ""  # the field's message for a form
+    for_users: Any = UNAVAILABLE  # the message for a form; a field can have its own
 
 
 class InvalidRequest(errors.InvalidRequest, db.NotSupportedError):

@@ -27,6 +27,7 @@ from namestore.contrib.rows import (
     Answer,
     candidates,
     check_written,
+    is_storable,
     label_of,
     shared_owner_warning,
     spelled,
@@ -336,8 +337,7 @@ class UniqueNameField(models.CharField):
     def _is_in_table(self, value: str) -> bool:
         """Returns True if a row of this database has exactly this value."""
         rows = all_rows(self.model, router.db_for_write(self.model))
-        # PostgreSQL cannot compare a text with NUL.
-        return "\0" not in value and rows.filter(**{self.attname: value}).exists()
+        return is_storable(value) and rows.filter(**{self.attname: value}).exists()
 
     def refusals(
         self, labels: Sequence[str], instance: models.Model | None, *, stale: bool = False

@@ -122,14 +122,18 @@ class _Rows(Generic[M]):
         self._field, self._rows = field, rows
         self._owner, *self._scope = map(identity_path, field.columns[1:])
 
-    def named(self, value: str, scope: Values) -> M | None:
-        column = self._field.attname
-        found = self._rows.filter(**{column: value}, **dict(zip(self._scope, scope, strict=True)))
-        return next((row for row in found if getattr(row, column) == value), None)
+    def named(self, value: str, scope: Values, owner: str | None) -> Iterable[tuple[M, Values]]:
+        wanted = {self._field.attname: value, **dict(zip(self._scope, scope, strict=True))}
+        found = self._rows if owner is None else self._of(owner, self._rows)
+        own = [path for path in wanted if "__" not in path]
+        return [(row, [getattr(row, each) for each in own]) for row in found.filter(**wanted)]
 
     def owned(self, owner: str) -> Iterable[Values]:
-        try:
-            found = all_rows(self._field.model, self._rows.db).filter(**{self._owner: owner})
-        except (ValidationError, ValueError):  # the owner is not of this column's type
-            return ()
+        found = self._of(owner, all_rows(self._field.model, self._rows.db))
         return found.values_list(self._field.attname, *self._scope)[:OWNED_MAX]
+
+    def _of(self, owner: str, rows: QuerySet[M]) -> QuerySet[M]:
+        try:
+            return rows.filter(**{self._owner: owner})
+        except (ValidationError, ValueError):  # the owner is not of this column's type
+            return rows.none()

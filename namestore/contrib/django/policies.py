@@ -23,6 +23,12 @@ def differences(current: Policy | None, wanted: Policy) -> list[str]:
     return [f"{key}: {old[key]!r} -> {new[key]!r}" for key in new if old[key] != new[key]]
 
 
+def dropped_rules(current: Policy | None, wanted: Policy) -> list[str]:
+    """Returns the fields that the current policy sets, and that the wanted one leaves unset."""
+    old, new, unset = map(policy_to, (current or Policy(), wanted, Policy()))
+    return [key for key in new if old[key] != new[key] == unset[key]]
+
+
 def prepare_test_registry(names: NameStore) -> None:
     """Gives an empty registry the policies of the settings."""
     for namespace, policy in policies().items():

@@ -50,6 +50,7 @@ def renames(shop, other):
     many = serializer(data=[{"name": "free"}, {"name": "ACME-two"}], many=True)
     assert not many.is_valid()
     assert many.errors[1]["name"] == ["This name is already taken."]
+    assert not serializer(data=[{"name": "a\ud800b"}], many=True).is_valid()
 
 
 def scopes(shop, other):

@@ -8,7 +8,7 @@ from django.core.management import BaseCommand, CommandError, CommandParser
 
 from namestore.client.values import ConflictKind, NamespaceState, PutResult
 from namestore.contrib.django.connections import client, policies
-from namestore.contrib.django.policies import differences
+from namestore.contrib.django.policies import differences, dropped_rules
 from namestore.core.names import counted, visible
 from namestore.errors import AccessDenied, ConfigError, InvalidRequest, NamestoreError
 
@@ -32,6 +32,11 @@ class Command(BaseCommand):
             action="store_true",
             help="Make an exception: accept existing names that look alike.",
         )
+        parser.add_argument(
+            "--drop-rules",
+            action="store_true",
+            help="Also apply a policy that lacks a rule of the registry's policy.",
+        )
 
     def handle(self, *_: str, **options: Any) -> None:
         """Applies. Exits with 2 for a mistake, and with 3 if it must be run again later."""
@@ -41,6 +46,8 @@ class Command(BaseCommand):
         self._options = options
         try:
             changing = [state for name in policies() if (state := self._compare(name))]
+            for state in changing:
+                self._refuse_dropped_rules(state)
             tried = [self._put(state, dry_run=True) for state in changing]
             if not all(tried):
                 raise CommandError("no policy was changed; rename these names, or allow them")
@@ -59,6 +66,16 @@ class Command(BaseCommand):
         for line in changes or ["up to date"]:
             self._tell(f"{namespace}: {line}")
         return state if changes else None
+
+    def _refuse_dropped_rules(self, state: NamespaceState) -> None:
+        """Names that are registered without a rule can prevent it from ever coming back."""
+        dropped = dropped_rules(state.policy, policies()[state.name])
+        if dropped and not self._options["drop_rules"]:
+            raise CommandError(
+                f"no policy was changed, because that of {state.name} would lose these rules: "
+                f"{', '.join(dropped)}; add them or their preset to the settings, or pass "
+                "--drop-rules"
+            )
 
     def _apply(self, state: NamespaceState) -> None:
         if self._options["dry_run"]:
