@@ -7,9 +7,6 @@ password hash, which are the same for both.
 
 from __future__ import annotations
 
-import argparse
-import multiprocessing
-import statistics
 import sys
 import tempfile
 import time
@@ -17,7 +14,6 @@ import uuid
 from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import cache
-from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -28,16 +24,15 @@ from django.core.management import call_command
 from django.db import connection, models, transaction
 from django.forms import modelform_factory
 
-from benchmarks import interruption
+from benchmarks import interruption, sign_ups
 from benchmarks.names import NAMESPACE
 from benchmarks.peers.namestore import Namestore
 from benchmarks.peers.postgres import Postgres
-from benchmarks.samples import percentile
+from benchmarks.sign_ups import DISK, WITH_NAMESTORE
 from namestore.contrib.django import client
 from namestore.contrib.django.fields import UniqueNameField
 
-_DISK = Path("/var/tmp")  # noqa: S108 - on a disk, unlike /tmp on many systems; mkdtemp inside
-_PLAIN, _NAMESTORE = "unique index", "namestore"
+_PLAIN = "unique index"
 
 
 def set_up(dsn: str, endpoints: Sequence[str]) -> None:
@@ -55,7 +50,7 @@ def set_up(dsn: str, endpoints: Sequence[str]) -> None:
 @cache
 def user_model(variant: str) -> Any:
     username = models.CharField(max_length=30, unique=True)
-    if variant == _NAMESTORE:
+    if variant == WITH_NAMESTORE:
         username = UniqueNameField(namespace=NAMESPACE, owner_field="uid", max_length=30)
     attributes = {
         "__module__": __name__,
@@ -77,37 +72,10 @@ def sign_up_for(variant: str, seconds: float) -> list[float]:
     return durations
 
 
-def measure(pool: Any, workers: int, rounds: int, seconds: float) -> int:
-    """Prints a row for each variant. Returns the number of sign-ups with namestore."""
-    rates: dict[str, list[float]] = {_PLAIN: [], _NAMESTORE: []}
-    durations: dict[str, list[float]] = {_PLAIN: [], _NAMESTORE: []}
-    count = 0
-    for number, variant in product(range(rounds + 1), rates):
-        is_warm_up = number == 0
-        arguments = [(variant, min(seconds, 1.0) if is_warm_up else seconds)] * workers
-        found = pool.starmap(sign_up_for, arguments, chunksize=1)
-        count += sum(map(len, found)) if variant == _NAMESTORE else 0
-        if not is_warm_up:
-            rates[variant].append(sum(len(each) / sum(each) for each in found))
-            durations[variant] += [duration for each in found for duration in each]
-    for variant, rate in rates.items():
-        median, slow = (1000 * percentile(durations[variant], p) for p in (50, 99))
-        print(
-            f"| {workers} | {variant} | {statistics.median(rate):,.0f} "
-            f"({min(rate):,.0f} to {max(rate):,.0f}) | {median:.1f} | {slow:.1f} |",
-            flush=True,
-        )
-    return count
-
-
 def main(arguments: Sequence[str]) -> int:
-    parser = argparse.ArgumentParser(description=__doc__.split(":")[0])
-    parser.add_argument("--rounds", type=int, default=3, help="of each variant [3]")
-    parser.add_argument("--seconds", type=float, default=2.0, help="of each round [2]")
-    parser.add_argument("--workers", type=int, nargs="+", default=[1, 4], help="processes [1 4]")
-    options = parser.parse_args(arguments)
+    options = sign_ups.options(__doc__, arguments)
     with interruption.heeded(), ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=_DISK)))
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=DISK)))
         postgres, cluster = Postgres(), Namestore()
         for peer in (postgres, cluster):
             (folder / peer.name).mkdir()
@@ -117,20 +85,15 @@ def main(arguments: Sequence[str]) -> int:
         set_up(*addresses)
         call_command("migrate", verbosity=0)
         with connection.schema_editor() as editor:
-            for variant in (_PLAIN, _NAMESTORE):
+            for variant in (_PLAIN, WITH_NAMESTORE):
                 editor.create_model(user_model(variant))
         print(f"Django {django.__version__}, PostgreSQL {postgres.version()}, three local nodes\n")
-        print("| workers | uniqueness | sign-ups per second | median ms | 99th percentile ms |")
-        print("|---:|---|---:|---:|---:|")
-        count = 0
-        for workers in options.workers:
-            with multiprocessing.get_context("spawn").Pool(workers, set_up, addresses) as pool:
-                count += measure(pool, workers, options.rounds, options.seconds)
+        count = sign_ups.compare(options, _PLAIN, sign_up_for, set_up, addresses)
         start = time.perf_counter()
         make_password("a password")
         print(f"\nHashing one password takes {1000 * (time.perf_counter() - start):.0f} ms more.")
         confirmed = sum(not record.pending for record in client().list(f"{NAMESPACE}:"))
-        if not count == confirmed == user_model(_NAMESTORE).objects.count():
+        if not count == confirmed == user_model(WITH_NAMESTORE).objects.count():
             print(f"error: {count} sign-ups, but {confirmed} confirmed names", file=sys.stderr)
             return 1
     return 0

@@ -6,11 +6,11 @@ import secrets
 import shutil
 import signal
 import subprocess
-import tempfile
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Self
 
 import pytest
@@ -50,15 +50,18 @@ class _Deployment:
 
 
 class Mongod(_Deployment):
-    """One process. Without options, it is a standalone server. Skips the test if it is missing."""
+    """One process. Without options, it is a standalone server. Skips the test if it is missing.
 
-    def __init__(self, *options: str, program: str = "mongod") -> None:
+    Its files are in a new folder in `parent`, by default among the temporary files.
+    """
+
+    def __init__(self, *options: str, program: str = "mongod", parent: Path | None = None) -> None:
         if not shutil.which(program):
             pytest.skip("MongoDB is not installed; .ci/run shows how to install it")
         (port,) = free_ports(1)
         self.address = f"{HOST}:{port}"
         with ExitStack() as stack:
-            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="namestore-test-"))
+            folder = stack.enter_context(TemporaryDirectory(prefix="namestore-test-", dir=parent))
             self._log = Path(folder, "log")
             self._command = [program, f"--bind_ip={HOST}", f"--port={port}", "--nounixsocket"]
             self._command += ["--setParameter=diagnosticDataCollectionEnabled=false", *options]
@@ -110,16 +113,16 @@ class Mongod(_Deployment):
 
 
 class ReplicaSet(_Deployment):
-    """A replica set with a primary. `options` are those of mongod."""
+    """A replica set with a primary. `options` and `parent` are those of `Mongod`."""
 
-    def __init__(self, *options: str, members: int = 1) -> None:
+    def __init__(self, *options: str, members: int = 1, parent: Path | None = None) -> None:
         name = f"set{secrets.token_hex(3)}"
         options += (f"--replSet={name}", "--oplogSize=64", "--setParameter=enableTestCommands=1")
         options += ("--setParameter=periodicNoopIntervalSecs=1",)  # change streams wait for these
         with ExitStack() as stack:
             with ThreadPoolExecutor() as pool:
                 starts = [
-                    pool.submit(lambda: stack.enter_context(Mongod(*options)))
+                    pool.submit(lambda: stack.enter_context(Mongod(*options, parent=parent)))
                     for _ in range(members)
                 ]
             self.members = [start.result() for start in starts]
