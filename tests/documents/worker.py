@@ -1,0 +1,125 @@
+"""An application in Python that takes jobs from `workers.py`. `worker.mjs` is its twin."""
+
+from __future__ import annotations
+
+import json
+import logging
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache, partial
+from queue import SimpleQueue
+from types import SimpleNamespace
+from typing import Any
+
+from bson import json_util
+
+from namestore import NameStore
+from namestore._stores import resolved
+from namestore.documents import Store, UniqueNames, _run
+from namestore.errors import NamestoreError, OutcomeUnknown
+
+SETTINGS = json.loads(sys.argv[1])
+CLIENT = NameStore(SETTINGS["endpoints"], timeout=SETTINGS["timeout_seconds"])
+_printing = threading.Lock()
+
+
+def connect() -> Callable[[], Store]:
+    if "mongodb" in SETTINGS:
+        from pymongo import MongoClient
+
+        from namestore.contrib.mongodb import MongoStore
+
+        collection = MongoClient(SETTINGS["mongodb"]).get_database()[SETTINGS["collection"]]
+        return partial(MongoStore, collection, key=SETTINGS["key"])
+    import boto3
+
+    from namestore.contrib.dynamodb import DynamoStore
+
+    return partial(DynamoStore, boto3.resource("dynamodb").Table(SETTINGS["dynamodb"]))
+
+
+new_store = connect()
+
+
+@cache
+def users_of(database: str) -> UniqueNames:
+    return UniqueNames(CLIENT, new_store(), database=database, fields=SETTINGS["fields"])
+
+
+class Job:
+    def __init__(self, order: dict[str, Any]) -> None:
+        self.order = order
+        self.replies: SimpleQueue[str] = SimpleQueue()
+        self._late: list[Callable[[], Any]] = []
+
+    def run(self) -> None:
+        order = self.order
+        users = self._stepping() if order["stepwise"] else users_of(order["database"])
+        calls = {
+            "create": lambda: users.create(order["key"] | order["names"]),
+            "set": lambda: users.set(order["key"], **order["names"]),
+            "delete": lambda: users.delete(order["key"]),
+            "sweep": lambda: users.sweep(grace=0),
+        }
+        outcome = "done"
+        try:
+            calls[order["call"]]()
+        except Exception as error:  # noqa: BLE001  # the test judges it
+            outcome = f"{type(error).__name__}: {error}"
+        if order["stepwise"]:
+            self._ask("end")
+        for request in self._late:
+            with suppress(NamestoreError):  # its caller has left
+                _run(resolved(request()))
+        self._say(outcome=outcome)
+
+    def _stepping(self) -> UniqueNames:
+        store, claims = new_store(), SimpleNamespace()
+        for name in ("origin", "read", "insert", "update", "delete"):
+            setattr(store, name, partial(self._step, name, getattr(store, name), ConnectionError))
+        for name in ("claim", "settle", "list"):
+            call = getattr(CLIENT.claims, name)
+            setattr(claims, name, partial(self._step, name, call, OutcomeUnknown))
+        client: Any = SimpleNamespace(claims=claims)
+        database, fields = self.order["database"], SETTINGS["fields"]
+        return UniqueNames(client, store, database=database, fields=fields)
+
+    async def _step(self, name: str, call: Any, error: Any, /, *args: Any, **options: Any) -> Any:
+        request = partial(call, *args, **options)
+        reply = self._ask(name)
+        if reply == "delay":
+            self._late.append(request)
+            raise error("no answer")
+        result = await resolved(request())
+        if reply == "lose":
+            raise error("no answer")
+        if reply == "repeat":
+            return await self._step(name, request, error)
+        return result
+
+    def _ask(self, step: str) -> str:
+        self._say(step=step)
+        return self.replies.get()
+
+    def _say(self, **message: str) -> None:
+        with _printing:
+            sys.stdout.write(json.dumps({"job": self.order["job"], **message}) + "\n")
+            sys.stdout.flush()
+
+
+def main() -> None:
+    logging.disable()
+    jobs: dict[int, Job] = {}
+    for line in sys.stdin:
+        message = json_util.loads(line)
+        if "reply" in message:
+            jobs[message["job"]].replies.put(message["reply"])
+        else:
+            job = jobs[message["job"]] = Job(message)
+            threading.Thread(target=job.run, daemon=True).start()
+
+
+if __name__ == "__main__":
+    main()
