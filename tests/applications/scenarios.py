@@ -281,7 +281,7 @@ _application: Application
 def _start(application: type[Application], settings: Settings, patch: Patch | None) -> None:
     global _application
     logging.getLogger("namestore.claims").disabled = True
-    claims.Claims._wait_seconds = lambda _: BUSY_SECONDS
+    pytest.MonkeyPatch().setattr(NameStore, "timeout", BUSY_SECONDS)  # calls keep their own
     if patch is not None:
         patch(settings)
     _application = application(settings)

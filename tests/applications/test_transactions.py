@@ -58,7 +58,7 @@ def test_claims_wait_for_an_open_one_and_exactly_one_gets_the_name(
 def test_waiting_ends_at_the_timeout_and_leaves_the_transaction_usable(
     open_site: Callable[..., Site], vendor: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Claims, "_wait_seconds", lambda _: 0.1)
+    monkeypatch.setattr(MemoryStore, "timeout", 0.1)
     site = open_site(vendor)
     site.begin(Page(name="home"))
     second = site.begin(Page(name="about"))
@@ -77,7 +77,7 @@ def test_two_transactions_that_wait_for_each_other_end(
 ) -> None:
     """PostgreSQL finds the deadlock. On the others, the timeout ends it."""
     if vendor != "postgresql":
-        monkeypatch.setattr(Claims, "_wait_seconds", lambda _: 1)
+        monkeypatch.setattr(MemoryStore, "timeout", 1)
     site = open_site(vendor, isolation_level="READ COMMITTED")
     first, second = site.begin(Page(name="a")), site.begin(Page(name="b"))
     calls = [site.commit_later(first, "b"), site.commit_later(second, "a")]

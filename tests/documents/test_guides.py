@@ -42,3 +42,4 @@ def test_the_guide_for_mongodb_can_be_followed(mongodb: ReplicaSet, endpoints: s
 
 def test_the_guide_for_dynamodb_can_be_followed(dynamodb: DynamoDB, endpoints: str) -> None:
     follow("dynamodb.md", endpoints, **dynamodb.environment)
+    dynamodb.client.delete_table(TableName="users")  # another guide has the same table

@@ -221,3 +221,4 @@ def test_sign_ups_in_workerd(
                 assert [(r.name, r.owner) for r in names.list()] == [("user:alice", item["id"])]
             finally:
                 workerd.terminate()
+                table.delete()  # another guide has the same table
