@@ -5,12 +5,14 @@ Invariant: a table that exists is either read completely, or reading it fails.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 
 from namestore._claims_table import TABLE, Connection
 from namestore.client.values import several
+from namestore.errors import ConfigError
 
-__all__ = ["schemas_with"]
+__all__ = ["reading", "schemas_with"]
 
 # Each query returns the schemas whose table :table has the column :column.
 _POSTGRESQL = """
@@ -56,3 +58,16 @@ def schemas_with(connection: Connection, table: str, columns: Iterable[str]) -> 
     found = set.intersection(*(having(table, column) for column in several(columns, "columns")))
     others = having(TABLE, "id") - {connection.schema} if sql is _MYSQL else set()
     return {schema: schema not in others for schema in sorted(found)}
+
+
+@contextmanager
+def reading(schema: str, table: str) -> Iterator[None]:
+    """Raises `ConfigError` if a framework cannot convert the values that this block reads."""
+    try:
+        yield
+    except (AttributeError, LookupError, TypeError, ValueError) as error:
+        raise ConfigError(
+            f"the table {table} in the schema {schema!r} has values that do not fit the model "
+            f"({error}). If it belongs to another application, leave its schema out with "
+            "skip_schemas or --skip-schema"
+        ) from error

@@ -28,7 +28,7 @@ from sqlalchemy.util import await_only, greenlet_spawn
 
 from namestore import _moves as moves
 from namestore import aio, errors
-from namestore._schemas import schemas_with
+from namestore._schemas import reading, schemas_with
 from namestore.claims import (
     TABLE,
     Claims,
@@ -916,8 +916,9 @@ class Database:
         """Compares the unique columns of all tables with the registry. Also the first import.
 
         It reads each table in every schema that has it, except in `skip_schemas`. It raises the
-        database's error if it may not read all rows. See `namestore.reconcile.reconcile` for the
-        other options and errors. `release` affects only names that this database claimed.
+        database's error if it may not read all rows, and `ConfigError` if their values do not fit
+        the model. See `namestore.reconcile.reconcile` for the other options and errors.
+        `release` affects only names that this database claimed.
 
         Returns:
             The report for each namespace.
@@ -1025,11 +1026,12 @@ def _rows(
                 own.select(), execution_options={"schema_translate_map": translated}
             )
             database = given[_KEY].database if schemas[schema] else None
-            rows += [
-                (label_of(value, scope), spelled(owner), database)
-                for value, owner, *scope in found
-                if value
-            ]
+            with reading(schema, table.name):
+                rows += [
+                    (label_of(value, scope), spelled(owner), database)
+                    for value, owner, *scope in found
+                    if value
+                ]
     return rows
 
 

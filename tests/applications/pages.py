@@ -27,7 +27,7 @@ class Page(Base):
 
 
 class Post(Base):
-    __tablename__ = "posts"
+    __tablename__ = "articles"  # other tests have other posts, in the same server
     id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
     slug: Mapped[str] = unique_slug("post", sa.String(30), populate_from="title")
     title = "Hello"

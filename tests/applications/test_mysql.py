@@ -121,7 +121,7 @@ def test_a_collation_that_ignores_case_and_spaces_leaves_the_registry_right(
 ) -> None:
     """The registry has no policy here, so it tells apart what the unique index does not."""
     site = Site(databases.new(vendor), namestore, stack)
-    change = "ALTER TABLE posts MODIFY slug varchar(5) COLLATE utf8mb4_general_ci"
+    change = "ALTER TABLE articles MODIFY slug varchar(5) COLLATE utf8mb4_general_ci"
     session = site.begin()
     session.execute(sa.text(change))
     session.add(post := Post(slug="rene"))
@@ -147,7 +147,7 @@ def test_with_the_collation_of_the_guide_the_policy_alone_decides(
     site = Site(databases.new(vendor), namestore, stack)
     (collation,) = re.findall(rf"(?i)`(\w+_bin)` on\s{vendor}", GUIDE.read_text())
     session = site.begin()
-    session.execute(sa.text(f"ALTER TABLE posts MODIFY slug varchar(30) COLLATE {collation}"))
+    session.execute(sa.text(f"ALTER TABLE articles MODIFY slug varchar(30) COLLATE {collation}"))
     session.add_all(Post(slug=slug) for slug in ("rene", "Rene", "rené"))
     session.commit()
     assert site.held() == ["post:Rene", "post:rene", "post:rené"]

@@ -123,6 +123,19 @@ def test_the_set_up_of_the_guide_works_and_a_clone_in_sql_is_reported(
         connection.exec_driver_sql(f"DROP TABLE {first}.pages, {second}.pages")
 
 
+def test_reconciling_names_the_schema_that_has_another_table_with_the_same_name(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack
+) -> None:
+    site = Site(databases.new("sqlite"), namestore, stack, poolclass=sa.StaticPool)
+    with site.engine.connect() as connection:
+        connection.connection.executescript(
+            "ATTACH ':memory:' AS wiki; CREATE TABLE wiki.pages AS SELECT 1 AS id, 'home' AS name"
+        )
+    with pytest.raises(ConfigError, match=r"pages in the schema 'wiki'.*skip_schemas"):
+        site.database.reconcile(Base.metadata)
+    assert not site.database.reconcile(Base.metadata, skip_schemas=["wiki"])["page"].differences
+
+
 def test_reconciling_fails_if_row_level_security_hides_rows(
     databases: Databases, namestore: MemoryStore, stack: ExitStack
 ) -> None:

@@ -12,10 +12,10 @@ from django.core.management import BaseCommand, CommandError, CommandParser
 from django.db import DatabaseError, connections, router, transaction
 from django.db.models import Count
 
-from namestore._schemas import schemas_with
+from namestore._schemas import reading, schemas_with
 from namestore.contrib.django.connections import Database, client, database_names
 from namestore.contrib.django.fields import UniqueNameField, all_rows, name_fields
-from namestore.errors import NamestoreError
+from namestore.errors import ConfigError, NamestoreError
 from namestore.reconcile import Kind, reconcile
 
 T = TypeVar("T")
@@ -140,9 +140,11 @@ def _in_all_schemas(
                 # `db_table` names its schema, or the table is missing.
                 found += [(each, True) for each in read()]
             for schema in (each for each in schemas if each not in skipped):
-                with _in_schema(alias, schema):
+                with _in_schema(alias, schema), reading(schema, meta.db_table):
                     found += [(each, schemas[schema]) for each in read()]
             transaction.set_rollback(True, alias)  # undoes SET LOCAL in an outer transaction
+    except ConfigError as error:
+        raise CommandError(str(error), returncode=2) from error
     except DatabaseError as error:
         raise CommandError(
             f"cannot read all rows of {meta.db_table} in {alias!r}: {error}. Use a role that sees "
