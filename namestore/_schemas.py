@@ -23,9 +23,9 @@ _POSTGRESQL = """
         AND relkind IN ('r', 'p', 'v', 'f') AND relpersistence <> 't'
 """  # information_schema would omit the tables that this role may not read
 _SQLITE = """
-    SELECT db.name FROM pragma_database_list AS db, pragma_table_info(:table, db.name) AS own
-    WHERE own.name = :column
-"""
+    SELECT db.name FROM pragma_database_list AS db
+    WHERE db.name <> 'temp' AND :column IN (SELECT name FROM pragma_table_info(:table, db.name))
+"""  # as a join, it finds nothing in SQLite 3.40
 _MYSQL = """
     SELECT table_schema FROM information_schema.columns
     WHERE table_name = :table AND column_name = :column

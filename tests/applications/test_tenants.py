@@ -123,6 +123,22 @@ def test_the_set_up_of_the_guide_works_and_a_clone_in_sql_is_reported(
         connection.exec_driver_sql(f"DROP TABLE {first}.pages, {second}.pages")
 
 
+def test_reconciling_reads_the_attached_databases_of_sqlite(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack
+) -> None:
+    site = Site(databases.new("sqlite"), namestore, stack, poolclass=sa.StaticPool)
+    with site.engine.connect() as connection:
+        connection.connection.executescript(
+            "ATTACH ':memory:' AS acme; CREATE TABLE acme.pages (id, name)"
+        )
+    site.begin(Page(name="public")).commit()
+    enter(session := site.begin(), "acme", "map")
+    session.add(Page(name="home"))
+    session.commit()
+    site.database.reconcile(Base.metadata, release=True)
+    assert site.held() == ["page:home", "page:public"]
+
+
 def test_reconciling_names_the_schema_that_has_another_table_with_the_same_name(
     databases: Databases, namestore: MemoryStore, stack: ExitStack
 ) -> None:
