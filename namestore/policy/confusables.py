@@ -96,6 +96,8 @@ def small_looks(text: str) -> str:
     `TEAM` in Cyrillic letters for `team`. Among capital letters, they take an l or a 1 for an I,
     and a 0 for an O: `ADMlN`. Elsewhere, they take a capital I for an l: `AIice`.
     """
+    if imitates_capitals(text):
+        text = "".join(skeleton(char.casefold()) if _is_caseless(char) else char for char in text)
     capitals = text.replace("l", "I")
     if capitals.isupper() and sum(char.isupper() and char != "I" for char in text) > 1:
         # At the end, digits are a number.
@@ -110,6 +112,18 @@ def small_looks(text: str) -> str:
     return "".join(
         skeleton(char).replace("l", "i").lower() if char.isupper() else char for char in text
     )
+
+
+def imitates_capitals(text: str) -> bool:
+    """Whether a text looks like ASCII, with caseless letters as capitals, such as those of Lisu."""
+    if text.isascii() or not skeleton(text.casefold()).isascii():
+        return False
+    return any(_is_caseless(char) and skeleton(char.casefold()).isupper() for char in text)
+
+
+def _is_caseless(char: str) -> bool:
+    """Small Cherokee letters count, too. They are drawn like their capitals, and fold to them."""
+    return unicodedata.category(char) == "Lo" or (char.islower() and char.casefold().isupper())
 
 
 @lru_cache(maxsize=4096)

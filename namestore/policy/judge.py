@@ -18,7 +18,12 @@ from namestore.core.names import LABEL_BYTES_MAX, shown
 from namestore.core.policy import KeyKind, Policy, PolicyDetails, PolicyReason, Profile, details_in
 from namestore.errors import InvalidName
 from namestore.policy.characters import Characters
-from namestore.policy.confusables import ORIGINAL_BYTES_MAX, skeleton, small_looks
+from namestore.policy.confusables import (
+    ORIGINAL_BYTES_MAX,
+    imitates_capitals,
+    skeleton,
+    small_looks,
+)
 from namestore.policy.letters import has_letter, unused_letters
 from namestore.policy.profiles import (
     bad_form,
@@ -238,7 +243,7 @@ class Judge:
             return Judged(label, canonical, looks, (), squeezed, grouped)
         as_shown = without_punctuation(label) if policy.squeeze else label
         shown_looks = set()
-        if label != canonical or policy.squeeze:
+        if label != canonical or policy.squeeze or imitates_capitals(label):
             shown_looks = {skeleton(as_shown), skeleton(small_looks(as_shown))}
         if self._folds and not is_ascii:
             shown_looks.add(skeleton(fold(canonical)))

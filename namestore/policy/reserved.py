@@ -21,7 +21,7 @@ from typing import NamedTuple
 from namestore.core.names import shown
 from namestore.core.policy import read_words
 from namestore.errors import InvalidRequest
-from namestore.policy.confusables import packaged, skeleton, small_looks, units
+from namestore.policy.confusables import imitates_capitals, packaged, skeleton, small_looks, units
 from namestore.policy.profiles import plain_letters
 
 _WILDCARD = re.compile(r"([*?])")
@@ -130,7 +130,8 @@ class Reserved:
             word = self._squeezed.find(squeeze(canonical))
         if word is not None:
             return Hit(word, looks_only=False)
-        for text in (folded,) if original == folded else _forms(folded, original):
+        is_small = original == folded and not imitates_capitals(original)
+        for text in (folded,) if is_small else _forms(folded, original):
             word = self._looks.find_looks(text)
             if word is None and self._squeezes:
                 squeezed = squeeze(canonical) if text is folded else without_punctuation(text)

@@ -96,6 +96,8 @@ def test_presets_grant_real_names(names: NameStore, name: str, stored: str) -> N
         ("username:-rf", "'-rf' must not begin with '-'"),
         ("username:\uff0drf", "must not begin with '-'"),
         ("username:ᴀᴅᴍɪɴ", "'admin'"),
+        ("username:ꓮꓓꓟꓲꓠ", "looks like the reserved word 'admin'"),  # Lisu
+        ("username:ꮋꭼꮮꮲ", "looks like the reserved word 'help'"),  # Cherokee
         ("username:ᴘᴀʏᴘᴀʟ", "(LATIN LETTER SMALL CAPITAL P) at position 1; it is a phonetic"),
         ("username:paypalˈ", "at position 7; it is a phonetic or obsolete character"),
         ("username:paypa\ua781", "phonetic or obsolete"),
@@ -131,6 +133,7 @@ def test_presets_explain_their_refusals(names: NameStore, name: str, words: str)
     (
         ("apple", "аррӏе"),
         ("paypal", "раураӏ"),
+        ("alice", "ꓮꓡꓲꓚꓰ"),  # Lisu
         ("അനിൽ", "അനില്\u200d"),
         ("កណ្ដាល", "កណ្តាល"),
     ),
