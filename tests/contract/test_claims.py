@@ -11,7 +11,7 @@ import pytest
 
 from namestore import NameRecord, NameStore, Refusal, embedded
 from namestore.core.claims import MARKS_MAX
-from namestore.errors import ChangeUnderWay, InvalidRequest, NameTaken, NotOwner
+from namestore.errors import ChangeUnderWay, InvalidName, InvalidRequest, NameTaken, NotOwner
 from namestore.policy import HoldBack, Policy, Profile, policy_from
 from tests.support.served_node import registry
 
@@ -260,6 +260,7 @@ def test_claims_are_listed_by_their_names_in_any_spelling(
     listed = names.claims.list("eu", names=["nick:ANN", "nick:anna", "nick:Cid", "nick:free"])
     assert [claim.claim_id for claim in listed] == ["c2", "c5"]
     assert [claim.claim_id for claim in names.claims.list(names=["nick:ANN"])] == ["c2"]
+    assert len(names.claims.list(names=["nick:ANN", *["nick:" + "\u00e9" * 200] * 2])) == 1
     assert [claim.claim_id for claim in names.claims.list(owner="ann")] == ["c2", "c3"]
 
 
@@ -397,3 +398,13 @@ def test_a_move_keeps_the_name_and_changes_the_database(
         names.claims.claim(
             "c1", "us", "ann", names=[new], old_name="user:ann", from_database=source
         )
+
+
+def test_only_the_holder_of_a_name_passes_the_rules_for_new_names(names: NameStore) -> None:
+    """A claim cannot make a name old by giving it as its `old_name`, too."""
+    names.put_namespace("nick", policy_from({"preset": "username"}))
+    for number, name in enumerate(("nick:admin", "nick:12345", "nick:a", "nick:<script>")):
+        with pytest.raises((NameTaken, InvalidName)):
+            names.claims.claim(str(number), "eu", "bob", names=[name], old_name=name)
+    assert names.register("nick:admin", "bob", override=True)
+    assert names.claims.claim("c1", "eu", "bob", names=["nick:Admin"], old_name="nick:admin")

@@ -344,7 +344,11 @@ class Node:
             read = partial(
                 read_path.list_claims, database=database, owner=owner, names=names, after=after
             )
-            return await self.reads.read(read, requests.LINEARIZABLE, timeout)
+            # Even one name can have many claims, so cheap names count as a page.
+            weighed = names if self.reads.needs_thread(names) else ()
+            return await self.reads.read(
+                read, requests.LINEARIZABLE, timeout, names=weighed, only_records=False
+            )
 
     async def history(self, request: pb.HistoryRequest, timeout: float) -> pb.HistoryResponse:
         """Returns who held a name, and when."""

@@ -35,7 +35,7 @@ from namestore.core.commands import (
 from namestore.core.keys import count_by_namespace, namespace_of
 from namestore.core.names import shown
 from namestore.core.policy import PolicyDetails, PolicyReason
-from namestore.core.queries import namespace_state
+from namestore.core.queries import lookup, namespace_state
 from namestore.core.values import NamespaceState, Outcome, Verdict, decode_policy
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.policy.judge import Judge, Refusal
@@ -210,6 +210,11 @@ class Rules:
             judgements.append(Judgement(self.pending_version, keys))
         return canonical, tuple(judgements)
 
+    def is_held_by(self, name: str, owner: str) -> bool:
+        """Whether an owner holds a canonical name in `view`."""
+        record = None if self.view is None else lookup(self.view, [name])[0]
+        return record is not None and record.owner == owner
+
     def _check_wanted(self) -> None:
         """Reads the view, which raises in a thread whose caller has left; see `read_path`."""
         if self.view is not None:
@@ -358,8 +363,15 @@ def _check_claim(book: Rulebook, command: Claim, revision: int) -> Checked:
     old_name = command.old_name and canonical_name(book, command.old_name)
     candidates, refusals = [], []
     for candidate in command.candidates:
-        exists = bool(old_name) and canonical_name(book, candidate.name) == old_name
-        judged = _judge(book, candidate.name, candidate.written, exists=exists)
+        judged = _judge(book, candidate.name, candidate.written)
+        # Unlike a rename, a claim is also granted if its old name does not exist.
+        if (
+            isinstance(judged, Refusal)
+            and old_name
+            and canonical_name(book, candidate.name) == old_name
+            and rules.is_held_by(old_name, command.owner)
+        ):
+            judged = _judge(book, candidate.name, candidate.written, exists=True)
         if isinstance(judged, Refusal):
             candidates.append(replace(candidate, is_allowed=False))
             refusals.append(judged)

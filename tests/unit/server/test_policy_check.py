@@ -116,6 +116,15 @@ async def test_a_call_is_weighed_by_all_of_its_names(
     assert threading.get_ident() not in threads
 
 
+async def test_long_names_in_a_list_of_claims_occupy_no_thread_for_pages(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await node.claim(pb.ClaimRequest(claim_id="1", database="eu", names=["user:ann"]), WAIT)
+    monkeypatch.delattr(type(node.reads), "read_in_thread")
+    request = pb.ListClaimsRequest(names=["user:ann", *["user:" + "\u00e9" * 200] * 2])
+    assert len((await node.list_claims(request, WAIT)).claims) == 1
+
+
 @pytest.mark.parametrize("profile", (Profile.USERNAME, Profile.EMAIL))
 def test_a_judge_loads_its_tables_when_it_is_built(profile: Profile) -> None:
     # In a process of its own: here they were read long ago.
