@@ -264,6 +264,9 @@ _CLAIM = Rule(("claim",), _database, spans_owners=True)
 _SET_DATABASE = Rule(
     ("claim",), lambda request: _database(request) if request.database else (), spans_owners=True
 )
+_MOVE = Rule(
+    ("claim",), lambda request: (f"{request.from_database}:",) if request.from_database else ()
+)
 _GIVE_UP = Rule(("change",), lambda request: [*filter(None, [request.old_name])], are_names=True)
 # For a caller that is bound to an owner, and lists only the names of that owner.
 _LIST_OWN = Rule(("list", "read", "register", "change"), _prefix, is_folded=True)
@@ -314,7 +317,7 @@ RULES = {
         lambda request: request.names,
         are_names=True,
         spans_owners=True,
-        also=(_CLAIM, _GIVE_UP),
+        also=(_CLAIM, _MOVE, _GIVE_UP),
     ),
     "settle": _CLAIM,
     "list_claims": _CLAIM,
@@ -594,6 +597,10 @@ class GuardedNode:
             return
         if self._caller.rights.reads_all:
             return
+        # A claim can take a record that another caller has written, such as a reservation.
+        has_payload = isinstance(answer, pb.ClaimResponse) and answer.record.payload
+        if has_payload and not self.rights.allow(("read", "change"), answer.record.name):
+            answer.record.ClearField("payload")
         for holding in getattr(answer, "holdings", ()):
             for field in ("renamed_from", "renamed_to"):
                 if not self._caller.rights.allow(("read",), getattr(holding, field)):

@@ -320,6 +320,27 @@ async def test_an_application_without_read_sees_that_a_name_is_pending(node: Nod
     assert answer.record == pb.NameRecord(name="user:a", pending=True)
 
 
+async def test_a_move_needs_the_right_for_both_databases(node: Node) -> None:
+    request = pb.ClaimRequest(
+        claim_id="1", database="eu", names=["user:a"], old_name="user:a", from_database="us"
+    )
+    with pytest.raises(PermissionDenied):
+        await guarded(node, "*:user:", "claim:eu:").claim(request, 5)
+    assert (await guarded(node, "*:user:", "claim:eu:", "claim:us:").claim(request, 5)).claimed
+
+
+@pytest.mark.parametrize(("right", "payload"), (("check", b""), ("change", b"secret")))
+async def test_a_claim_shows_the_payload_of_a_reservation_only_with_a_right_to_it(
+    node: Node, right: str, payload: bytes
+) -> None:
+    await node.register(
+        pb.RegisterRequest(name="user:a", owner="ann", payload=b"secret", ttl={"seconds": 60}), 5
+    )
+    request = pb.ClaimRequest(claim_id="1", database="eu", names=["user:a"], owner="ann")
+    answer = await guarded(node, "claim", "register", right).claim(request, 5)
+    assert (answer.claimed, answer.record.payload) == (True, payload)
+
+
 async def test_every_rpc_is_a_method_of_the_node(node: Node) -> None:
     for name, verbs in NEEDS.items():
         assert hasattr(node, BY_NAME[name].call), name
