@@ -271,7 +271,9 @@ class Monitor:
             return {}
         rafts = (status.require_raft() for status in found.values())
         newest = max(rafts, key=lambda raft: (raft.term, raft.commit_index))
-        addresses = (*self._endpoints, *(member.grpc_address for member in newest.members))
+        # The members of the last leader stay, because the nodes that answer may be out of date.
+        members = newest.members if leader_in(found) else (*self._members, *newest.members)
+        addresses = (*self._endpoints, *(member.grpc_address for member in members))
         if (addresses := tuple(dict.fromkeys(addresses))) != self._addresses:
             self._store.close()
             self._addresses, self._store = addresses, NameStore(addresses, **self._access)

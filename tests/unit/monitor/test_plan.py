@@ -37,6 +37,7 @@ class Model:
         self.cuts: list[set[str]] = []
         self.reports: dict[str, dict[str, Any]] = {}
         self.vacant: set[str] = set()
+        self.full_regions: set[str] = set()
         self.creation_fails = self.creation_hangs = False
         self._heard: dict[str, int] = {}
 
@@ -80,7 +81,7 @@ class Model:
     def _carry_out(self, action: Action) -> Host | HostsFailed | None:
         node = action.node_id
         match action.verb:
-            case Verb.CREATE if self.creation_fails:
+            case Verb.CREATE if self.creation_fails or action.host.region in self.full_regions:
                 return HostsFailed("no capacity")
             case Verb.CREATE:
                 return self.hosts.setdefault(node, action.host._replace(raft="a:1", grpc="a:2"))
@@ -201,6 +202,19 @@ def test_failed_creations_are_repeated_ever_more_slowly_and_the_voter_stays(faul
     model.creation_fails, model.cuts, model.down = False, [], {"n3"}
     assert model.run(15 * MINUTE)[-3:] == REPLACEMENT[-3:]
     assert model.planner.missing_voters == 0
+
+
+@pytest.mark.parametrize("is_vacant", (False, True))
+def test_a_region_without_hosts_does_not_delay_the_replacement_in_another(is_vacant: bool) -> None:
+    model = without_n3()
+    for node in ("n4", "n5"):
+        model.hosts[node] = Host(node, "us", "", "")
+        model.members[node] = MemberState(node, "", "", voter=True)
+    model.down.add("n2")
+    if is_vacant:
+        model.vacant.add(model.members.pop("n2").node_id)
+    model.full_regions = {"eu"}
+    assert [each for each in model.run(15 * MINUTE) if "n3" in each] == REPLACEMENT
 
 
 def test_other_actions_go_on_while_a_command_hangs() -> None:
