@@ -51,8 +51,18 @@ _LOOK = """
 echo $(nodes)
 [ -z "$(nodes)" ] || cat /etc/namestore/cluster.toml
 """
+# The environment is a file for systemd, in which $, & and ; are ordinary characters.
+_CHECK = r"""
+check() {
+    sed -nE "s/\s+$//; s/^\s*(\w+)\s*=\s*([\"']?)(.*)\2$/\1=\3/p" /etc/namestore/environment | (
+        while read -r line || [ -n "$line" ]; do export "$line"; done
+        cd / && timeout 120 runuser -u namestore -- /opt/namestore/bin/namestore-server \
+            --config /etc/namestore/cluster.toml --node "$1" --check-config >&2
+    )
+}
+"""
 # Standard input is a tar archive of /etc/namestore.
-_CREATE = f"""
+_CREATE = f"""{_CHECK}
 flock 9
 if [ "$(nodes)" != "$1" ]; then
     if [ -n "$(nodes)$(ls /var/lib/namestore | grep -vx lost+found)" ]; then
@@ -62,12 +72,9 @@ if [ "$(nodes)" != "$1" ]; then
     (
         umask 077 && mkdir -p /etc/namestore && tar -xf - -C /etc/namestore &&
         chown -R root:namestore /etc/namestore && chmod -R u=rwX,g=rX,o= /etc/namestore &&
-        set -a && . /etc/namestore/environment && cd / &&
-        runuser -u namestore -- /opt/namestore/bin/namestore-server \\
-            --config /etc/namestore/cluster.toml --node "$1" --check-config >&2 &&
-        systemctl cat "namestore@$1" >/dev/null
-    ) || {{ rm -f /etc/namestore/tls/node.key; exit {_UNSUITABLE}; }}
-    systemctl enable --quiet "namestore@$1"
+        check "$1" && systemctl cat "namestore@$1" >/dev/null
+    ) && systemctl enable --quiet "namestore@$1" || [ -n "$(nodes)" ] ||
+        {{ rm -f /etc/namestore/tls/node.key; exit {_UNSUITABLE}; }}
 fi
 systemctl start --no-block "namestore@$1"
 """
@@ -164,6 +171,8 @@ class Machines:
                 found[machine] = None
             elif host := self._host(machine, node_id, text):
                 found[machine] = host
+        if not found:
+            raise NamestoreError("no machine can be used; check the SSH key and known_hosts")
         return found
 
     def _host(self, machine: Machine, node_id: str, text: str) -> Host | None:
