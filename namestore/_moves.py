@@ -69,7 +69,7 @@ def move(source: Place[Row], target: Place[Row], copy: Callable[[Row], object]) 
     with source.transaction():
         original = source.lock(wait=True)
         leaving = set() if original is None else source.names(original)
-        with target.transaction(), copying(source.database, target.database) as claimed:
+        with target.transaction(), copying(source.database, target.database, leaving) as unclaimed:
             # A move in the other direction would hold this lock, and wait for the original's.
             moved = target.lock(wait=False)
             if moved is None and original is not None:
@@ -82,7 +82,7 @@ def move(source: Place[Row], target: Place[Row], copy: Callable[[Row], object]) 
                     else f"copy did not write the row to {target.database}; it must keep the owner"
                 )
             # The registry may not know a copy that is older than a restore, or that bypassed it.
-            for owner, name in sorted((leaving & target.names(moved)) - claimed):
+            for owner, name in sorted(unclaimed & target.names(moved)):
                 target.claim(moved, owner, name)
         if original is not None:
             source.delete(original)

@@ -64,7 +64,7 @@ _log = logging.getLogger("namestore.claims")
 class _Copying(NamedTuple):
     source: str
     target: str
-    claimed: set[tuple[str, str]]
+    unclaimed: set[tuple[str, str]]
 
 
 _copying: ContextVar[_Copying | None] = ContextVar("namestore_copying", default=None)
@@ -110,17 +110,20 @@ def check_table(connection: Connection, table: str, schema: str | None = None) -
 
 
 @contextmanager
-def copying(source: str, target: str) -> Iterator[set[tuple[str, str]]]:
-    """In this block, new rows in the database `target` are copies of rows in `source`.
+def copying(
+    source: str, target: str, leaving: Iterable[tuple[str, str]]
+) -> Iterator[set[tuple[str, str]]]:
+    """In this block, new rows in the database `target` can be copies of rows in `source`.
 
-    Their claims keep the names of their originals.
+    `leaving` has the owner and the name of each original. The first new row with both is its copy,
+    and shares its name. Any other row claims its name as usual.
 
     Yields:
-        The owners and names that the block has claimed so far.
+        Those of `leaving` that no copy has claimed so far.
     """
-    token = _copying.set(block := _Copying(source, target, set()))
+    token = _copying.set(block := _Copying(source, target, set(leaving)))
     try:
-        yield block.claimed
+        yield block.unclaimed
     finally:
         _copying.reset(token)
 
@@ -198,9 +201,10 @@ class Claims:
         table, new = table_of(connection), several(new, "new")
         lock_sqlite(connection)
         block, source = _copying.get(), ""
-        if block and block.target == self.database and new and old is None:
+        wanted = (owner, new[0]) if new and old is None else None
+        if block and block.target == self.database and wanted in block.unclaimed:
             old, new, source = new[0], new[:1], block.source
-            block.claimed.add((owner, old))
+            block.unclaimed.remove((owner, old))
 
         def claim(follows: Sequence[str]) -> Change:
             return self._claim(table, owner, old, new, follows, source)

@@ -95,6 +95,31 @@ def test_rows_that_belong_to_it_need_a_function_that_copies_them(names: MemorySt
     assert places(names) == {"user:alice": "us", "kept": "us"}
 
 
+@pytest.mark.parametrize(("title", "slug"), (("Welcome", "welcome"), ("Taken", "taken-2")))
+def test_a_row_that_is_created_during_a_move_is_not_a_copy(
+    names: MemoryStore, title: str, slug: str
+) -> None:
+    def copy(user: User) -> None:
+        copy_with_notes(user)
+        user.post_set.create(title=title)  # as a receiver of `post_save` would
+
+    names.register("post:taken", "another")
+    move(User.objects.create(username="alice"), to="other", copy=copy)
+    assert places(names)[f"post:{slug}"] == "us"
+
+
+@pytest.mark.parametrize("second", ("alice", "bob"))
+def test_a_move_copies_a_name_once_and_only_if_its_row_leaves(second: str) -> None:
+    owners = {name: User.objects.create(username=name).uid for name in ("alice", "bob")}
+
+    def copy(user: User) -> None:
+        copy_with_notes(user)
+        User.objects.using("other").create(uid=owners[second], username=second)
+
+    with pytest.raises(NameRefused):  # not the error of a unique index, which a table may lack
+        move(User.objects.get(username="alice"), to="other", copy=copy)
+
+
 @pytest.mark.parametrize("is_renamed", (False, True))
 def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
     names: MemoryStore, is_renamed: bool
