@@ -83,7 +83,8 @@ def _row(field: UniqueNameField, serializer: Any) -> models.Model | None:
     row: models.Model = copy.copy(edited) if isinstance(edited, field.model) else field.model()
     for column in field.columns[1:]:
         for each in serializer.fields.values():
-            if each.source in (column.name, column.attname):
+            # A name that is the primary key is its own owner, and is being validated already.
+            if column is not field and each.source in (column.name, column.attname):
                 try:
                     setattr(row, each.source, each.run_validation(each.get_value(data)))
                 except fields.SkipField:  # it is neither given nor has a default

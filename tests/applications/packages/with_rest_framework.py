@@ -21,6 +21,10 @@ class Page(models.Model):
     slug = UniqueSlugField(namespace="page", scope="shop")
 
 
+class Tag(models.Model):
+    slug = UniqueSlugField(namespace="tag", primary_key=True)  # so it is its own owner
+
+
 def serializer_for(model, *names, **declared):
     from rest_framework.serializers import ModelSerializer
 
@@ -100,4 +104,5 @@ def run(held):
     renames(shop, other)
     scopes(shop, other)
     late_errors(shop)
+    assert codes(serializer_for(Tag, "slug")(data={"slug": "news"})) == {}
     assert len(held()) == 5
