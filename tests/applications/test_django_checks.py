@@ -128,6 +128,26 @@ def test_tests_get_their_own_registry_if_their_database_has_the_real_name(tmp_pa
     assert result.stdout.split() == ["NameStore", "MemoryStore"], result.stderr
 
 
+def test_the_command_testserver_gets_its_own_registry(tmp_path: Path) -> None:
+    program = """
+        from django.conf import settings
+        from django.core.management import execute_from_command_line
+        from django.core.management.commands import runserver
+        from namestore.contrib.django import client
+
+        settings.configure(
+            INSTALLED_APPS=["namestore.contrib.django"],
+            DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "/missing/a"}},
+            NAMESTORE={"ENDPOINTS": "127.0.0.1:1", "DATABASE": "eu"},
+        )
+        runserver.Command.handle = lambda *_, **__: type(client()).__name__
+        execute_from_command_line()
+    """
+    (fixture := tmp_path / "rows.json").write_text("[]")
+    result = run_python(program, "testserver", "--verbosity=0", fixture)
+    assert result.stdout.split() == ["MemoryStore"], result.stderr
+
+
 def test_a_save_to_an_unnamed_or_untested_database_is_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -182,10 +182,11 @@ def has_policy(namespace: str) -> bool:
 
 
 def _is_test() -> bool:
-    """Returns True while Django has set up both its test environment and a test database."""
+    """Returns True while Django has set up a test database, for tests or for `testserver`."""
     # Not `mail.outbox`, which the mail backend `locmem` also creates outside tests.
     utils = sys.modules.get("django.test.utils")
-    if utils is None or not hasattr(utils._TestState, "saved_data"):
+    runs_tests = utils is not None and hasattr(utils._TestState, "saved_data")
+    if not runs_tests and sys.argv[1:2] != ["testserver"]:
         return False
     databases = (
         (connections[alias].settings_dict, name) for alias, name in _real_databases.items()
