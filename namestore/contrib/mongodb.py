@@ -104,10 +104,14 @@ class MongoStore(Store):
 
     async def read(self, key: Document, fields: Sequence[str]) -> Document | None:
         """See `Store`."""
-        found: Document | None = await resolved(
-            self._collection.find_one(key, fields, max_time_ms=_TIMEOUT_MS)
-        )
-        return found
+        cursor = self._collection.find(key, fields, limit=2, max_time_ms=_TIMEOUT_MS)
+        found: list[Document] = await resolved(cursor.to_list())
+        if len(found) > 1:  # a write could give one name to both
+            raise ConfigError(
+                f"two documents have the key {key}; list the fields of the shard key, as in "
+                "key=('region', '_id')"
+            )
+        return found[0] if found else None
 
     async def scan(self, fields: Sequence[str]) -> list[Document]:
         """See `Store`."""

@@ -227,6 +227,22 @@ def test_sharding_keeps_the_identity_and_resharding_needs_replaces(
     assert_sweep_finds(namestore, store, {"region": "us", "_id": 1}, "us/int:1")
 
 
+@pytest.mark.full
+def test_a_key_without_the_shard_key_does_not_give_one_name_to_two_documents(
+    sharded_mongodb: ShardedCluster, namestore: MemoryStore
+) -> None:
+    collection = sharded_mongodb.new_twins()
+    store = MongoStore(collection)
+
+    async def unchecked() -> str:  # as for a role that may not read the shard key
+        return "origin"
+
+    store.origin = unchecked
+    with pytest.raises(errors.ConfigError, match="shard key"):
+        UniqueNames(namestore, store, **SETTINGS).set(1, username="alice")
+    assert collection.count_documents({"username": "alice"}) == 0
+
+
 # -- DynamoDB -------------------------------------------------------------------------------------
 
 

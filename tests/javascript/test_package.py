@@ -41,6 +41,14 @@ const client = new Client("http://127.0.0.1:1");
 await new UniqueNames({ client, store, database: "eu", fields: { name: "user" } }).create({});
 process.exit();
 """
+# Without `origin`, whose check of the shard key needs a role that most applications lack.
+READ = """
+import { MongoClient } from "mongodb";
+import { mongodb } from "namestore/mongodb";
+const store = mongodb(new MongoClient(process.argv[1]).db(process.argv[2]).collection("users"));
+await store.read({ _id: 1 }, ["_id"]);
+process.exit();
+"""
 REGISTER_WITHOUT_END = """
 import { Client } from "namestore";
 const names = new Client(process.argv[1], { timeoutMs: 60_000 });
@@ -120,16 +128,18 @@ def test_documents_in_mongodb(nodes: dict[str, Any], mongodb: Any) -> None:
 
 @pytest.mark.full
 def test_unsafe_ways_to_use_mongodb_are_refused(sharded_mongodb: ShardedCluster) -> None:
-    def error_of(url: str, collection: Any) -> str:
-        program = ("node", "--input-type=module", "-e", CREATE)
+    def error_of(url: str, collection: Any, code: str = CREATE) -> str:
+        program = ("node", "--input-type=module", "-e", code)
+        before = collection.count_documents({})
         stderr = run_program(*program, url, collection.database.name, cwd=PACKAGE).stderr
-        assert [*collection.find()] == []
+        assert collection.count_documents({}) == before
         return stderr
 
     with Mongod() as alone:
         assert "InconsistentStore: " in error_of(alone.url, alone.new_collection())
     by_region = sharded_mongodb.new_collection({"region": 1})
     assert 'set key: ["region","_id"]' in error_of(sharded_mongodb.url, by_region)
+    assert "ConfigError: two" in error_of(sharded_mongodb.url, sharded_mongodb.new_twins(), READ)
 
 
 @pytest.mark.full

@@ -16,7 +16,7 @@ from typing import Any, Self
 import pytest
 from pymongo import MongoClient, WriteConcern
 from pymongo.collection import Collection
-from pymongo.errors import PyMongoError
+from pymongo.errors import DuplicateKeyError, PyMongoError
 
 from namestore.localcluster.process import HOST, free_ports
 from tests.support.eventually import eventually
@@ -181,4 +181,13 @@ class ShardedCluster(_Deployment):
         collection = self.client[f"test_{secrets.token_hex(6)}"].users
         key = shard_key or {"_id": "hashed"}
         self.client.admin.command("shardCollection", collection.full_name, key=key)
+        return collection
+
+    def new_twins(self) -> Collection[Any]:
+        """Creates a collection in which each shard has a document with the `_id` 1."""
+        collection = self.new_collection({"region": "hashed"})
+        for region in range(16):
+            with suppress(DuplicateKeyError):
+                collection.insert_one({"_id": 1, "region": region})
+        assert collection.count_documents({}) == 2
         return collection

@@ -1,6 +1,6 @@
 /** Turns the key of a document into an owner, and back. See "The owner" in docs/documents.md. */
 
-import { InvalidRequest } from "./errors.js";
+import { ConfigError, InvalidRequest } from "./errors.js";
 import type { Document, Key, Store } from "./store.js";
 
 const OWNER_BYTES_MAX = 256;
@@ -40,6 +40,16 @@ export function keyFrom(owner: string, fields: readonly string[], store: Store):
   const isExact = values.every((value, place) => textOf(value) === texts[place]);
   if (!isExact || values.length !== fields.length) return undefined;
   return Object.fromEntries(fields.map((field, place) => [field, values[place]]));
+}
+
+/** Returns the document that a key has found. If there are two, a write could name both. */
+export function soleMatch(key: Key, found: readonly Document[]): Document | null {
+  if (found.length < 2) return found[0] ?? null;
+  throw new ConfigError(
+    `two documents have the key ${ownerOf(key)}; the option key must list all fields of the ` +
+      "primary key and of the shard key",
+    { field: "key" },
+  );
 }
 
 export function hex(bytes: Uint8Array): string {

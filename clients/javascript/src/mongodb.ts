@@ -2,7 +2,7 @@
 
 import { type Collection, type Document, ObjectId, UUID } from "mongodb";
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
-import { keyOf } from "./keys.js";
+import { keyOf, soleMatch } from "./keys.js";
 import { type Key, STAMP, type Store } from "./store.js";
 import { checkKeys } from "./transport.js";
 
@@ -67,7 +67,10 @@ export function mongodb<Schema extends Document>(
       return { text: `mongodb/${hello.setName ?? ""}/${uuid}/${keyFields.join()}`, key: keyFields };
     },
 
-    read: (key, fields) => collection.findOne(key, { ...READ, projection: only(fields) }),
+    async read(key, fields) {
+      const found = collection.find(key, { ...READ, projection: only(fields), limit: 2 });
+      return soleMatch(key, await found.toArray());
+    },
 
     async insert(document) {
       const complete = { ...document, _id: (document._id ?? new ObjectId()) as ObjectId };

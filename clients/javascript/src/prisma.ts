@@ -1,6 +1,7 @@
 /** The store for a model of Prisma in an SQL database. It uses the caller's client. */
 
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
+import { soleMatch } from "./keys.js";
 import { type Document, type Key, STAMP, type Store } from "./store.js";
 import { checkKeys } from "./transport.js";
 
@@ -128,7 +129,8 @@ export function prisma<Client extends PrismaClient>(
       key: keyFields,
     }),
 
-    read: (key, fields) => model.findFirst({ where: key, select: only(fields) }),
+    read: async (key, fields) =>
+      soleMatch(key, await model.findMany({ where: key, select: only(fields), take: 2 })),
 
     async insert(data) {
       try {

@@ -243,3 +243,11 @@ test("a mapped, partitioned table with a compound key is imported, gets slugs, a
   for (const post of await db.post.findMany({ where: { slug: { not: null } } }))
     await posts.delete(post);
 });
+
+test("a part of the primary key does not give one name to two rows", async () => {
+  const posts = namesIn(prisma(db, "post"), { database: "eu-posts", fields: { slug: "post" } });
+  await db.post.createMany({ data: [1, 2].map((blog) => ({ blog, id: 5000 })) });
+  const error = await posts.set({ blog: 1, id: 5000 }, { slug: "twin" }).catch((each) => each);
+  assert.equal(await db.post.count({ where: { slug: "twin" } }), 0);
+  assert.equal(error.name, "ConfigError");
+});
