@@ -246,7 +246,7 @@ export class UniqueNames<Field extends string> {
   }
 
   #names(values: Document): Record<Field, string | null> {
-    const entries = [...this.#namespaces.keys()].map((field) => [field, values[field] || null]);
+    const entries = [...this.#namespaces.keys()].map((field) => [field, nameIn({ values }, field)]);
     return Object.fromEntries(entries);
   }
 }
@@ -262,9 +262,13 @@ function need(condition: unknown, field: string, what: string): void {
   if (!condition) throw new ConfigError(`${field} must be ${what}`, { field });
 }
 
+/** Refuses objects whose fields are not their own properties: their names would be ignored. */
 function checkedObject(value: unknown, what: string): object {
-  if (typeof value === "object" && value !== null && !Array.isArray(value)) return value;
-  throw new InvalidRequest(`${what} must be an object`);
+  const isObject = Object.prototype.toString.call(value) === "[object Object]";
+  if (isObject && typeof Object(value).toObject !== "function") return value as object;
+  throw new InvalidRequest(
+    `${what} must be a plain object; convert it, as with toObject() or Object.fromEntries()`,
+  );
 }
 
 /** A claim with an unknown outcome never reaches the document, so its outcome does not matter. */

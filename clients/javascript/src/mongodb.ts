@@ -9,7 +9,8 @@ import { checkKeys } from "./transport.js";
 const DUPLICATE_KEY = 11000;
 // Without a majority, a linearizable read and a write would wait for ever.
 const TIMEOUT_MS = 10_000;
-const PRIMARY = { readPreference: "primary" } as const;
+// With `promoteBuffers`, a UUID would arrive as bytes, which are another key.
+const PRIMARY = { readPreference: "primary", promoteBuffers: false } as const;
 const READ = { ...PRIMARY, readConcern: { level: "linearizable" }, maxTimeMS: TIMEOUT_MS } as const;
 const WRITE = { writeConcern: { w: "majority", journal: true, wtimeoutMS: TIMEOUT_MS } } as const;
 
@@ -30,7 +31,10 @@ export function mongodb<Schema extends Document>(
   const { key: keyFields = ["_id"] } = options;
   const collection = given as unknown as Collection;
   if (!collection?.db?.command) {
-    throw new ConfigError("give db.collection(name) of the package mongodb, 6.20 or newer");
+    throw new ConfigError(
+      "give db.collection(name) of the package mongodb, 6.20 or newer; with Mongoose, db is " +
+        "mongoose.connection.db",
+    );
   }
   const isPlain = (field: string) => /^[^.$,]+$/.test(field);
   if (!Array.isArray(keyFields) || !keyFields.includes("_id") || !keyFields.every(isPlain)) {

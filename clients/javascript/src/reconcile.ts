@@ -8,7 +8,7 @@
 import type { NameRecord } from "./api.js";
 import type { Snapshot } from "./collection.js";
 import { DocumentMissing, InvalidRequest, NameRefused } from "./errors.js";
-import { nameIn, type Stamps } from "./stamps.js";
+import { isSendable, nameIn, type Stamps } from "./stamps.js";
 
 const DOCUMENTS_AT_ONCE = 16;
 
@@ -52,7 +52,8 @@ export async function reconcile(
   const documents: Snapshot[] = [];
   // All before the first change, because the stamp of the last one may show that this is a copy.
   for await (const document of collection.scan()) {
-    if (fields.filter(({ field }) => nameIn(document, field)).length) documents.push(document);
+    const hasName = fields.some(({ field }) => nameIn(document, field));
+    if (hasName || document.stamp) documents.push(document);
   }
   for (let start = 0; start < documents.length; start += DOCUMENTS_AT_ONCE) {
     const results = await Promise.allSettled(
@@ -135,6 +136,7 @@ class Comparison {
   }
 
   async #lookUp(name: string): Promise<NameRecord | undefined> {
+    if (!isSendable(name)) return undefined;
     try {
       return (await this.stamps.client.lookup(name)) ?? undefined;
     } catch (error) {

@@ -92,8 +92,8 @@ export class Stamps {
       // A driver may have repeated a write that worked. Then no error may say that nothing changed.
       const now = await this.collection.read(document.key, document);
       const decided = this.#decide(document.key, claims, 0, now);
-      const has = ({ values }: Snapshot) =>
-        Object.entries(names).every(([field, name]) => (values[field] || null) === name);
+      const has = (each: Snapshot) =>
+        Object.entries(names).every(([field, name]) => nameIn(each, field) === name);
       if (deletes ? !now : now && has(now) && !has(document)) {
         await orSweep(decided);
         return now?.values ?? {};
@@ -278,7 +278,7 @@ function idsOf(claims: readonly Claim[]): string[] {
 }
 
 /** Otherwise, the node would refuse the whole request instead of the name. */
-function isSendable(label: string): boolean {
+export function isSendable(label: string): boolean {
   return label.length <= LABEL_CHARS_MAX && !/\p{Surrogate}/u.test(label);
 }
 
@@ -292,9 +292,8 @@ async function orSweep(work: Promise<unknown>): Promise<void> {
   await work.catch((error) => console.warn(`names stay pending until the next sweep: ${error}`));
 }
 
-/** Returns the name in a field, or null. */
-export function nameIn({ values, owner }: Snapshot, field: string): string | null {
-  const value = values[field] ?? "";
-  if (typeof value === "string") return value || null;
-  throw new InvalidRequest(`${field} of the document ${owner} is not a string`, { field });
+/** Returns the name in a field, or null. Only text that is not empty is one. */
+export function nameIn({ values }: Pick<Snapshot, "values">, field: string): string | null {
+  const value = values[field];
+  return typeof value === "string" && value ? value : null;
 }

@@ -154,6 +154,11 @@ test("bad input changes nothing", async () => {
   await thrown(users.create({ [id]: 1.5, name: "bob" }), "InvalidRequest", { field: id });
   await thrown(users.set("a", { nam: "bob" }), "InvalidRequest", { field: "nam" });
   await thrown(users.set("a", { name: { $gt: "" } }), "InvalidRequest", { field: "name" });
+  // The last is like a document of Mongoose.
+  for (const hidden of [new FormData(), Promise.resolve({}), Object.create({ toObject() {} })]) {
+    await thrown(users.create(hidden), "InvalidRequest");
+    await thrown(users.set("a", hidden), "InvalidRequest");
+  }
   for (const name of ["a\n", "\ud800", "x".repeat(100_000)]) {
     const refusal = { field: "name", refusal: "INVALID_BY_POLICY" };
     await thrown(users.create({ [id]: unique(), name }), "NameRefused", refusal);
@@ -286,6 +291,7 @@ test("a missing collection and a copy free no name, unless the copy replaces the
   await create(name);
   await thrown(copy.sweep({ graceMs: 0 }), "WrongCollection", { message: /replaces/ });
   await open(name).insert(await store.read({ [id]: "a" }, [id, "name", "namestore_stamp"]));
+  await open(name).insert({ [id]: "nameless", namestore_stamp: `${await users.identity()}.0` });
   await thrown(copy.delete("a"), "WrongCollection");
   await thrown(copy.reconcile({ fix: true }), "WrongCollection");
   assert.deepEqual(await held(), { ann: "a", bob: "b?" });
@@ -294,6 +300,7 @@ test("a missing collection and a copy free no name, unless the copy replaces the
   assert.deepEqual(await successor.sweep(), { committed: 0, rolledBack: 1, open: 0 });
   await successor.reconcile({ fix: true });
   await copy.delete("a"); // it no longer needs the option
+  await copy.delete("nameless");
   assert.deepEqual(await held(), {});
 });
 
@@ -363,3 +370,29 @@ test("reconciling does not register a name that its document has just given up",
   assert.deepEqual((await faulty({ scan }).reconcile({ fix: true })).name.differences, []);
   assert.deepEqual(await held(), { anna: "a" });
 });
+
+test("a stored value that cannot be a name stops no import, rename or deletion", async () => {
+  const { users, store, held } = await site();
+  const existing = { a: "ann", b: 17, c: false, d: "x".repeat(100_000) };
+  for (const [key, name] of Object.entries(existing)) await store.insert({ [id]: key, name });
+  await users.reconcile({ fix: true });
+  await users.set("b", { name: "bob" });
+  await users.delete("c");
+  assert.deepEqual(await held(), { ann: "a", bob: "b" });
+});
+
+if (process.env.MONGODB_URL) {
+  test("a key does not depend on how the application's client decodes values", async (t) => {
+    const { MongoClient, UUID } = await import("mongodb");
+    const { mongodb } = await import("namestore/mongodb");
+    const mongo = new MongoClient(process.env.MONGODB_URL, { promoteBuffers: true });
+    t.after(() => mongo.close());
+    const { changed, held } = await site();
+    const store = mongodb(await mongo.db(unique("test_")).createCollection("users"));
+    const users = changed({ store });
+    const ann = await users.create({ _id: new UUID(), name: "ann" });
+    assert.equal((await users.reconcile()).name.matching, 1);
+    await users.delete(ann);
+    assert.deepEqual(await held(), {});
+  });
+}
