@@ -106,6 +106,10 @@ class Stamps:
 
     async def create(self, document: Document) -> dict[str, Any]:
         """Inserts a document without names, gives it these, and removes it if that fails."""
+        if not issubclass(type(document), Mapping):
+            raise errors.InvalidRequest(
+                f"the document must be a dict, not {type(document).__name__}", field="document"
+            )
         if STAMP in document:
             raise errors.InvalidRequest(f"a new document must not have {STAMP}", field=STAMP)
         wanted = self._checked({field: document.get(field) for field in self.namespaces})
@@ -398,6 +402,7 @@ class Stamps:
 
     async def _existing(self, key: Document) -> Document:
         if (document := await self._read(key)) is None:
+            await self.identity()  # the whole collection may be missing
             raise _missing(key)
         return document
 

@@ -80,7 +80,7 @@ class Store(ABC):
         match value:
             case bool():
                 return None
-            case str() if value:
+            case str() if re.fullmatch(r"[^\ud800-\udfff]+", value):
                 return re.sub("[%/:]", lambda found: f"%{ord(found[0]):X}", value)
             case int() | float() | Decimal() if Decimal(value).is_finite() and value == int(value):
                 return f"int:{int(value)}" if -(2**63) <= value < 2**63 else None

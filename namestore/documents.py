@@ -80,7 +80,7 @@ class UniqueNames:
 
         Raises:
             NameRefused: A name is taken or invalid; `field` and `message` are for your user.
-            RegistryUnavailable: The registry did not answer. Trying again is safe.
+            RegistryUnavailable: The registry did not answer. Try again with a new key.
             DocumentExists: The key is in use.
             InvalidRequest: The key is invalid, or a name is not a `str`.
         """

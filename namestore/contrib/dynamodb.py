@@ -47,8 +47,11 @@ class DynamoStore(Store):
         return {each["AttributeName"]: types[each["AttributeName"]] for each in schema}
 
     def _describe(self) -> Any:
+        return self._call(self._client.describe_table)["Table"]
+
+    def _call(self, call: Callable[..., object], **request: object) -> Any:
         try:
-            return self._client.describe_table(TableName=self._name)["Table"]
+            return call(TableName=self._name, **request)
         except self._client.exceptions.ResourceNotFoundException as error:
             raise WrongCollection(
                 f"there is no table {self._name!r} in {self._client.meta.region_name}; check the "
@@ -63,18 +66,18 @@ class DynamoStore(Store):
 
     async def read(self, key: Document, fields: Sequence[str]) -> Document | None:
         """See `Store`."""
-        item: Document | None = self._client.get_item(Key=key, **self._reading(fields)).get("Item")
+        answer = self._call(self._client.get_item, Key=key, **self._reading(fields))
+        item: Document | None = answer.get("Item")
         return item
 
     async def scan(self, fields: Sequence[str]) -> list[Document]:
         """See `Store`."""
-        pages = self._client.get_paginator("scan").paginate(**self._reading(fields))
+        pages = self._call(self._client.get_paginator("scan").paginate, **self._reading(fields))
         return [item for page in pages for item in page["Items"]]
 
     def _reading(self, fields: Sequence[str]) -> dict[str, Any]:
         names = {f"#f{place}": field for place, field in enumerate(fields)}
         return {
-            "TableName": self._name,
             "ConsistentRead": True,
             "ProjectionExpression": ", ".join(names),
             "ExpressionAttributeNames": names,
@@ -121,7 +124,7 @@ class DynamoStore(Store):
     def _write(self, call: Callable[..., object], **request: object) -> Any:
         """Returns the answer, or None if the condition failed."""
         try:
-            return call(TableName=self._name, **request)
+            return self._call(call, **request)
         except self._client.exceptions.ConditionalCheckFailedException:
             return None
 

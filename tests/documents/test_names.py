@@ -274,6 +274,8 @@ def test_bad_input_changes_nothing(site: Site, users: UniqueNames) -> None:
         (lambda: users.create({"_id": "2", STAMP: "x"}), errors.InvalidRequest),
         (lambda: users.create({"_id": "2" * 257, "username": "bob"}), errors.InvalidRequest),
         (lambda: users.delete({"_id": {"$ne": ""}}), errors.InvalidRequest),
+        (lambda: users.delete("\ud800"), errors.InvalidRequest),
+        (lambda: users.create(object()), errors.InvalidRequest),
         (lambda: users.set("1", city="Oslo"), errors.InvalidRequest),
         (lambda: users.set("1", username=17), errors.InvalidRequest),
         (lambda: site.open(fields={"_id": "user"}).delete("1"), errors.ConfigError),
@@ -357,6 +359,15 @@ def test_a_missing_collection_is_refused(site: Site) -> None:
         with pytest.raises(errors.WrongCollection):
             call()
     assert site.held() == {}
+
+
+def test_a_collection_that_has_gone_is_not_taken_for_a_deleted_document(
+    site: Site, users: UniqueNames
+) -> None:
+    site.raw.drop() if site.is_mongodb else site.raw.delete()
+    with pytest.raises(errors.WrongCollection):
+        users.delete("1")
+    assert site.held() == {"user:alice": "1"}
 
 
 @pytest.mark.parametrize("is_copy", (False, True))
@@ -445,3 +456,13 @@ def test_reconciling_releases_only_its_own_names(site: Site, users: UniqueNames)
     (gone,) = users.reconcile(release=True)["username"].differences
     assert (gone.name, gone.fixed) == ("user:carol", True)
     assert site.held() == {"user:alice": "1", "user:bob": "2"}
+
+
+def test_kinds_with_their_own_database_names_can_share_a_collection_and_a_namespace(
+    site: Site, users: UniqueNames
+) -> None:
+    teams = site.open(database="eu-teams", fields={"team": "user"})
+    teams.create({"_id": "2", "team": "crew"})
+    for kind in (users, teams):
+        kind.reconcile(fix=True, release=True)
+    assert site.held() == {"user:alice": "1", "user:crew": "2"}
