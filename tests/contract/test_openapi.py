@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -22,8 +23,11 @@ def test_schemathesis_finds_no_disagreement_with_the_document(tmp_path: Path) ->
     command = [str(Path(sys.executable).with_name("schemathesis")), "--config-file", str(CONFIG)]
     options = ["--phases=coverage,fuzzing", "--max-examples=10", "--seed=1"]
     options += ["--suppress-health-check=too_slow"]
+    env = {**os.environ, "PYTHONPATH": str(CONFIG.parents[1])}  # for the hooks
     with served_node(tmp_path / "data") as node:
         eventually(lambda: httpx.get(f"{node.http}/readyz").is_success, "the node is ready")
         command += ["run", f"{node.http}/openapi.json", *options]
-        ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+        ran = subprocess.run(
+            command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False
+        )
     assert ran.returncode == 0, ran.stdout + ran.stderr

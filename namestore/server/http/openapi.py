@@ -69,6 +69,7 @@ _FENCE = {
     "maxLength": 20,
     "description": "A fence: the record must have this revision, which is at least 1.",
 }
+_NO_TIME = {**_TEXT, "pattern": "^[0.]*s$"}
 _BATCH = {"maxItems": limits.BATCH_REQUESTS_MAX}
 _CLAIM_IDS = {**_BATCH, "items": _LABEL}
 _LENGTH, _PERIOD = {"maximum": LABEL_BYTES_MAX}, {"maximum": policy.SECONDS_MAX}
@@ -84,7 +85,10 @@ LIMITS: dict[str, _Schema] = {
     **dict.fromkeys(("committed", "rolled_back", "follows"), _CLAIM_IDS),
     **dict.fromkeys(("owner", "new_owner"), _OWNER),
     "EraseRequest.owner": {**_OWNER, "minLength": 1},
-    "ttl": {"description": 'More than 0 seconds, such as "60s". Absent: permanent.'},
+    "ttl": {
+        "description": 'More than 0 seconds, such as "60s". Absent: permanent.',
+        "not": _NO_TIME,
+    },
     "payload": _bytes(PAYLOAD_BYTES_MAX),
     "request_id": _bytes(limits.REQUEST_ID_BYTES_MAX),
     **dict.fromkeys(("create_revision", "mod_revision"), _FENCE),
@@ -322,7 +326,7 @@ def _limited(field: Any, schemas: dict[str, _Schema], *, is_required: bool) -> _
     own = dict(LIMITS.get(_key(field)) or LIMITS.get(field.name, {}))
     if "items" in own:
         own["items"] = schema["items"] | own["items"]
-    if "pattern" in own and not is_required:
+    if "pattern" in own and field.type == FieldDescriptor.TYPE_STRING and not is_required:
         own["pattern"] = f"^(?:{own['pattern'][1:-1]})?$"  # it may be empty
     return schema | own
 
