@@ -168,6 +168,7 @@ def test_a_save_to_an_unnamed_or_untested_database_is_refused(
         ({"owner_field": "missing"}, 4),
         ({"scope": "missing"}, 4),
         ({"owner_field": "pk"}, 5),
+        ({"owner_field": None, "scope": "parent"}, 5),
         ({"scope": "plain"}, 5),
         ({"scope": "day"}, 5),
         ({"owner_field": "optional"}, 6),

@@ -74,7 +74,7 @@ class UniqueNameField(models.CharField):
     Args:
         namespace: The namespace of the names, such as "user".
         owner_field: The field that identifies the owner in all databases, such as a UUID. It must
-            never change. The default is the primary key.
+            never change. None: the primary key.
         scope: A field within whose values the names are unique, such as "author". None: the names
             are unique in the whole namespace, and the column has a unique index by default.
     """
@@ -87,11 +87,11 @@ class UniqueNameField(models.CharField):
         self,
         *args: Any,
         namespace: str,
-        owner_field: str = "pk",
+        owner_field: str | None = None,
         scope: str | None = None,
         **kwargs: Any,
     ) -> None:
-        self.namespace, self.owner_field, self.scope = namespace, owner_field, scope
+        self.namespace, self.owner_field, self.scope = namespace, owner_field or "pk", scope
         kwargs.setdefault("unique", scope is None)
         super().__init__(*args, **kwargs)
 
