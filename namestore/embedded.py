@@ -16,6 +16,7 @@ import time
 import weakref
 from collections.abc import AsyncGenerator
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from os import PathLike, fspath
 from pathlib import Path
@@ -102,7 +103,7 @@ def restore(
     path: str | PathLike[str],
     url: str,
     *,
-    until: str | None = None,
+    until: int | datetime | str | None = None,
     key_file: str | PathLike[str] | None = None,
 ) -> None:
     """Creates a registry in a directory from a backup of any registry. Blocks.
@@ -130,7 +131,8 @@ def restore(
     _check_process()
     backup = BackupConfig(url, key_file=None if key_file is None else Path(key_file))
     config = replace(_config(_checked(path)), backup=backup)
-    recovery.restore(url, recovery.until_from(until), config, _NODE_ID)
+    moment = recovery.until_from(None if until is None else str(until))
+    recovery.restore(url, moment, config, _NODE_ID)
 
 
 def _stop_soon(network: LocalNetwork) -> None:

@@ -20,6 +20,7 @@ from namestore import NameStore, Refusal, embedded
 from namestore._config import BackupConfig, DatabaseConfig, NodeConfig
 from namestore.backup.archive import ARCHIVE_FORMAT
 from namestore.database.tables import SCHEMA_VERSION
+from namestore.errors import ConfigError
 from namestore.policy import PRESETS
 from namestore.raft.membership import MEMBERSHIP_FORMAT
 from namestore.storage.data_dir import DIRECTORY_VERSION
@@ -51,7 +52,10 @@ def test_a_node_starts_with_a_released_directory(tmp_path: Path) -> None:
 
 def test_a_released_backup_is_restored(tmp_path: Path) -> None:
     unpack(_NODE, tmp_path)
-    embedded.restore(tmp_path / "new", (tmp_path / "backup").as_uri(), key_file=tmp_path / "key")
+    url = (tmp_path / "backup").as_uri()
+    with pytest.raises(ConfigError, match="revision"):
+        embedded.restore(tmp_path / "later", url, until=10**9)
+    embedded.restore(tmp_path / "new", url, key_file=tmp_path / "key")
     with embedded.open(tmp_path / "new", timeout=PATIENCE_SECONDS) as names:
         names.cluster.open()
         _check(names)
