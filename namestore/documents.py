@@ -21,6 +21,7 @@ from namestore._stamps import GRACE_SECONDS, Slug, Stamps, name_in
 from namestore._stores import STAMP, Store
 from namestore.claims import Swept
 from namestore.client.sync_client import NameStore
+from namestore.client.values import Seconds, seconds_of
 from namestore.errors import ConfigError
 from namestore.reconcile import Report, reconcile
 
@@ -117,7 +118,7 @@ class UniqueNames:
         """
         _run(self._stamps.delete(key))
 
-    def sweep(self, *, grace: float = GRACE_SECONDS) -> Swept:
+    def sweep(self, *, grace: Seconds = GRACE_SECONDS) -> Swept:
         """Settles the claims that dead or paused writers have left. Call it about once a minute.
 
         Any number of sweeps can run at any time, beside the application.
@@ -131,7 +132,7 @@ class UniqueNames:
                 one's were swept.
             NamestoreError: The registry did not answer. Trying again is safe.
         """
-        return _run(self._stamps.sweep(grace))
+        return _run(self._stamps.sweep(seconds_of(grace, "grace")))
 
     def reconcile(
         self, *, fix: bool = False, release: bool = False, shared: bool = False
@@ -179,9 +180,9 @@ class AsyncUniqueNames:
         """See `UniqueNames.delete`."""
         await self._stamps.delete(key)
 
-    async def sweep(self, *, grace: float = GRACE_SECONDS) -> Swept:
+    async def sweep(self, *, grace: Seconds = GRACE_SECONDS) -> Swept:
         """See `UniqueNames.sweep`."""
-        return await self._stamps.sweep(grace)
+        return await self._stamps.sweep(seconds_of(grace, "grace"))
 
     async def reconcile(
         self, *, fix: bool = False, release: bool = False, shared: bool = False

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -204,7 +205,7 @@ def test_a_sweep_commits_written_claims_and_spares_young_ones(
     with site.dying("update", after=False):
         users.create({"_id": "2", "username": "bob"})
     assert users.sweep() == Swept(committed=1, rolled_back=0, open=1)
-    assert users.sweep(grace=0) == Swept(committed=0, rolled_back=1, open=0)
+    assert users.sweep(grace=timedelta(0)) == Swept(committed=0, rolled_back=1, open=0)
     site.assert_has(alina="1")
     with site.dying("delete", after=True):
         users.delete("1")
