@@ -166,17 +166,17 @@ def reconcile(
         fix: Register the missing names, also those that reconciling has released, and correct
             wrong databases. One that is not in `databases` stays in the record as `moving_from`.
             While the cluster is closed, also hand names with a wrong owner over.
-        release: Release the names without a row, and hand names with a wrong owner over to the
-            owner of the row. Without `databases`, use this only if `rows` has the rows of *all*
-            databases that share the namespace. A released name stays closed to other owners for at
-            least 30 days, under any policy.
+        release: With `fix`: also release the names without a row, and hand names with a wrong owner
+            over to the owner of the row. Without `databases`, use this only if `rows` has the rows
+            of *all* databases that share the namespace. A released name stays closed to other
+            owners for at least 30 days, under any policy.
         databases: The databases that `rows` come from, by the names in their claims. Names that
             other databases claimed need no row, and only names that these claimed are released or
             handed over. None: the rows are those of all databases.
         shared: With `databases`: imported names, which no database claimed, need no row either.
 
     Raises:
-        InvalidRequest: `as_of` or its zone is missing, `databases` or a row is one `str`, or
+        InvalidRequest: `as_of`, its zone or `fix` is missing, `databases` or a row is one `str`, or
             `release` would take names away although no row matches. Nothing was changed.
         NamestoreError: As for other calls. Some differences may be fixed; it is safe to repeat.
     """
@@ -186,7 +186,9 @@ def reconcile(
             "a function that queries them",
             field="as_of",
         )
-    prefix, own = f"{namespace}:", _checked_databases(databases)
+    if release and not fix:
+        raise InvalidRequest("release needs fix; without fix, nothing is changed", field="release")
+    prefix, own = f"{namespace.removesuffix(':')}:", _checked_databases(databases)
     only = next(iter(own)) if own is not None and len(own) == 1 else ""
 
     doubtful: set[tuple[str, str | None]] = set()

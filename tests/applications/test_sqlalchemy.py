@@ -480,8 +480,8 @@ def test_an_existing_table_is_imported_and_its_rows_can_change_before(
         names.claims.claim(name, where, name, names=[f"user:{name}"])
         names.claims.settle(where, committed=[name])
     with pytest.raises(InvalidRequest, match="skip_schemas is one str"):
-        database.reconcile(Base.metadata, release=True, skip_schemas="domain")
-    database.reconcile(Base.metadata, release=True)
+        database.reconcile(Base.metadata, fix=True, release=True, skip_schemas="domain")
+    database.reconcile(Base.metadata, fix=True, release=True)
     assert ("user:lost" in names, "user:far" in names) == (False, True)
 
 
@@ -659,7 +659,7 @@ def test_reconciling_sees_rows_that_filters_hide(session: Session, database: Dat
     sa.event.listen(Session, "do_orm_execute", hide)
     try:
         assert session.scalars(sa.select(User)).all() == []
-        assert database.reconcile(Base.metadata, release=True)["user"].matching == 1
+        assert database.reconcile(Base.metadata, fix=True, release=True)["user"].matching == 1
     finally:
         sa.event.remove(Session, "do_orm_execute", hide)
 

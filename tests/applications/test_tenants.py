@@ -88,11 +88,11 @@ def test_reconciling_reads_all_tenants(
     if not has_claims:
         with site.engine.begin() as connection:
             connection.exec_driver_sql(f"DROP TABLE {tenant}.{TABLE}")
-    report = site.database.reconcile(Base.metadata, release=True)["page"]
+    report = site.database.reconcile(Base.metadata, fix=True, release=True)["page"]
     assert site.held() == ["page:home", "page:public"]
     # On MySQL, such a schema may be a database of its own.
     assert report.matching == (1 if has_claims and vendor != "postgresql" else 2)
-    site.database.reconcile(Base.metadata, release=True, skip_schemas=[tenant])
+    site.database.reconcile(Base.metadata, fix=True, release=True, skip_schemas=[tenant])
     assert site.held() == ["page:public"]
     with site.engine.begin() as connection:  # other tests share the server
         connection.exec_driver_sql(f"DROP TABLE {tenant}.{Page.__tablename__}")
@@ -167,7 +167,7 @@ def test_reconciling_fails_if_row_level_security_hides_rows(
         str(site.engine.url), namestore, stack, connect_args={"options": f"-c role={role}"}
     )
     with pytest.raises(sa.exc.DBAPIError, match="row-level security"):
-        narrow.database.reconcile(Base.metadata, release=True)
+        narrow.database.reconcile(Base.metadata, fix=True, release=True)
 
 
 def test_an_application_in_another_schema_must_name_it(

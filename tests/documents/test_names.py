@@ -454,7 +454,7 @@ def test_reconciling_imports_names_and_protects_them_from_copies(site: Site) -> 
 def test_reconciling_releases_only_its_own_names(site: Site, users: UniqueNames) -> None:
     site.other().open(database="us").create({"_id": "2", "username": "bob"})
     site.names.register_many(["user:carol"], owner="3", database="eu")
-    (gone,) = users.reconcile(release=True)["username"].differences
+    (gone,) = users.reconcile(fix=True, release=True)["username"].differences
     assert (gone.name, gone.fixed) == ("user:carol", True)
     assert site.held() == {"user:alice": "1", "user:bob": "2"}
 

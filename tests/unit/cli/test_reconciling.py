@@ -135,9 +135,19 @@ def test_a_name_that_a_row_takes_after_the_comparison_stays(
     assert store.owners["user:bob"] == "2"
 
 
+def test_nothing_is_released_without_fix(store: ObservedStore) -> None:
+    with pytest.raises(InvalidRequest, match="needs fix"):
+        reconcile(store.names, "user", lambda: [("ann", "1")], release=True)
+
+
+def test_a_namespace_may_have_its_colon_as_on_the_command_line(store: ObservedStore) -> None:
+    reconcile(store.names, "user:", lambda: [("new", "7")], fix=True)
+    assert store.owners["user:new"] == "7"
+
+
 def test_rows_that_were_read_already_need_their_time(store: ObservedStore) -> None:
     with pytest.raises(InvalidRequest, match="as_of"):
-        reconcile(store.names, "user", [("ann", "1")], release=True)
+        reconcile(store.names, "user", [("ann", "1")], fix=True, release=True)
     with pytest.raises(InvalidRequest, match="time zone"):
         reconcile(store.names, "user", [("ann", "1")], as_of=AFTER.replace(tzinfo=None))
 
@@ -230,7 +240,12 @@ def test_the_rows_of_one_database_do_not_release_the_names_of_another(store: Obs
     for databases in ("eu", ["us"]):  # a text, and the wrong database
         with pytest.raises(InvalidRequest, match="database"):
             reconcile(
-                store.names, "user", lambda: [("ann", "1")], release=True, databases=databases
+                store.names,
+                "user",
+                lambda: [("ann", "1")],
+                fix=True,
+                release=True,
+                databases=databases,
             )
     assert "user:bob" in store.owners
 
@@ -278,7 +293,7 @@ def test_a_released_name_stays_closed_for_30_days_unless_a_row_has_it(
         if policy:
             names.put_namespace("user", policy_from(policy))
         names.register_many([("user:kept", "1"), ("user:o1", "9"), ("user:gone", "9")])
-        reconcile(names, "user", lambda: [("kept", "1")], release=True)
+        reconcile(names, "user", lambda: [("kept", "1")], fix=True, release=True)
         if then == "erase":
             names.erase("9")
         elif then == "roll back":
