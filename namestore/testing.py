@@ -52,7 +52,7 @@ from namestore.rpc.request_ids import draw_request_id
 from namestore.storage.interfaces import StateView
 from namestore.v1.registry_pb2 import ClaimRequest, RegisterManyRequest
 
-__all__ = ["MemoryStore", "registry"]
+__all__ = ["SOMEBODY_ELSE", "MemoryStore", "registry"]
 
 SOMEBODY_ELSE = "somebody-else"
 

@@ -500,6 +500,7 @@ class NameStore:
 
         Raises:
             NameNotFound, NotOwner, StaleFence: The name was not released.
+            ChangeUnderWay: The name is pending.
 
         Retry: with the `request_id` of the `OutcomeUnknown`.
         """
@@ -539,6 +540,7 @@ class NameStore:
 
         Raises:
             NameNotFound, NotOwner, StaleFence: The name was not changed.
+            ChangeUnderWay: The name is pending.
             OwnerLimit: The new owner has as many names as the namespace's policy allows.
 
         Retry: with the `request_id` of the `OutcomeUnknown`.
@@ -572,6 +574,7 @@ class NameStore:
 
         Raises:
             NameNotFound, NotOwner, StaleFence: The reservation has ended.
+            ChangeUnderWay: The name is pending.
 
         Retry: with the `request_id` of the `OutcomeUnknown`.
         """
@@ -604,6 +607,7 @@ class NameStore:
 
         Raises:
             NameNotFound, NotOwner, StaleFence: This owner does not hold `from_name`.
+            ChangeUnderWay: `from_name` is pending.
 
         Retry: with the `request_id` of the `OutcomeUnknown`.
         """
@@ -919,7 +923,7 @@ class ClusterCalls:
         return _run(self._calls.scores, timeout=timeout)
 
     def members(self, *, timeout: Seconds | None = None) -> tuple[MemberState, ...]:
-        """Returns the members of the cluster, as one of its nodes knows them."""
+        """Returns the members of the cluster, as one node knows them. Empty on a database."""
         return _run(self._calls.members, timeout=timeout)
 
     def add_member(
@@ -1109,6 +1113,7 @@ class ClaimCalls:
 
         Raises:
             NameTaken: No candidate can be granted, and nothing was changed.
+            InvalidName: A name is malformed, or the policy finds all candidates invalid.
             ChangeUnderWay: The old name has 100 claims, and some are not settled. Or a move meets
                 an unfinished one with a third database.
 

@@ -122,7 +122,7 @@ class LocalCluster:
         Args:
             path: The directory.
             nodes: Number of nodes. None: unchanged, or 3 in a new cluster.
-            regions: The region of each node of a new cluster, instead of `nodes`. See `Regions`.
+            regions: The region of each node of a new cluster, instead of `nodes`.
             database: The URL of a database, in which a new cluster gets a schema of its own.
                 Empty: unchanged, or Raft in a new cluster.
             base_port: gRPC port of n1. 0: free ports. None: unchanged, or 7101 in a new cluster.
@@ -135,7 +135,7 @@ class LocalCluster:
             ConfigError: The directory contains other files, or a cluster with other settings; its
                 cluster.toml is invalid, or `cryptography` is missing.
             NoDatabase: The tables of a new cluster cannot be created.
-            PortTaken: Another program listens on a port of a new cluster.
+            LocalClusterError: Another program listens on a port of a new cluster.
         """
         regions = several(regions, "regions")
         if not (path / CONFIG).exists():
@@ -175,7 +175,7 @@ class LocalCluster:
         """Locks the directory against other commands that change it.
 
         Raises:
-            Busy: Another command holds the lock, and `wait` is not set.
+            LocalClusterError: Another command holds the lock, and `wait` is not set.
         """
         with (self.path / _MARKER).open("w") as file:
             try:
@@ -314,7 +314,7 @@ class LocalCluster:
     def delete_node(self, node_id: str, *, keep_data: bool = False) -> None:
         """Kills a node, and deletes it from cluster.toml with its files. Safe to repeat.
 
-        It does not change the members. With `keep_data`, they move to `destroyed/` instead.
+        It does not change the members. With `keep_data`, the files move to `destroyed/` instead.
         """
         self.reload()
         if node_id not in self.node_ids:
@@ -358,7 +358,7 @@ class LocalCluster:
         """Starts these stopped nodes, and stops them again if the block fails.
 
         Raises:
-            PortTaken: Another program listens on a port. No node was started.
+            LocalClusterError: Another program listens on a port. No node was started.
         """
         for node_id in node_ids:
             node = self.config.node(node_id)
@@ -377,8 +377,7 @@ class LocalCluster:
         After an error or interrupt, it stops the nodes that it started.
 
         Raises:
-            PortTaken: Another program listens on a port. No node was started.
-            LocalClusterError: A node ended, or did not serve in time.
+            LocalClusterError: A port is in use, or a node ended or did not serve in time.
         """
         running = self.running()
         stopped = [node_id for node_id in self.node_ids if node_id not in running]

@@ -75,9 +75,6 @@ def check_held(policy: Policy, names: Iterable[tuple[str, str]]) -> Iterator[Fin
     Args:
         policy: The policy to check.
         names: The canonical label and the displayed label of each name.
-
-    Raises:
-        InvalidRequest: `labels` is one string or, at the first iteration, the policy is invalid.
     """
     return _check(policy, ((canonical, original, True) for canonical, original in names))
 
