@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import fields
 from inspect import signature
 from io import BytesIO
@@ -104,6 +105,25 @@ def test_an_unknown_field_of_a_write_is_refused(
     newer = kind.FromString(kind(**base).SerializeToString() + b"\x98\x06\x01")
     with pytest.raises(NotImplementedYet, match="field 99"):
         command(newer)
+
+
+@pytest.mark.parametrize(("kind", "base", "command"), WRITES)
+def test_every_text_of_a_write_has_a_maximum_size(
+    kind: type[Message], base: dict[str, Any], command: Callable[[Any], Any]
+) -> None:
+    for field in kind.DESCRIPTOR.fields:
+        if long := {str: "a" * 10_000, bytes: b"a" * 10_000}.get(_python_type(field)):
+            request = kind(**base | {field.name: [long] if field.is_repeated else long})
+            with suppress(requests.InvalidRequest):
+                assert command(request) == (None, [0]), field.name  # columns leave the call out
+
+
+def test_every_column_must_have_the_length_of_the_others() -> None:
+    for field in pb.SessionRequest.Registers.DESCRIPTOR.fields:
+        if field.is_repeated:
+            columns: Any = _COLUMNS | {field.name: _other(field) * 2}
+            with pytest.raises(requests.InvalidRequest):
+                requests.check_columns(pb.SessionRequest(registers=columns))
 
 
 def test_every_field_of_a_record_is_returned() -> None:

@@ -47,6 +47,7 @@ def test_namespace_set_replaces_the_current_policy(
     assert run("namespace", "set", "user", "--policy", str(username)).exit_code == 0
     in_force = store.names.get_namespace("user")
     assert in_force.policy == Policy(profile=Profile.USERNAME)
+    assert store.sent("timeout") == [None, None], "the default of put_namespace applies"
     stale = run("namespace", "set", "user", "--policy", str(slug), "--expected-version", "0")
     assert stale.exit_code == 1
     assert store.names.get_namespace("user") == in_force
