@@ -18,6 +18,12 @@ def databases(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Databases]:
         yield Databases(tmp_path_factory, stack)
 
 
+@pytest.fixture(autouse=True)
+def _drop_databases(databases: Databases) -> Iterator[None]:
+    with databases.dropping():
+        yield
+
+
 @pytest.fixture(scope="session")
 def postgres(databases: Databases) -> Postgres:
     return databases.server("postgresql")

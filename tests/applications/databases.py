@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import pytest
@@ -43,6 +44,7 @@ class Databases:
     def __init__(self, folders: pytest.TempPathFactory, stack: ExitStack) -> None:
         self._folders, self._stack = folders, stack
         self._servers: dict[str, Any] = {}
+        self._in_postgres: list[str] = []
 
     def server(self, vendor: str) -> Any:
         """Returns the `Postgres` or `MySQL` that all tests share."""
@@ -55,7 +57,21 @@ class Databases:
         """Creates an empty database. Returns its URL for SQLAlchemy, with the usual driver."""
         if vendor == "sqlite":
             return f"sqlite:///{self._folders.mktemp('sqlite')}/application.db"
-        return self.server(vendor).new_database().replace("postgresql:", "postgresql+psycopg:")
+        url: str = self.server(vendor).new_database()
+        if vendor == "postgresql":
+            self._in_postgres.append(url.rpartition("/")[2])
+        return url.replace("postgresql:", "postgresql+psycopg:")
+
+    @contextmanager
+    def dropping(self) -> Iterator[None]:
+        """Drops the PostgreSQL databases that the block creates.
+
+        Each has 300 files. Once they are on a disk, deleting those of all tests can take minutes.
+        """
+        kept = len(self._in_postgres)
+        yield
+        while len(self._in_postgres) > kept:
+            self.server("postgresql").execute(f"DROP DATABASE {self._in_postgres.pop()} (FORCE)")
 
     def has_writers(self) -> bool:
         """Returns True while a transaction that has written is open on any of the servers."""

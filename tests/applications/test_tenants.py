@@ -135,7 +135,7 @@ def test_reconciling_reads_the_attached_databases_of_sqlite(
     enter(session := site.begin(), "acme", "map")
     session.add(Page(name="home"))
     session.commit()
-    site.database.reconcile(Base.metadata, release=True)
+    site.database.reconcile(Base.metadata, fix=True, release=True)
     assert site.held() == ["page:home", "page:public"]
 
 
