@@ -68,8 +68,7 @@ class MongoStore(Store):
 
     async def origin(self) -> str:
         """See `Store`."""
-        database, name = self._collection.database, self._collection.name
-        hello = await resolved(database.command("hello"))
+        hello = await resolved(self._collection.database.command("hello"))
         if not hello["isWritablePrimary"]:
             raise InconsistentStore(
                 "this MongoDB server is not the primary; connect without directConnection"
@@ -81,6 +80,12 @@ class MongoStore(Store):
                 "a standalone MongoDB has no linearizable reads; start it with --replSet, and "
                 "initiate the replica set. One member is enough"
             )
+        uuid = await self._uuid()
+        return f"mongodb/{hello.get('setName', '')}/{uuid.hex}/{','.join(self._key_fields)}"
+
+    async def _uuid(self) -> UUID:
+        """Returns the collection's UUID, or raises `WrongCollection`."""
+        database, name = self._collection.database, self._collection.name
         listing: Any = await resolved(
             database.command("listCollections", filter={"name": name}, codec_options=_CODEC)
         )
@@ -90,8 +95,8 @@ class MongoStore(Store):
                 f"{self._collection.full_name} is not a collection; check the connection and the "
                 f"name. If it is new, call create_collection({name!r}) once"
             )
-        uuid = found[0]["info"]["uuid"].hex
-        return f"mongodb/{hello.get('setName', '')}/{uuid}/{','.join(self._key_fields)}"
+        uuid: UUID = found[0]["info"]["uuid"]
+        return uuid
 
     async def _check_shard_key(self) -> None:
         """Without the shard key, two shards can have a document for one key."""
@@ -120,6 +125,7 @@ class MongoStore(Store):
 
     async def insert(self, document: Document) -> bool:
         """See `Store`."""
+        await self._uuid()  # an insert would create a collection that was dropped or renamed
         uuids = [each for each in self._key_fields if isinstance(document[each], UUID)]
         key = {each: Binary.from_uuid(document[each]) for each in uuids}  # as `_CODEC` does
         try:

@@ -362,12 +362,12 @@ def test_a_missing_collection_is_refused(site: Site) -> None:
     assert site.held() == {}
 
 
-def test_a_collection_that_has_gone_is_not_taken_for_a_deleted_document(
-    site: Site, users: UniqueNames
-) -> None:
+def test_a_collection_that_has_gone_changes_no_name(site: Site, users: UniqueNames) -> None:
     site.raw.drop() if site.is_mongodb else site.raw.delete()
     with pytest.raises(errors.WrongCollection):
         users.delete("1")
+    with pytest.raises(errors.WrongCollection):
+        users.create({"_id": "2", "username": "bob"})
     assert site.held() == {"user:alice": "1"}
 
 

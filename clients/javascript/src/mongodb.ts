@@ -45,11 +45,7 @@ export function mongodb<Schema extends Document>(
 
   return {
     async origin() {
-      const { db, collectionName: name, namespace } = collection;
-      const [hello, found] = await Promise.all([
-        db.command({ hello: 1 }, PRIMARY),
-        db.listCollections({ name }, { ...PRIMARY, nameOnly: false }).next(),
-      ]);
+      const hello = await collection.db.command({ hello: 1 }, PRIMARY);
       if (!hello.setName && hello.msg !== "isdbgrid") {
         throw new InconsistentStore(
           "MongoDB runs as a standalone server, which has no linearizable reads; run it as a " +
@@ -62,12 +58,7 @@ export function mongodb<Schema extends Document>(
         );
       }
       if (!hello.setName) await checkShardKey(collection, keyFields);
-      if (!found?.info?.uuid) {
-        throw new WrongCollection(
-          `the collection ${namespace} does not exist; check its name, or create it first`,
-        );
-      }
-      const uuid = found.info.uuid.toString("hex").replaceAll("-", "");
+      const uuid = await uuidOf(collection);
       return { text: `mongodb/${hello.setName ?? ""}/${uuid}/${keyFields.join()}`, key: keyFields };
     },
 
@@ -79,6 +70,7 @@ export function mongodb<Schema extends Document>(
     async insert(document) {
       const complete = { ...document, _id: (document._id ?? new ObjectId()) as ObjectId };
       keyOf(keyFields, complete); // MongoDB would accept a document without its shard key
+      await uuidOf(collection); // an insert would create a collection that was dropped or renamed
       try {
         await collection.insertOne(complete, WRITE);
         return complete;
@@ -105,6 +97,17 @@ export function mongodb<Schema extends Document>(
 
     decode: (type, text) => (type === "oid" ? new ObjectId(text) : new UUID(text)),
   };
+}
+
+/** Returns the collection's UUID in hexadecimal digits, or throws `WrongCollection`. */
+async function uuidOf({ db, collectionName: name, namespace }: Collection): Promise<string> {
+  const found = await db.listCollections({ name }, { ...PRIMARY, nameOnly: false }).next();
+  if (!found?.info?.uuid) {
+    throw new WrongCollection(
+      `the collection ${namespace} does not exist; check its name, or create it first`,
+    );
+  }
+  return found.info.uuid.toString("hex").replaceAll("-", "");
 }
 
 /** Without the shard key, two shards can have a document for one key. */

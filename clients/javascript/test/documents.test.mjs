@@ -382,6 +382,19 @@ test("a stored value that cannot be a name stops no import, rename or deletion",
 });
 
 if (process.env.MONGODB_URL) {
+  test("a sign-up does not create a collection that was renamed", async (t) => {
+    const { mongodb } = await import("namestore/mongodb");
+    const mongo = new (await import("mongodb")).MongoClient(process.env.MONGODB_URL);
+    t.after(() => mongo.close());
+    const { changed, held } = await site();
+    const collection = await mongo.db(unique("test_")).createCollection("users");
+    const users = changed({ store: mongodb(collection) });
+    await users.create({ _id: "a", name: "ann" });
+    await collection.rename("people");
+    await thrown(users.create({ _id: "b", name: "bob" }), "WrongCollection");
+    assert.deepEqual(await held(), { ann: "a" });
+  });
+
   test("a key does not depend on how the application's client decodes values", async (t) => {
     const { MongoClient, UUID } = await import("mongodb");
     const { mongodb } = await import("namestore/mongodb");
