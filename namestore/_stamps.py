@@ -449,7 +449,7 @@ class Stamps:
 
     # -- the registry -----------------------------------------------------------------------------
 
-    async def _list(self, names: Sequence[str] = (), owner: str = "") -> list[OpenClaim]:
+    async def _list(self, names: Sequence[str] = (), owner: str | None = None) -> list[OpenClaim]:
         return await resolved(self._claims.list(self.database, names=names, owner=owner))
 
     async def _settle(

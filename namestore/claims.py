@@ -394,7 +394,7 @@ class Claims:
             Transaction.ROLLED_BACK: [each for each in rolled_back if each in settled],
         }
 
-    def _list(self, names: Sequence[str] = (), owner: str = "") -> list[OpenClaim]:
+    def _list(self, names: Sequence[str] = (), owner: str | None = None) -> list[OpenClaim]:
         call = self._names.claims.list(self.database, names=names, owner=owner)
         claims: list[OpenClaim] = self._wait(call)
         return claims

@@ -974,7 +974,7 @@ class ClaimCalls:
         database: str = "",
         *,
         names: Iterable[str] = (),
-        owner: str = "",
+        owner: str | None = None,
         timeout: Seconds | None = None,
     ) -> builtins.list[OpenClaim]:
         """Returns the claims that are not settled; see `namestore.ClaimCalls.list`."""
@@ -985,7 +985,7 @@ class ClaimCalls:
             self._names._seconds(timeout),
         )
         only = [_checked_name(name) for name in several(names)]
-        owner = _checked_text(owner, "owner")
+        owner = None if owner is None else _checked_text(owner, "owner")
         while True:
             request = registry.ListClaimsRequest(
                 database=database, names=only, owner=owner, page_token=token

@@ -1167,7 +1167,7 @@ class ClaimCalls:
         database: str = "",
         *,
         names: Iterable[str] = (),
-        owner: str = "",
+        owner: str | None = None,
         timeout: Seconds | None = None,
     ) -> builtins.list[OpenClaim]:
         """Returns the claims of a database that are not settled, oldest first.
@@ -1179,7 +1179,7 @@ class ClaimCalls:
             names: Up to 100 names, in any spelling. Lists only the claims that take or give up one
                 of them, or a name that excludes one, such as a look-alike. That is fast however
                 many others there are. Empty: all names.
-            owner: Lists only the claims of this owner. Empty: all owners.
+            owner: Lists only the claims of this owner. None: all owners.
             timeout: Seconds for each page of 1000 claims. None: the client's timeout.
         """
         return _run(self._calls.list, database, names=several(names), owner=owner, timeout=timeout)

@@ -421,6 +421,11 @@ def settle_command(request: pb.SettleRequest, reach: Reach = EVERY_CLAIM) -> Set
     return Settle(tuple(items.items()), _checked_label(request.database, "database"), reach=reach)
 
 
+def owner_filter(request: pb.ListRequest | pb.ListClaimsRequest) -> str | None:
+    """Returns the owner to which a list is limited. None: all owners."""
+    return checked_owner(request.owner, "owner") if request.HasField("owner") else None
+
+
 def claims_page(request: pb.ListClaimsRequest) -> tuple[str, tuple[int, str]]:
     """Returns the database, and the time and id of the claim after which the page begins.
 
@@ -569,7 +574,7 @@ def list_page(request: pb.ListRequest) -> Page:
             field="page_size",
         )
     prefix = checked_prefix(request.prefix)
-    owner = checked_owner(request.owner, "owner") if request.HasField("owner") else None
+    owner = owner_filter(request)
     after = read_token(request.page_token, _filter_of(prefix, owner)) if request.page_token else ""
     return Page(prefix, after, request.page_size or PAGE_SIZE_MAX, owner)
 

@@ -1396,7 +1396,7 @@ class ListClaimsRequest(_message.Message):
     page_token: _builtins.str
     """From the previous page. Empty: the first page."""
     owner: _builtins.str
-    """Lists only the claims of this owner. Empty: all owners."""
+    """Lists only the claims of this owner. Absent: all owners."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Up to 100 names, in any spelling. Lists only the claims that take or give up one of them, or a
@@ -1409,13 +1409,15 @@ class ListClaimsRequest(_message.Message):
         database: _builtins.str = ...,
         page_token: _builtins.str = ...,
         names: _abc.Iterable[_builtins.str] | None = ...,
-        owner: _builtins.str = ...,
+        owner: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_owner", b"_owner", "owner", b"owner"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "names", b"names", "owner", b"owner", "page_token", b"page_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_owner", b"_owner", "database", b"database", "names", b"names", "owner", b"owner", "page_token", b"page_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__owner: _TypeAlias = _typing.Literal["owner"]  # noqa: Y015
+    _WhichOneofArgType__owner: _TypeAlias = _typing.Literal["_owner", b"_owner"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__owner) -> _WhichOneofReturnType__owner | None: ...
 
 Global___ListClaimsRequest: _TypeAlias = ListClaimsRequest  # noqa: Y015
 

@@ -262,6 +262,7 @@ def test_claims_are_listed_by_their_names_in_any_spelling(
     assert [claim.claim_id for claim in names.claims.list(names=["nick:ANN"])] == ["c2"]
     assert len(names.claims.list(names=["nick:ANN", *["nick:" + "\u00e9" * 200] * 2])) == 1
     assert [claim.claim_id for claim in names.claims.list(owner="ann")] == ["c2", "c3"]
+    assert names.claims.list(owner="") == []
 
 
 def test_claims_survive_a_restart_and_the_status_shows_the_oldest(tmp_path: Path) -> None:

@@ -340,7 +340,7 @@ class Node:
         with self.calls("ListClaims"):
             database, after = requests.claims_page(request)
             names = await normalizing(request.names, requests.claimed_names, request)
-            owner = requests.checked_owner(request.owner, "owner")
+            owner = requests.owner_filter(request)
             read = partial(
                 read_path.list_claims, database=database, owner=owner, names=names, after=after
             )

@@ -389,16 +389,21 @@ def list_page(view: StateView, *, page: Page) -> pb.ListResponse:
 
 
 def list_claims(
-    view: StateView, *, database: str, owner: str, names: Sequence[str], after: tuple[int, str]
+    view: StateView,
+    *,
+    database: str,
+    owner: str | None,
+    names: Sequence[str],
+    after: tuple[int, str],
 ) -> pb.ListClaimsResponse:
-    """Returns those of the next thousand claims that pass the filters. An empty one passes all."""
+    """Returns those of the next thousand claims that pass the filters of `ListClaimsRequest`."""
     response, book = pb.ListClaimsResponse(), rulebook(view, names)
     rivals = queries.sharing_keys(view, {name: unique_keys(book, name) for name in names})
     names = [*(canonical_name(book, name) for name in names), *rivals]
     found = queries.claims_on(view, names, after) if names else queries.open_claims(view, after)
     claims = list(islice(found, PAGE_SIZE_MAX))
     for claim in claims:
-        if database in ("", claim.database) and owner in ("", claim.owner):
+        if database in ("", claim.database) and owner in (None, claim.owner):
             responses.fill_claim(response.claims.add(), claim)
     if len(claims) == PAGE_SIZE_MAX:
         response.next_page_token = claims_token(database, claims[-1].time_ms, claims[-1].claim_id)
