@@ -25,7 +25,7 @@ _PEERS = {
 }
 
 # In pixels. The image is narrow, so that its text stays readable on a phone.
-_WIDTH, _MARGIN, _BARS_LEFT, _BAR_MAX, _ROW = 490, 16, 185, 230, 20
+_WIDTH, _MARGIN, _BARS_LEFT, _BAR_MAX, _ROW = 500, 16, 195, 230, 20
 
 _STYLE = """
 svg { --paper: #ffffff; --edge: #d0d7de; --ink: #1f2328; --note: #59636e }
