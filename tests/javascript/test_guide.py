@@ -91,6 +91,7 @@ def project(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> P
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[ServedNode]:
     with served_node(tmp_path / "node") as node:
+        eventually(lambda: httpx.get(f"{node.http}/readyz").is_success, "the node is ready", 60)
         for path, body in re.findall(r"curl -X PUT http://[\d.:]+(\S+) --json '(.*)'", GUIDE):
             httpx.put(node.http + path, json=json.loads(body), timeout=60).raise_for_status()
         yield node

@@ -67,7 +67,23 @@ def test_normalized_name_explains_each_refusal(text: str, words: str) -> None:
     with pytest.raises(InvalidName) as caught:
         normalized_name(text)
     assert words in caught.value.message
-    assert caught.value.metadata == {"field": "name"}
+    assert caught.value.metadata["field"] == "name"
+
+
+@pytest.mark.parametrize(
+    ("label", "details"),
+    [
+        ("", {"policy_reason": "EMPTY"}),
+        ("a" * 513, {"policy_reason": "TOO_LONG", "rule": "BYTES", "limit": "512"}),
+        ("a\n", {"policy_reason": "FORBIDDEN_CHARACTER", "character": "\n"}),
+        ("a\ud800", {"policy_reason": "FORBIDDEN_CHARACTER", "character": ""}),
+    ],
+    ids=("empty", "long", "control", "surrogate"),
+)
+def test_a_refused_label_has_details_for_translations(label: str, details: dict[str, str]) -> None:
+    with pytest.raises(InvalidName) as caught:
+        normalized_name(f"user:{label}")
+    assert caught.value.metadata == {"field": "name", **details}
 
 
 def test_a_refusal_is_one_line_without_raw_input() -> None:

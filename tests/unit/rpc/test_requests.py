@@ -81,11 +81,12 @@ def test_register_refuses_and_names_the_field(
 ) -> None:
     with pytest.raises(kind) as alone:
         requests.register_command(request_)
-    assert vars(alone.value)["metadata"] == {"field": field}
+    metadata = vars(alone.value)["metadata"]
+    assert metadata["field"] == field
     batch = pb.RegisterManyRequest(requests=[pb.RegisterRequest(name="user:first"), request_])
     with pytest.raises(kind) as inside:
         requests.register_many_command(batch)
-    assert vars(inside.value)["metadata"] == {"field": f"requests[1].{field}"}
+    assert vars(inside.value)["metadata"] == {**metadata, "field": f"requests[1].{field}"}
     assert f"requests[1].{field}" in str(inside.value)
 
 
