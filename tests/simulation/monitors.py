@@ -16,7 +16,7 @@ from typing import Any
 from namestore._config import seat_of
 from namestore._engine import MemberInfo
 from namestore.client.values import NodeStatus, status_from
-from namestore.errors import NamestoreError, OutcomeUnknown
+from namestore.errors import InvalidRequest, NamestoreError, OutcomeUnknown
 from namestore.monitor.hosts import HostsFailed
 from namestore.monitor.plan import Action, Host, Planner, Verb, View, leader_in
 from namestore.monitor.settings import Replicas, Settings
@@ -210,6 +210,9 @@ class Monitors:
         elif action.verb is Verb.TRANSFER:
             engine.transfer_leadership(node_id, _TIMEOUT_S, answered)
         elif action.verb is Verb.ADD:
+            if any(m.raft_address == host.raft for m in action.members if m.node_id != node_id):
+                done(InvalidRequest("the address of another member"))  # as the rpc answers
+                return
             member = MemberInfo(node_id, host.raft, host.grpc, voter=False, replica=True)
             engine.add_member(member, _TIMEOUT_S, answered)
         elif action.verb is Verb.PROMOTE:

@@ -44,7 +44,8 @@ from tests.support.linearizability import check_names, check_revisions
 
 _BEGIN_S = 1.2
 _SERVES_WITHIN_S = 40.0
-_QUIET_WITHIN_S = 30.0
+# A leader keeps an unused snapshot for 30 s, and purges its files only afterwards.
+_QUIET_WITHIN_S = 45.0
 # Callers that were served slow down while others still wait. Otherwise, their calls would dominate.
 _SERVED_PAUSE_S = 2.0
 _CALLERS_STAY_S = 1.0
