@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import permutations
+from itertools import islice, permutations
 from pathlib import Path
 from uuid import uuid4
 
@@ -13,6 +13,7 @@ from namestore import NameRecord, NameStore, Refusal, embedded
 from namestore.core.claims import MARKS_MAX
 from namestore.errors import ChangeUnderWay, InvalidName, InvalidRequest, NameTaken, NotOwner
 from namestore.policy import HoldBack, Policy, Profile, policy_from
+from namestore.testing import MemoryStore
 from tests.support.served_node import registry
 
 USERNAMES = Policy(
@@ -298,6 +299,20 @@ def test_a_row_takes_the_reservation_of_its_owner_only(names: NameStore) -> None
     now = record(names, "user:anna")
     assert (now.display_name, now.payload, now.database) == ("user:Anna", b"mail", "eu")
     assert (now.create_revision, now.expire_time) == (reserved.create_revision, None)
+
+
+def test_a_reservation_whose_time_is_over_ends_with_the_rollback(
+    namestore: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reserved = namestore.register("user:anna", "ann", ttl=60).record
+    namestore.claims.claim("c1", "eu", "ann", names=["user:anna"])
+    later_ms = round(1000 * reserved.expire_time.timestamp()) + 1000
+    monkeypatch.setattr("namestore.testing._now_ms", lambda: later_ms)
+    namestore.claims.settle("eu", rolled_back=["c1"])
+    namestore.register("user:bob")
+    with namestore.watch(from_revision=reserved.create_revision) as events:
+        kinds = [event.kind.name for event in islice(events, 4)]
+    assert kinds == ["REGISTERED", "UPDATED", "UPDATED", "EXPIRED"]
 
 
 # -- moves --------------------------------------------------------------------------------------

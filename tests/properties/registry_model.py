@@ -177,6 +177,7 @@ class RegistryModel:
         self.granted: dict[int, tuple[object, Holding]] = {}
         self.revision = 0
         self.told: dict[int, Told] = {}  # by revision; closing skips some
+        self.changed_to: dict[int, Holding] = {}  # by the revision of a change of a holding
         self.is_closed = False
         # When it was last closed, and the revision from which it continued.
         self.closed_ms = self.resumed_at = 0
@@ -720,6 +721,7 @@ class RegistryModel:
             del self.pending[name]
             self._give_keys(name, self.keys_of[name])
             self._replace(holding._replace(expire_ms=reserved_until_ms), "UPDATED")
+            self.standing(name)
             return
         if not marks and not was_held:
             self._end(holding, "RELEASED")
@@ -1091,8 +1093,9 @@ class RegistryModel:
 
     def _replace(self, holding: Holding, kind: str, *, override: bool = False) -> Holding:
         self._tell(kind, holding.name, "", holding, override=override)
-        self.held[holding.name] = holding._replace(changed=self.revision)
-        return self.held[holding.name]
+        changed = holding._replace(changed=self.revision)
+        self.held[holding.name] = self.changed_to[self.revision] = changed
+        return changed
 
     def _give_keys(self, name: str, keys: Keys) -> None:
         self.keys_of[name] = tuple({*self.keys_of.get(name, ()), *keys})

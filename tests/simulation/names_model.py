@@ -257,7 +257,9 @@ class Ledger:
         elif event.kind == "ERASED":
             subject, holding = name.partition(":")[0] + ":", None
         elif event.kind not in ENDS:
-            holding = self._last[name] = self.model.held[name]
+            # A rollback can bring a reservation back, and end it at once.
+            holding = self.model.held.get(name) or self.model.changed_to[revision]
+            self._last[name] = holding
         time_ms = self.model.time_ms
         what = revision, event.kind, subject, event.other, index, time_ms, holding
         self.happened.append(Happened(*what, event.by, event.override, event.since))
