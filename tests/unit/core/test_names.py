@@ -72,12 +72,12 @@ def test_normalized_name_explains_each_refusal(text: str, words: str) -> None:
 
 @pytest.mark.parametrize(
     ("label", "details"),
-    [
+    (
         ("", {"policy_reason": "EMPTY"}),
         ("a" * 513, {"policy_reason": "TOO_LONG", "rule": "BYTES", "limit": "512"}),
         ("a\n", {"policy_reason": "FORBIDDEN_CHARACTER", "character": "\n"}),
         ("a\ud800", {"policy_reason": "FORBIDDEN_CHARACTER", "character": ""}),
-    ],
+    ),
     ids=("empty", "long", "control", "surrogate"),
 )
 def test_a_refused_label_has_details_for_translations(label: str, details: dict[str, str]) -> None:
