@@ -31,6 +31,7 @@ def run(needed: str, *arguments: object) -> str:
     return result.stdout
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("server", "files"),
     (("cockroach", "claims export http one_name_for_each watch"), ("pgbouncer", "claims export")),
