@@ -116,6 +116,11 @@ def site(tmp_path: Path) -> Iterator[Site]:
         yield Site(machines, hook, endpoints, {"tls": str(authority), "token": _TOKEN})
 
 
+def test_a_log_in_does_not_use_the_home_of_whoever_runs_the_tests(tmp_path: Path) -> None:
+    with running_machines(tmp_path, 1) as ((machine,), _):
+        assert machine.run("echo $0; ls -A ~").stdout == "sh\n"
+
+
 def test_all_voters_are_replaced_and_then_a_node_repairs_itself_and_a_new_client_connects(
     site: Site, history: History
 ) -> None:

@@ -45,6 +45,11 @@ for place in etc opt var tmp; do
 done
 rm -rf /etc/systemd /etc/namestore /opt/namestore /etc/machine-id
 
+# A log-in must not run this machine's ~/.bashrc. With pyenv, that takes a lock, and a machine that
+# is switched off meanwhile leaves the lock behind, for all other machines and for this one.
+mkdir -m 700 /run/root
+sed -i 's,^root:.*,root:*:0:0::/run/root:/bin/sh,' /etc/passwd
+
 sed -i /^namestore:/d /etc/passwd /etc/group
 echo "namestore:*:$ACCOUNT:$ACCOUNT::/var/lib/namestore:/usr/sbin/nologin" >> /etc/passwd
 echo "namestore:*:$ACCOUNT:" >> /etc/group
