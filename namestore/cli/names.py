@@ -237,8 +237,8 @@ def _check_line(result: CheckResult) -> str:
 def suggest_command(session: Session, name: str, count: int) -> int:
     """List available alternatives to NAME.
 
-    Each is NAME followed by a number. A reserved word has none. The exit code is 1 if there are
-    none.
+    Each is NAME followed by a number. Reserved words and email addresses have none. The exit code
+    is 1 if there are none.
     """
     with session.store() as store:
         others = store.suggest(name, count, owner=session.owner or "")

@@ -18,7 +18,8 @@ def alternatives(name: str, count: object, random: Random) -> list[str]:
     """Returns names like `name`, the best first: enough that `count` of them are probably free.
 
     Each is the whole name followed by a number. Small numbers come first, and random ones follow,
-    which are free even for the most popular names.
+    which are free even for the most popular names. There are none for an email address, since any
+    other one is not its user's.
 
     Raises:
         InvalidRequest: `count` is not from 1 to `SUGGESTIONS_MAX`.
@@ -27,17 +28,19 @@ def alternatives(name: str, count: object, random: Random) -> list[str]:
         raise InvalidRequest(
             f"count is {count!r}; it must be 1 to {SUGGESTIONS_MAX}", field="count"
         )
+    label = name.partition(":")[2].rpartition("/")[2]  # without its scope
+    if "@" in label:
+        return []
     numbers = list(range(2, 10))
     for length in (2, 3, 6):
         choice = range(10 ** (length - 1), 10**length)
         numbers += random.sample(choice, min(count + 2, len(choice)))
-    digits = _own_digits(name)
+    digits = _own_digits(label)
     return [name + str(number).translate(digits) for number in numbers]
 
 
-def _own_digits(name: str) -> dict[int, int]:
-    """Maps 0 to 9 to the digits that the name uses, because a username cannot mix two systems."""
-    label = name.partition(":")[2].rpartition("/")[2]  # without its scope
+def _own_digits(label: str) -> dict[int, int]:
+    """Maps 0 to 9 to the digits that a label uses, because a username cannot mix two systems."""
     last = next(filter(str.isdecimal, reversed(label)), "0")
     zero = ord(last) - unicodedata.decimal(last)
     return {ord("0") + value: zero + value for value in range(10)}

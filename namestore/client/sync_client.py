@@ -364,8 +364,8 @@ class NameStore:
         """Returns available alternatives to a name, such as "user:alice2", in one round trip.
 
         Each is the whole name followed by a number, in the digits that the name already uses. It
-        returns none for a reserved word. It returns fewer than `count`, or none, if the policy
-        refuses such names, for example as too long. It reserves nothing.
+        returns none for a reserved word or an email address. It returns fewer than `count`, or
+        none, if the policy refuses such names, for example as too long. It reserves nothing.
 
         Args:
             name: As for `register`.

@@ -73,6 +73,11 @@ def test_there_are_no_suggestions_for_reserved_words_or_without_room(
     assert run_cli(store, "suggest", f"user:{label}").exit_code == 1
 
 
+def test_there_are_no_suggestions_for_an_email_address(store: ObservedStore) -> None:
+    assert store.names.suggest("email:ann@example.org") == []
+    assert store.names.suggest("post:ann@example.org/home", 1) == ["post:ann@example.org/home2"]
+
+
 @pytest.mark.parametrize(("label", "digit"), (("ann1990", "2"), ("علی۱۳۷۱", "۲"), ("राम१", "२")))
 def test_suggestions_keep_the_name_and_use_its_digits(
     store: ObservedStore, label: str, digit: str

@@ -32,7 +32,7 @@ def suggestions(
         NamestoreError: The registry did not answer.
     """
     can_help = answer.policy_reason in (None, PolicyReason.TOO_SHORT)
-    if not can_help or answer.refusal is Refusal.RESERVED_WORD or "@" in label:
+    if not can_help or answer.refusal is Refusal.RESERVED_WORD:
         return []
     return available(field, numbered(field, label), instance, stale=stale)[:COUNT]
 
