@@ -62,7 +62,7 @@ check: lint ## lint and all fast tests
 test: lint docs ## lint, docs and the tests; some start real clusters on loopback
 	$(PYTEST)
 
-test-full: $(VENV)/.installed-full lint docs ## test, and the tests with further databases and packages
+test-full: $(VENV)/.installed-full lint docs ## test, the longest tests, and those with further databases and packages
 	$(PYTEST) --full
 
 docs: env ## Build the documentation into build/site; fails on a warning or a broken link

@@ -94,15 +94,13 @@ _FAULTS = (
     ("lose the answer to settle", ""),
     ("lose settle", ""),
 )
-SCENARIOS: list[Any] = [
-    Scenario(change, *fault) for change in ("sign-up", "rename", "delete") for fault in _FAULTS
-]
 # A move has two transactions. The fault strikes in that of the copy or in that of the deletion.
 _MOVES = ("move's copy", "move's deletion")
-_TELLING = (("kill", "after claim"), ("kill", "after commit"))
-SCENARIOS += [
+# After these, a sweep must roll back, commit and wait. The others run only with --full.
+_TELLING = (("kill", "after claim"), ("kill", "after commit"), ("pause", "after write"))
+SCENARIOS = [
     pytest.param(Scenario(change, *fault), marks=() if fault in _TELLING else pytest.mark.full)
-    for change in _MOVES
+    for change in ("sign-up", "rename", "delete", *_MOVES)
     for fault in _FAULTS
 ]
 

@@ -96,6 +96,7 @@ def _archived_revision(url: str) -> int:
     return asyncio.run(newest())
 
 
+@pytest.mark.full
 def test_a_restored_cluster_rejects_nodes_of_the_old_one(tmp_path: Path) -> None:
     """The restored cluster serves waiting callers only after it has the names of the backup."""
     backups = tmp_path / "backups"

@@ -138,6 +138,7 @@ class Operator:
 
 
 @pytest.mark.parametrize("disaster", ("Most nodes are lost", "All nodes are lost"))
+@pytest.mark.full
 def test_no_name_gets_two_rows_if_the_guide_is_followed(tmp_path: Path, disaster: str) -> None:
     """The survivor lacks more than the backup, and the backup lacks the last names.
 

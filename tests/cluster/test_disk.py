@@ -115,6 +115,7 @@ def test_a_nearly_full_disk_causes_a_warning_and_refuses_new_names(tmp_path: Pat
             assert store.register("user:last")
 
 
+@pytest.mark.full
 def test_a_damaged_state_can_be_replaced_by_a_copy_from_another_node(
     cluster: LocalCluster, history: History
 ) -> None:

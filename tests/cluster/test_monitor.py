@@ -79,6 +79,7 @@ def _is_gone(cluster: LocalCluster, node_id: str) -> bool:
     return node_id not in cluster.node_ids
 
 
+@pytest.mark.full
 def test_the_leader_follows_preference_and_reach_and_a_short_cut_costs_no_host(
     cluster: LocalCluster, regions: Regions
 ) -> None:
@@ -104,6 +105,7 @@ def test_two_monitors_replace_a_leader_that_is_lost_with_its_disk(cluster: Local
     assert list(cluster.path.glob("destroyed/n1-*/n1.log")), "a voter's files are kept"
 
 
+@pytest.mark.full
 def test_a_new_monitor_finishes_a_replacement_after_each_step(cluster: LocalCluster) -> None:
     """Each monitor is killed as soon as it begins a step that no earlier one has begun."""
     _lose(cluster, "n2")

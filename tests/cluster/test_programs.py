@@ -38,7 +38,11 @@ def _left_behind(text: str) -> list[str]:
     ("program", "steps"),
     (
         ("demo.py", ("race", "taken", "chosen slug", "anonymous", "leader dies", "back", "end")),
-        ("demo_regions.py", ("make n1 the leader", "stale look-up", "make n2-gen2 a voter")),
+        pytest.param(
+            "demo_regions.py",
+            ("make n1 the leader", "stale look-up", "make n2-gen2 a voter"),
+            marks=pytest.mark.full,
+        ),
     ),
 )
 def test_the_demonstration_succeeds(program: str, steps: tuple[str, ...]) -> None:
@@ -53,6 +57,7 @@ def test_the_demonstration_succeeds(program: str, steps: tuple[str, ...]) -> Non
     assert list(CLONE.glob(f".namestore-demo-{demo.pid}-*")) == []
 
 
+@pytest.mark.full
 def test_benchmarks_of_namestore_alone(tmp_path: Path) -> None:
     if is_memory(tmp_path):
         pytest.skip("this machine keeps temporary files in memory, which the benchmarks refuse")

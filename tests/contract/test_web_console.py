@@ -364,6 +364,7 @@ def test_the_console_shows_invisible_characters_in_a_name(page: Any) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("npm"), reason="needs npm, for axe-core")
+@pytest.mark.full
 def test_the_console_is_accessible(page: Any, tmp_path: Path) -> None:
     """axe-core finds no violation on any page, in light and dark mode, on a desktop and a phone."""
     install = ["npm", "install", "--no-audit", "--no-fund", "axe-core@4"]

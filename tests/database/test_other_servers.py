@@ -56,6 +56,7 @@ def test_all_of_this_holds_on_the_newest_postgresql(tmp_path: Path) -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+@pytest.mark.full
 def test_races_under_every_fault_find_nothing(postgres: object, tmp_path: Path) -> None:
     """A short form of `make torture DATABASE=postgres`, with a new seed each time."""
     del postgres  # skips the test if PostgreSQL is not installed

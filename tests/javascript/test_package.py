@@ -122,6 +122,7 @@ def test_client(nodes: dict[str, Any], authority: Authority, tmp_path: Path) -> 
         run_tests("client.test.mjs", NODES=json.dumps(nodes | more, default=str))
 
 
+@pytest.mark.full
 def test_documents_in_mongodb(nodes: dict[str, Any], mongodb: Any) -> None:
     run_tests("documents.test.mjs", NODES=json.dumps(nodes), MONGODB_URL=mongodb.url)
 

@@ -128,6 +128,7 @@ def test_a_crash_between_reserve_and_confirm_loses_no_name() -> None:
     )
 
 
+@pytest.mark.full
 def test_states_that_differ_after_an_old_copy_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the comparison of checksums, the same run ends with different states."""
     plans = (Plan.draw(seed, {"scene": "old-copies"}) for seed in range(100))
