@@ -41,7 +41,7 @@ class Place(Protocol[Row]):
         ...
 
     def claim(self, row: Row, owner: str, name: str) -> None:
-        """Calls `Claims.change` with one of the row's `names` as new."""
+        """Calls `Claims.change` with one of the row's `names` as both new and old."""
         ...
 
     def delete(self, row: Row) -> None:
@@ -58,8 +58,8 @@ def move(source: Place[Row], target: Place[Row], copy: Callable[[Row], object]) 
         copy: Writes the row, and those that belong to it, in the target's transaction.
 
     Raises:
-        InvalidRequest: Both databases are the same, neither has the row, or `copy` did not write
-            it. Nothing was changed.
+        InvalidRequest: Both databases are the same, neither has the row, their rows share no name,
+            or `copy` did not write it. Nothing was changed.
         Exception: An error of a database or of the registry. One database or both have the row.
 
     Retry: safe, and needed after any error or crash, to remove the original.
@@ -75,6 +75,11 @@ def move(source: Place[Row], target: Place[Row], copy: Callable[[Row], object]) 
             if moved is None and original is not None:
                 copy(original)
                 moved = target.lock(wait=False)
+            elif moved is not None and leaving and leaving.isdisjoint(target.names(moved)):
+                raise InvalidRequest(
+                    f"{target.database} has a row of this owner with other names, which may not be "
+                    f"a copy of that in {source.database}; compare them, and delete the wrong one"
+                )
             if moved is None:
                 raise InvalidRequest(
                     f"neither {source.database} nor {target.database} has the row to move"

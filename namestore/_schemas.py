@@ -5,7 +5,7 @@ Invariant: a table that exists is either read completely, or reading it fails.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 
 from namestore._claims_table import TABLE, Connection
@@ -32,8 +32,19 @@ _MYSQL = """
 """
 _QUERIES = {"postgresql": _POSTGRESQL, "sqlite": _SQLITE, "mysql": _MYSQL, "mariadb": _MYSQL}
 
+_HOW_TO_SKIP = (
+    "If it belongs to another application, leave its schema out with skip_schemas or --skip-schema"
+)
 
-def schemas_with(connection: Connection, table: str, columns: Iterable[str]) -> dict[str, bool]:
+
+def schemas_with(
+    connection: Connection,
+    table: str,
+    columns: Iterable[str],
+    skipped: Collection[str],
+    *,
+    has_namesake: bool,
+) -> dict[str, bool]:
     """Finds the schemas that have a table with this name and these columns.
 
     Call it inside the transaction that reads the rows. On PostgreSQL, the queries of that
@@ -43,10 +54,16 @@ def schemas_with(connection: Connection, table: str, columns: Iterable[str]) -> 
         connection: The connection to the database.
         table: The table's name, without quotes and schema.
         columns: One or more columns, which tell the table from others with its name.
+        skipped: Schemas that the caller will not read. Their tables can have any columns.
+        has_namesake: Whether another model has a table with this name, so that other columns are
+            expected.
 
     Returns:
         For each schema, whether it counts as part of this database. On MySQL and MariaDB, where
         every database of the server is a schema, one with another table of claims does not.
+
+    Raises:
+        ConfigError: A table has only some of the columns, as in a tenant that is not migrated yet.
     """
     sql = _QUERIES[connection.vendor]
 
@@ -55,8 +72,15 @@ def schemas_with(connection: Connection, table: str, columns: Iterable[str]) -> 
 
     if connection.vendor == "postgresql":
         connection.execute("SET LOCAL row_security = off", {})
-    found = set.intersection(*(having(table, column) for column in several(columns, "columns")))
+    by_column = {column: having(table, column) for column in several(columns, "columns")}
+    found = set.intersection(*by_column.values())
     others = having(TABLE, "id") - {connection.schema} if sql is _MYSQL else set()
+    incomplete = set.union(*by_column.values()).difference(found, others, skipped)
+    if incomplete and not has_namesake:
+        raise ConfigError(
+            f"the table {table} in the schema {min(incomplete)!r} has only some of the columns "
+            f"{', '.join(by_column)}; migrate it first. {_HOW_TO_SKIP}"
+        )
     return {schema: schema not in others for schema in sorted(found)}
 
 
@@ -68,6 +92,5 @@ def reading(schema: str, table: str) -> Iterator[None]:
     except (AttributeError, LookupError, TypeError, ValueError) as error:
         raise ConfigError(
             f"the table {table} in the schema {schema!r} has values that do not fit the model "
-            f"({error}). If it belongs to another application, leave its schema out with "
-            "skip_schemas or --skip-schema"
+            f"({error}). {_HOW_TO_SKIP}"
         ) from error

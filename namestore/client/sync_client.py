@@ -1105,7 +1105,7 @@ class ClaimCalls:
             old_name: The name that the row has now. Ignored unless the owner holds it permanently.
             follows: Up to 1000 claims whose ids the transaction sees in the table of claims.
             from_database: For a move: the database that has the original of the row. `names` must
-                be just `old_name`.
+                be just `old_name`. The name counts as taken if `database` may have a copy already.
             timeout: See `NameStore`.
 
         Returns:

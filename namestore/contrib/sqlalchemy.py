@@ -639,7 +639,9 @@ class _Connection:
         return self._connection.in_transaction()
 
     def execute(self, sql: str, parameters: Mapping[str, str]) -> Sequence[str]:
-        result = self._connection.execute(sa.text(sql), parameters)
+        # SQLAlchemy refuses a cached statement if the keys of the map have changed.
+        options = {"schema_translate_map": None}
+        result = self._connection.execute(sa.text(sql), parameters, execution_options=options)
         return result.scalars().all() if result.returns_rows else ()
 
     def atomic(self) -> AbstractContextManager[object]:
@@ -711,7 +713,7 @@ class _Place(Generic[T]):
     def claim(self, row: T, owner: str, name: str) -> None:
         connection = self.session.connection()
         _begin(self._own, connection, row, None)
-        _claim(self._own, connection, row, owner, None, [name])
+        _claim(self._own, connection, row, owner, name, [name])
 
     def delete(self, row: T) -> None:
         self.session.delete(row)
@@ -894,10 +896,11 @@ class Database:
             The row in the target database, detached.
 
         Raises:
-            InvalidRequest: Both databases are the same, neither has the row, its owner is not
-                unique, or `copy` omitted it. Or `copy` is needed, because other rows depend on this
-                one, or it refers to an autoincrementing number. Nothing was changed.
-            namestore.errors.NameRefused: As for a flush.
+            InvalidRequest: Both databases are the same, neither has the row, their rows share no
+                name, its owner is not unique, or `copy` omitted it. Or `copy` is needed, because
+                other rows depend on this one, or it refers to an autoincrementing number. Nothing
+                was changed.
+            namestore.errors.NameRefused: As for a flush, or another tenant of `to` has a copy.
             namestore.errors.RegistryUnavailable: As for a flush.
 
         Retry: safe, and needed after an error or a crash. Until then, both may have the row.
@@ -916,7 +919,7 @@ class Database:
         """Compares the unique columns of all tables with the registry. Also the first import.
 
         It reads each table in every schema that has it, except in `skip_schemas`. It raises the
-        database's error if it may not read all rows, and `ConfigError` if their values do not fit
+        database's error if it may not read all rows, and `ConfigError` if a table does not fit
         the model. See `namestore.reconcile.reconcile` for the other options and errors.
         `release` affects only names that this database claimed.
 
@@ -1003,6 +1006,27 @@ def _comparisons(
         yield space, partial(compare, space, partial(read, fields), databases=[claims.database])
 
 
+def _schemas_of(
+    connection: sa.Connection, own: _Field, skipped: Collection[str]
+) -> dict[Any, bool]:
+    """Returns the schemas in which to read a field's table, like `schemas_with`."""
+    table, default = own.columns[0].table, connection.dialect.default_schema_name
+    others = {  # the schemas of the application's other tables with this name
+        each.schema or default
+        for each in table.metadata.tables.values()
+        if each.name == table.name and each is not table
+    }
+    if table.schema in others:  # it is the shared table, and that without a schema is the tenants'
+        return {} if table.schema in skipped else {table.schema: True}
+    columns = [each.name for each in own.columns if each.table is table]
+    schemas: dict[Any, bool] = schemas_with(
+        _Connection(connection), table.name, columns, skipped, has_namesake=bool(others)
+    )
+    if not any(schemas.values()):  # the query then reports the missing table
+        schemas[connection.schema_for_object(table)] = True
+    return {each: schemas[each] for each in schemas if each not in {*others, *skipped}}
+
+
 def _rows(
     connection: sa.Connection, fields: Sequence[_Field], skipped: Collection[str]
 ) -> list[_Row]:
@@ -1011,21 +1035,12 @@ def _rows(
     given, skipped = connection.get_execution_options(), several(skipped, "skip_schemas")
     for own in fields:
         table = own.columns[0].table
-        columns = [each.name for each in own.columns if each.table is table]
-        schemas: dict[Any, bool] = schemas_with(_Connection(connection), table.name, columns)
-        if not any(schemas.values()):  # the query then reports the missing table
-            schemas[connection.schema_for_object(table)] = True
-        others = {  # other tables of the application with this name
-            each.schema or connection.dialect.default_schema_name
-            for each in table.metadata.tables.values()
-            if each.name == table.name and each is not table
-        }
-        for schema in (each for each in schemas if each not in {*others, *skipped}):
+        for schema, is_own in _schemas_of(connection, own, skipped).items():
             translated = {**(given.get("schema_translate_map") or {}), table.schema: schema}
             found = connection.execute(
                 own.select(), execution_options={"schema_translate_map": translated}
             )
-            database = given[_KEY].database if schemas[schema] else None
+            database = given[_KEY].database if is_own else None
             with reading(schema, table.name):
                 rows += [
                     (label_of(value, scope), spelled(owner), database)

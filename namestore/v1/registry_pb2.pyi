@@ -1245,7 +1245,9 @@ class ClaimRequest(_message.Message):
     databases of its record have given it up.
     """
     from_database: _builtins.str
-    """For a move: the database that has the original of this row. `names` must be just `old_name`."""
+    """For a move: the database that has the original of this row. `names` must be just `old_name`.
+    The name counts as taken if `database` may have a copy already.
+    """
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Up to 100 candidates. The row takes the first that can be granted. Empty: a deletion. The row

@@ -120,15 +120,28 @@ def test_a_move_copies_a_name_once_and_only_if_its_row_leaves(second: str) -> No
         move(User.objects.get(username="alice"), to="other", copy=copy)
 
 
-@pytest.mark.parametrize("is_renamed", (False, True))
+@pytest.mark.parametrize("is_known", (False, True))
 def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
-    names: MemoryStore, is_renamed: bool
+    names: MemoryStore, is_known: bool
 ) -> None:
     user = User.objects.create(username="alice")
     with bypass():
-        User.objects.using("other").create(uid=user.uid, username="bob" if is_renamed else "alice")
-    assert move(user, to="other").username == ("bob" if is_renamed else "alice")
-    assert (User.objects.count(), places(names)) == (0, {} if is_renamed else {"user:alice": "us"})
+        User.objects.using("other").create(uid=user.uid, username="alice")
+    if is_known:
+        names.update("user:alice", str(user.uid), database="us", moving_from="eu")
+    assert move(user, to="other").username == "alice"
+    assert (User.objects.count(), places(names)) == (0, {"user:alice": "us"})
+
+
+def test_a_row_with_other_names_does_not_count_as_the_copy(names: MemoryStore) -> None:
+    names.put_namespace("user", policy_from({"preset": "username"}))
+    loaded_earlier = User.objects.create(username="alice")
+    moved = move(loaded_earlier, to="other")
+    loaded_earlier.username = "alina"
+    loaded_earlier.save()  # Django inserts it again
+    with pytest.raises(InvalidRequest, match="eu has a row of this owner with other names"):
+        move(moved, to="default")
+    assert places(names) == {"user:alice": "us", "user:alina": "eu"}
 
 
 def test_a_copy_by_hand_is_refused_and_one_in_sql_can_get_its_name_back(names: MemoryStore) -> None:

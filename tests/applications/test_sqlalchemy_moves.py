@@ -129,6 +129,24 @@ def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
     assert (eu.names(), places(namestore)) == ([], {"user:alice": "us"})
 
 
+def test_a_copy_that_rolled_back_does_not_prevent_the_next_one(
+    regions: list[Region], namestore: MemoryStore
+) -> None:
+    def die(person: Person, session: Session) -> None:
+        copy_with_songs(person, session)
+        session.flush()
+        namestore.fail_next("unavailable")
+        raise TimeoutError
+
+    eu, us = regions
+    uid = eu.add(Person(name="alice")).uid
+    with pytest.raises(TimeoutError):
+        eu.database.move(Person, uid, to=us.database, copy=die)
+    assert places(namestore) == {"user:alice": "eu?"}
+    eu.database.move(Person, uid, to=us.database)
+    assert (eu.names(), places(namestore)) == ([], {"user:alice": "us"})
+
+
 async def test_asyncio_engines_move_rows(databases: Databases) -> None:
     urls = [databases.new("sqlite").replace("sqlite:", "sqlite+aiosqlite:") for _ in range(2)]
     engines = [create_async_engine(url, poolclass=sa.NullPool) for url in urls]

@@ -12,15 +12,15 @@ from uuid import uuid4
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import DeclarativeBase, Session, mapped_column
 
 from namestore.claims import TABLE, Swept
-from namestore.contrib.sqlalchemy import attach
+from namestore.contrib.sqlalchemy import Database, attach, unique_name
 from namestore.errors import ConfigError, NameRefused
 from namestore.reconcile import Kind
 from namestore.testing import MemoryStore
 from tests.applications.databases import SERVERS, Databases
-from tests.applications.pages import Base, Page, Site
+from tests.applications.pages import Base, Page, Post, Site
 from tests.support.programs import run_program
 
 pytestmark = pytest.mark.slow
@@ -150,6 +150,79 @@ def test_reconciling_names_the_schema_that_has_another_table_with_the_same_name(
     with pytest.raises(ConfigError, match=r"pages in the schema 'wiki'.*skip_schemas"):
         site.database.reconcile(Base.metadata)
     assert not site.database.reconcile(Base.metadata, skip_schemas=["wiki"])["page"].differences
+
+
+@pytest.mark.parametrize("column", ("id", "name"))
+def test_reconciling_fails_while_a_tenant_is_not_migrated(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack, column: str
+) -> None:
+    site = Site(databases.new("postgresql"), namestore, stack)
+    tenant = new_tenant(site.engine)
+    with site.engine.begin() as connection:
+        connection.exec_driver_sql(f"ALTER TABLE {tenant}.pages RENAME {column} TO former")
+    with pytest.raises(ConfigError, match=f"'{tenant}' has only some of the columns name, id"):
+        site.database.reconcile(Base.metadata, fix=True, release=True)
+    site.database.reconcile(Base.metadata, skip_schemas=[tenant])
+
+
+def test_a_shared_table_can_have_the_name_of_a_tenant_s_table(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack
+) -> None:
+    class Own(DeclarativeBase):
+        id = mapped_column(sa.Uuid, primary_key=True, default=uuid4)
+
+    class Staff(Own):
+        __tablename__, __table_args__ = "colleagues", ({"schema": "public"},)
+        login = unique_name("user", sa.String(30))
+
+    class Member(Own):
+        __tablename__ = "colleagues"
+        name = unique_name("user", sa.String(30))
+
+    site = Site(databases.new("postgresql"), namestore, stack)
+    enter(session := site.begin(), new_tenant(site.engine), "map")
+    Own.metadata.create_all(session.connection())
+    session.add_all([Staff(login="boss"), Member(name="alice")])
+    session.commit()
+    report = site.database.reconcile(Own.metadata, fix=True, release=True)["user"]
+    assert (report.matching, report.differences) == (2, [])
+
+
+def test_an_engine_can_use_maps_with_different_keys(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack
+) -> None:
+    site = Site(databases.new("sqlite"), namestore, stack)
+    for key, row in (("tenant", Page(name="home")), (None, Post())):
+        with Session(site.engine.execution_options(schema_translate_map={key: "main"})) as session:
+            session.add(row)
+            session.commit()
+    assert site.held() == ["page:home", "post:hello"]
+
+
+def test_an_unfinished_move_can_be_repeated_only_to_the_same_tenant(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack
+) -> None:
+    eu, us = (Site(databases.new(each), namestore, stack) for each in ("sqlite", "postgresql"))
+
+    def tenant() -> Database:
+        engine = us.engine.execution_options(schema_translate_map={None: new_tenant(us.engine)})
+        return attach(engine, namestore, database="us")
+
+    def die(*_: object) -> None:
+        raise TimeoutError
+
+    first, second, owner = tenant(), tenant(), uuid4()
+    eu.begin(Page(id=owner, name="home")).commit()
+    sa.event.listen(Page, "before_delete", die)
+    try:
+        with pytest.raises(TimeoutError):
+            eu.database.move(Page, owner, to=first)
+    finally:
+        sa.event.remove(Page, "before_delete", die)
+    with pytest.raises(NameRefused):
+        eu.database.move(Page, owner, to=second)
+    eu.database.move(Page, owner, to=first)
+    assert [(each.moving_from, each.database) for each in namestore.list()] == [("", "us")]
 
 
 def test_reconciling_fails_if_row_level_security_hides_rows(

@@ -387,6 +387,20 @@ def test_the_claims_of_a_whole_move_can_be_settled_together(names: NameStore) ->
     assert places(names) == ("", "us")
 
 
+@pytest.mark.parametrize("is_settled", (False, True))
+def test_a_database_gets_no_second_copy_of_a_row(names: NameStore, is_settled: bool) -> None:
+    names.claims.claim(
+        "copy", "us", "ann", names=["user:ann"], old_name="user:ann", from_database="eu"
+    )
+    if is_settled:
+        names.claims.settle("us", committed=["copy"])
+    for database, source in (("us", "eu"), ("eu", "us")):
+        with pytest.raises(NameTaken):
+            commit(names, database, source=source)
+    commit(names, "us")
+    commit(names, "us", source="eu")
+
+
 def test_a_move_to_a_third_database_waits_for_the_one_before(names: NameStore) -> None:
     commit(names, "us", source="eu")
     with pytest.raises(ChangeUnderWay):

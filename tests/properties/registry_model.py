@@ -585,7 +585,8 @@ class RegistryModel:
         rows = self._possible_rows(old, command) if old else []
         owners = [row[0] for row in rows]
         is_reserved = there and there.expire_ms and owner and there.owner == owner
-        if is_reserved or (old and old.name == name and {*owners} <= {owner}):
+        is_copied = command.from_database and (owner, command.database) in rows
+        if is_reserved or (old and old.name == name and {*owners} <= {owner} and not is_copied):
             keys = self._keys(name) if name in self.pending else self._new_keys(name)
             return self._any_twin(command, name, keys) or False
         is_elsewhere = any(row[0] == owner and row[1] not in ("", command.database) for row in rows)

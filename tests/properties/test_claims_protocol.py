@@ -147,7 +147,8 @@ class Model:
             name: Name = getattr(s, new)
             keeps = new == old and is_known(row, name)
             may_commit = [m for m in name.marks if m.rows >= 0 or m.committed or m.claim in follows]
-            if any(not keeps or each[2:] != row[2:] for each in rows_after(name, may_commit)):
+            rows = rows_after(name, may_commit)
+            if any(not keeps or each[2:] != row[2:] for each in rows) or (copy_of and row in rows):
                 return None
             mark = Mark(claim, row, int(not keeps), copy_of)
             s = put(s, new, name._replace(marks=(*name.marks, mark)))

@@ -44,10 +44,11 @@ def move(instance: M, *, to: str, copy: Callable[[M], object] | None = None) -> 
         The row in the target database.
 
     Raises:
-        namestore.errors.InvalidRequest: Both databases are the same, neither has the row, nothing
-            identifies it in both, or `copy` did not save it. Or `copy` is needed, because other
-            rows depend on this one, or it refers to an automatic number. Nothing was changed.
-        namestore.errors.NameRefused: As for `save()`.
+        namestore.errors.InvalidRequest: Both databases are the same, neither has the row, their
+            rows share no name, nothing identifies it in both, or `copy` did not save it. Or `copy`
+            is needed, because other rows depend on this one, or it refers to an automatic number.
+            Nothing was changed.
+        namestore.errors.NameRefused: As for `save()`, or another tenant of the target has a copy.
         namestore.errors.RegistryUnavailable: As for `save()`.
 
     Retry: safe, and needed after an error or a crash. Until then, both databases may have the row.
@@ -118,7 +119,7 @@ class _Place(Generic[M]):
     def claim(self, row: M, owner: str, name: str) -> None:
         field = next(each for each in row._meta.fields if isinstance(each, UniqueNameField))
         with field.translated_errors():
-            self._claims.change(field.model._meta.db_table, owner, None, [name])
+            self._claims.change(field.model._meta.db_table, owner, name, [name])
 
     def delete(self, row: M) -> None:
         del row  # `copy` may have saved this instance elsewhere; a model's `delete` may be soft

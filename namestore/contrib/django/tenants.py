@@ -16,6 +16,8 @@ from django.db import connection
 from namestore.contrib.django import writes
 from namestore.contrib.django.fields import name_fields
 
+_ADVICE = "Clone a schema without such rows, and save them in the new tenant with their own names."
+
 
 def guard_clones() -> None:
     """Wraps the method that `TENANT_BASE_SCHEMA` and `clone_tenant` use. It sends no signal."""
@@ -51,4 +53,4 @@ def _refuse_names_in(schema: str) -> None:
                 named = f"{quote(str(field.column))} <> ''"
                 cursor.execute(f"SELECT 1 FROM {table} WHERE {named} LIMIT 1")  # noqa: S608  quoted
                 if cursor.fetchone():
-                    writes.refuse_unless_bypassed(field, f"Cloning the schema {schema!r}")
+                    writes.refuse_unless_bypassed(field, f"Cloning the schema {schema!r}", _ADVICE)

@@ -33,6 +33,11 @@ _HELD = "namestore_held"
 # The attribute of a guarded column with the column itself, and the hooks that `guard` replaced.
 _GUARD = "namestore_guard"
 
+_ADVICE = (
+    "Call save() for each row, or use namestore.contrib.django.bypass() and then run manage.py "
+    "namestore_reconcile --fix."
+)
+
 _is_bypassed = ContextVar("namestore_is_bypassed", default=False)
 # The model whose row `save()` is writing, after it has claimed the names.
 _claimed: ContextVar[type[Model] | None] = ContextVar("namestore_claimed", default=None)
@@ -52,13 +57,10 @@ def bypass() -> Iterator[None]:
         _is_bypassed.reset(token)
 
 
-def refuse_unless_bypassed(field: Field[Any, Any], operation: str) -> None:
+def refuse_unless_bypassed(field: Field[Any, Any], operation: str, advice: str = _ADVICE) -> None:
     """Raises `InvalidRequest`, unless `save()` or `bypass()` allows the write."""
     if not _is_bypassed.get() and _claimed.get() is not field.model:
-        raise InvalidRequest(
-            f"{operation} would write {field} without namestore. Call save() for each row, or use "
-            "namestore.contrib.django.bypass() and then run manage.py namestore_reconcile --fix."
-        )
+        raise InvalidRequest(f"{operation} would write {field} without namestore. {advice}")
 
 
 def _subclasses(model: type[Model]) -> Iterator[type[Model]]:

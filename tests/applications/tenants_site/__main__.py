@@ -13,7 +13,7 @@ import pytest
 from django.apps import apps
 from django.conf import settings
 from django.core.management import CommandError, call_command
-from django.db import IntegrityError, transaction
+from django.db import IntegrityError, connection, transaction
 
 from namestore.contrib.django import bypass
 from namestore.errors import InvalidRequest
@@ -67,7 +67,7 @@ with registry() as names:
 
     settings.TENANT_CREATION_FAKES_MIGRATIONS, settings.TENANT_BASE_SCHEMA = True, "one"
     clone = type(one)(schema_name="clone")
-    with pytest.raises(InvalidRequest, match="Cloning the schema 'one' would write"):
+    with pytest.raises(InvalidRequest, match=r"Cloning the schema 'one' would .* Clone a schema"):
         clone.save(verbosity=0)
     with bypass():
         clone.save(verbosity=0)
@@ -78,3 +78,12 @@ with registry() as names:
     call_command("namestore_reconcile")
     settings.TENANT_BASE_SCHEMA = "clone"  # which has no names now
     type(one)(schema_name="second").save(verbosity=0)
+
+    # This role may not use the tenants' schemas, so its search path leads to the shared tables.
+    role = f"narrow_{database['NAME']}"
+    with connection.cursor() as cursor:
+        cursor.execute("CREATE TABLE public.accounts_account (LIKE one.accounts_account)")
+        cursor.execute(f"CREATE ROLE {role}; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}")
+        cursor.execute(f"SET ROLE {role}")
+    with pytest.raises(CommandError, match="the role lacks USAGE"):
+        call_command("namestore_reconcile", "--fix", "--release")

@@ -133,9 +133,17 @@ def _in_all_schemas(
     """
     found: list[tuple[T, bool]] = []
     meta, database = field.model._meta, Database(alias)
+    columns = [each.column for each in field.columns]
+    tables = [each._meta.db_table for each in apps.get_models() if not each._meta.proxy]
     try:
         with transaction.atomic(alias):
-            schemas = schemas_with(database, meta.db_table, [each.column for each in field.columns])
+            schemas = schemas_with(
+                database,
+                meta.db_table,
+                columns,
+                skipped,
+                has_namesake=tables.count(meta.db_table) > 1,
+            )
             if not any(schemas.values()) and router.allow_migrate_model(alias, field.model):
                 # `db_table` names its schema, or the table is missing.
                 found += [(each, True) for each in read()]
@@ -170,6 +178,9 @@ def _in_schema(alias: str, schema: str) -> Iterator[None]:
         path = f"{quoted}, {database.execute('SHOW search_path', {})[0]}"
         with transaction.atomic(alias), connection.execute_wrapper(first_in_path):
             yield
+            # PostgreSQL silently skips a schema that is gone, or that the role may not use.
+            if schema not in database.execute("SELECT current_schema()", {}):
+                raise DatabaseError(f"the schema {schema} is gone, or the role lacks USAGE on it")
             transaction.set_rollback(True, alias)
     elif connection.vendor == "mysql":
         (before,) = database.execute("SELECT DATABASE()", {})
