@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager
 from typing import Protocol, TypeVar
 
 from namestore.claims import copying
-from namestore.errors import InvalidRequest
+from namestore.errors import InvalidRequest, NameRefused
 
 __all__ = ["Place", "move"]
 
@@ -40,8 +40,8 @@ class Place(Protocol[Row]):
         """Returns the owner and the name for each name that deleting the row would give up."""
         ...
 
-    def claim(self, row: Row, owner: str, name: str) -> None:
-        """Calls `Claims.change` with one of the row's `names` as both new and old."""
+    def claim(self, row: Row, owner: str, name: str, old: str | None) -> None:
+        """Calls `Claims.change` with one of the row's `names` as new. Raises `NameRefused`."""
         ...
 
     def delete(self, row: Row) -> None:
@@ -75,7 +75,9 @@ def move(source: Place[Row], target: Place[Row], copy: Callable[[Row], object]) 
             if moved is None and original is not None:
                 copy(original)
                 moved = target.lock(wait=False)
-            elif moved is not None and leaving and leaving.isdisjoint(target.names(moved)):
+            elif (
+                moved is not None and original is not None and _differ(leaving, target.names(moved))
+            ):
                 raise InvalidRequest(
                     f"{target.database} has a row of this owner with other names, which may not be "
                     f"a copy of that in {source.database}; compare them, and delete the wrong one"
@@ -88,7 +90,15 @@ def move(source: Place[Row], target: Place[Row], copy: Callable[[Row], object]) 
                 )
             # The registry may not know a copy that is older than a restore, or that bypassed it.
             for owner, name in sorted(unclaimed & target.names(moved)):
-                target.claim(moved, owner, name)
+                try:
+                    target.claim(moved, owner, name, old=None)
+                except NameRefused:  # it does know the copy, or else this is refused, too
+                    target.claim(moved, owner, name, old=name)
         if original is not None:
             source.delete(original)
     return moved
+
+
+def _differ(names: set[tuple[str, str]], others: set[tuple[str, str]]) -> bool:
+    """Returns True if two rows share no name, although one of them has some."""
+    return names != others and names.isdisjoint(others)

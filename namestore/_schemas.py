@@ -29,6 +29,7 @@ _SQLITE = """
 _MYSQL = """
     SELECT table_schema FROM information_schema.columns
     WHERE table_name = :table AND column_name = :column
+        AND table_schema NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')
 """
 _QUERIES = {"postgresql": _POSTGRESQL, "sqlite": _SQLITE, "mysql": _MYSQL, "mariadb": _MYSQL}
 

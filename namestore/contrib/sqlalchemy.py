@@ -710,10 +710,10 @@ class _Place(Generic[T]):
             if (held := own.holding(own.stored(connection, each.identity, lock=True)))
         }
 
-    def claim(self, row: T, owner: str, name: str) -> None:
+    def claim(self, row: T, owner: str, name: str, old: str | None) -> None:
         connection = self.session.connection()
         _begin(self._own, connection, row, None)
-        _claim(self._own, connection, row, owner, name, [name])
+        _claim(self._own, connection, row, owner, old, [name])
 
     def delete(self, row: T) -> None:
         self.session.delete(row)

@@ -109,6 +109,29 @@ class RolledBack(Tests, TestCase):
 
     test_another_commit = test_a_commit
 """
+TWO_DATABASES = """
+from mysite.settings import *
+
+DATABASES["us"] = {**DATABASES["default"], "NAME": "us.sqlite3"}
+NAMESTORE["DATABASE"] = {"default": "eu", "us": "us"}
+"""
+MOVING_TESTS = """
+from django.test import TestCase
+from accounts.models import User
+from namestore.contrib.django import move
+
+class Both(TestCase):
+    databases = "__all__"
+
+    def test_first(self):
+        move(User.objects.create_user("alice"), to="us")
+
+    test_second = test_first
+
+class One(TestCase):
+    def test_a_form(self):
+        User(username="alice", password="x").full_clean()
+"""
 CRASH = """
 import os
 from django.db.transaction import atomic
@@ -267,3 +290,12 @@ class Team(models.Model):
         namestore-cli lookup team:red
     """
     assert "held  team:red" in shell(project, commands, endpoints)
+
+
+def test_a_test_case_rolls_back_the_names_of_all_its_databases(
+    project: Path, endpoints: str
+) -> None:
+    (project / "two_databases.py").write_text(TWO_DATABASES)
+    (project / "moving.py").write_text(MOVING_TESTS)
+    command = "python manage.py test moving --settings two_databases"
+    assert "Ran 3 tests" in shell(project, command, endpoints)

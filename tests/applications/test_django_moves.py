@@ -133,15 +133,28 @@ def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
     assert (User.objects.count(), places(names)) == (0, {"user:alice": "us"})
 
 
-def test_a_row_with_other_names_does_not_count_as_the_copy(names: MemoryStore) -> None:
+def test_a_move_that_finds_a_copy_protects_the_original_too(
+    names: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with bypass():
+        user = User.objects.create(username="alice")
+        User.objects.using("other").create(uid=user.uid, username="alice")
+    names.register("user:alice", str(user.uid))  # an import without a database
+    monkeypatch.setattr("namestore.contrib.django.moves._Place.delete", lambda *_: None)  # a crash
+    move(user, to="other").delete()
+    assert places(names) == {"user:alice": "eu"}
+
+
+@pytest.mark.parametrize("first", ("alice", ""))
+def test_a_row_with_other_names_does_not_count_as_the_copy(names: MemoryStore, first: str) -> None:
     names.put_namespace("user", policy_from({"preset": "username"}))
-    loaded_earlier = User.objects.create(username="alice")
+    loaded_earlier = User.objects.create(username=first)
     moved = move(loaded_earlier, to="other")
     loaded_earlier.username = "alina"
     loaded_earlier.save()  # Django inserts it again
     with pytest.raises(InvalidRequest, match="eu has a row of this owner with other names"):
         move(moved, to="default")
-    assert places(names) == {"user:alice": "us", "user:alina": "eu"}
+    assert User.objects.using("other").get(uid=moved.uid).username == first
 
 
 def test_a_copy_by_hand_is_refused_and_one_in_sql_can_get_its_name_back(names: MemoryStore) -> None:

@@ -19,7 +19,7 @@ from namestore.contrib.sqlalchemy import Database, attach, unique_name
 from namestore.errors import ConfigError, NameRefused
 from namestore.reconcile import Kind
 from namestore.testing import MemoryStore
-from tests.applications.databases import SERVERS, Databases
+from tests.applications.databases import MYSQLS, SERVERS, Databases
 from tests.applications.pages import Base, Page, Post, Site
 from tests.support.programs import run_program
 
@@ -186,6 +186,23 @@ def test_a_shared_table_can_have_the_name_of_a_tenant_s_table(
     session.commit()
     report = site.database.reconcile(Own.metadata, fix=True, release=True)["user"]
     assert (report.matching, report.differences) == (2, [])
+
+
+@pytest.mark.parametrize("vendor", MYSQLS)
+def test_the_server_s_own_schemas_are_not_tenants(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack, vendor: str
+) -> None:
+    class Own(DeclarativeBase):
+        pass
+
+    class Plugin(Own):
+        __tablename__ = "plugin"  # like mysql.plugin
+        id = mapped_column(sa.Uuid, primary_key=True)
+        name = unique_name("plugin", sa.String(30))
+
+    site = Site(databases.new(vendor), namestore, stack)
+    Plugin.metadata.create_all(site.engine)
+    assert not site.database.reconcile(Plugin.metadata)["plugin"].differences
 
 
 def test_an_engine_can_use_maps_with_different_keys(

@@ -27,7 +27,7 @@ from django.dispatch import receiver
 from namestore import _test_registries
 from namestore.claims import Claims, Swept, check_database, check_schema, check_table, check_vendor
 from namestore.client.sync_client import NameStore
-from namestore.client.values import CheckResult, Refusal
+from namestore.client.values import CheckResult, Refusal, batches
 from namestore.core.names import NAMESPACE
 from namestore.errors import NamestoreError, PermissionDenied
 from namestore.policy import Policy, policy_from
@@ -272,6 +272,7 @@ class Database:
         schema, _, table = table.strip("`").rpartition("`.`")  # as `db_table` can give it
         check_table(self, table, schema or None)
         self._claims.drop_undone(self, self._claim_ids)
+        self._drop_claims_of_earlier_tests()
         claim_id, name = self._claims.change(self, owner, old=old, new=new)
         self._claim_ids.append(claim_id)
         self._connection.on_commit(self.finish)
@@ -295,6 +296,7 @@ class Database:
 
         Neither does the owner's own reservation, which a claim can take.
         """
+        self._drop_claims_of_earlier_tests()
         results = self._names.check_many(names, owner)
         answer = results[0]
         is_held = answer.refusal in (Refusal.TAKEN, Refusal.CONFUSABLE, Refusal.EXCLUDED)
@@ -310,6 +312,19 @@ class Database:
     def sweep(self) -> Swept:
         """See `Claims.sweep`."""
         return self._claims.sweep(self)
+
+    def _drop_claims_of_earlier_tests(self) -> None:
+        """Frees the names that a `TestCase` has rolled back in other databases."""
+        if self._names not in _shared_in_tests:
+            return
+        for other in map(Database, database_names().keys() - {self._connection.alias}):
+            try:
+                if other._claim_ids and not other._connection.needs_rollback:
+                    other._claims.drop_undone(other, other._claim_ids)
+            except AssertionError:  # this test may not query that database, so it has no rows there
+                for part in batches(other._claim_ids):
+                    self._names.claims.settle(other._claims.database, rolled_back=part)
+                other._claim_ids.clear()
 
 
 def finish_request(**_: Any) -> None:

@@ -116,10 +116,10 @@ class _Place(Generic[M]):
         )
         return set(filter(None, held))
 
-    def claim(self, row: M, owner: str, name: str) -> None:
+    def claim(self, row: M, owner: str, name: str, old: str | None) -> None:
         field = next(each for each in row._meta.fields if isinstance(each, UniqueNameField))
         with field.translated_errors():
-            self._claims.change(field.model._meta.db_table, owner, name, [name])
+            self._claims.change(field.model._meta.db_table, owner, old, [name])
 
     def delete(self, row: M) -> None:
         del row  # `copy` may have saved this instance elsewhere; a model's `delete` may be soft
