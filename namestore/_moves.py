@@ -72,24 +72,24 @@ def move(source: Place[Row], target: Place[Row], copy: Callable[[Row], object]) 
         with target.transaction(), copying(source.database, target.database, leaving) as unclaimed:
             # A move in the other direction would hold this lock, and wait for the original's.
             moved = target.lock(wait=False)
+            are_both_there = moved is not None and original is not None
             if moved is None and original is not None:
                 copy(original)
                 moved = target.lock(wait=False)
-            elif (
-                moved is not None and original is not None and _differ(leaving, target.names(moved))
-            ):
-                raise InvalidRequest(
-                    f"{target.database} has a row of this owner with other names, which may not be "
-                    f"a copy of that in {source.database}; compare them, and delete the wrong one"
-                )
             if moved is None:
                 raise InvalidRequest(
                     f"neither {source.database} nor {target.database} has the row to move"
                     if original is None
                     else f"copy did not write the row to {target.database}; it must keep the owner"
                 )
+            arrived = target.names(moved)
+            if are_both_there and (leaving or arrived) and leaving.isdisjoint(arrived):
+                raise InvalidRequest(
+                    f"{target.database} has a row of this owner with other names, which may not be "
+                    f"a copy of that in {source.database}; compare them, and delete the wrong one"
+                )
             # The registry may not know a copy that is older than a restore, or that bypassed it.
-            for owner, name in sorted(unclaimed & target.names(moved)):
+            for owner, name in sorted(unclaimed & arrived):
                 try:
                     target.claim(moved, owner, name, old=None)
                 except NameRefused:  # it does know the copy, or else this is refused, too
@@ -97,8 +97,3 @@ def move(source: Place[Row], target: Place[Row], copy: Callable[[Row], object]) 
         if original is not None:
             source.delete(original)
     return moved
-
-
-def _differ(names: set[tuple[str, str]], others: set[tuple[str, str]]) -> bool:
-    """Returns True if two rows share no name, although one of them has some."""
-    return names != others and names.isdisjoint(others)

@@ -155,6 +155,7 @@ def test_a_row_with_other_names_does_not_count_as_the_copy(names: MemoryStore, f
     with pytest.raises(InvalidRequest, match="eu has a row of this owner with other names"):
         move(moved, to="default")
     assert User.objects.using("other").get(uid=moved.uid).username == first
+    assert places(names) == {"user:alina": "eu"} | ({"user:alice": "us"} if first else {})
 
 
 def test_a_copy_by_hand_is_refused_and_one_in_sql_can_get_its_name_back(names: MemoryStore) -> None:

@@ -67,7 +67,7 @@ with registry() as names:
 
     settings.TENANT_CREATION_FAKES_MIGRATIONS, settings.TENANT_BASE_SCHEMA = True, "one"
     clone = type(one)(schema_name="clone")
-    with pytest.raises(InvalidRequest, match=r"Cloning the schema 'one' would .* Clone a schema"):
+    with pytest.raises(InvalidRequest, match=r"Cloning the schema 'one' would write .* Clone a"):
         clone.save(verbosity=0)
     with bypass():
         clone.save(verbosity=0)
