@@ -454,3 +454,9 @@ def _idna_tests() -> Iterator[tuple[str, str, bool]]:
 def _unescaped(text: str) -> str:
     escape = r"\\u([0-9A-F]{4})|\\x\{([0-9A-F]+)\}"
     return re.sub(escape, lambda found: chr(int(found[1] or found[2], 16)), text.replace('""', ""))
+
+
+def test_a_persian_non_joiner_is_removed_only_before_a_letter() -> None:
+    """Without it, an alef and a following madda would become another letter."""
+    assert plain_letters("\u0627\u200c\u0628") == "\u0627\u0628"
+    assert plain_letters("\u0627\u200c\u0653") == "\u0627\u200c\u0653"

@@ -1,0 +1,15 @@
+"""namestore.core.queries: on a database, each read of the store can be a round trip."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+from namestore.core.queries import sharing_keys
+from tests.support.registry_driver import RegistryDriver
+
+
+def test_the_unique_keys_of_all_names_are_read_together() -> None:
+    view = RegistryDriver().view()
+    watched = Mock(wraps=view, meta=view.meta)
+    assert sharing_keys(watched, {f"user:{label}": [(1, label)] for label in "abc"}) == []
+    assert watched.get_many.call_count == 1
