@@ -9,6 +9,9 @@ PROCESSES := 3
 PYTEST = mkdir -p .pytest_tmp && $(PYTHON) -m pytest -n $(PROCESSES) --dist loadfile --no-loadscope-reorder \
 	--basetemp=.pytest_tmp/$$$$
 FAST_TESTS := $(wildcard tests/contract tests/database tests/properties tests/golden tests/benchmarks tests/unit)
+# For `test-newest-django`: its own environment, since Django 6 needs a newer Python than namestore does.
+DJANGO_VENV ?= $(VENV)/newest-django
+DJANGO_TESTS := $(filter-out %_faults.py %_widget.py,$(wildcard tests/applications/test_django*.py))
 # For `simulate`: number of seeds, first seed, number of processes.
 SEEDS ?= 200
 FIRST_SEED ?= 1
@@ -23,7 +26,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help env protos check-protos lint format check test test-full docs simulate simulate-coverage torture bench demo demo-regions clean
+.PHONY: help env protos check-protos lint format check test test-full test-newest-django docs simulate simulate-coverage torture bench demo demo-regions clean
 .NOTPARALLEL:
 
 help: ## List all targets
@@ -64,6 +67,13 @@ test: lint docs ## lint, docs and the tests; some start real clusters on loopbac
 
 test-full: $(VENV)/.installed-full lint docs ## test, the longest tests, and those with further databases and packages
 	$(PYTEST) --full
+
+test-newest-django: PYTHON := $(DJANGO_VENV)/bin/python
+test-newest-django: ## The main tests of Django on its newest version; needs Python 3.12 or newer
+	@NAMESTORE_PYTHON="$${NAMESTORE_PYTHON:-python3.14 python3.13 python3.12}" \
+		bash tools/make_env.sh "$(DJANGO_VENV)" full
+	$(PYTHON) -m pip install --quiet --upgrade 'django>=6.1'
+	$(PYTEST) --full -m "not full or newest_django" $(DJANGO_TESTS)
 
 docs: env ## Build the documentation into build/site; fails on a warning or a broken link
 	$(PYTHON) -m tools.docs

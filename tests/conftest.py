@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from shutil import which
 from typing import Any
 
+import django
 import pytest
 from hypothesis import HealthCheck, settings
 
@@ -74,9 +75,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
     if config.getoption("--engine"):
         items[:] = [item for item in items if "engine" in item.fixturenames]
     if not config.getoption("--full"):
-        heavy = [item for item in items if item.get_closest_marker("full")]
-        items[:] = [item for item in items if not item.get_closest_marker("full")]
-        config.hook.pytest_deselected(items=heavy)
+        _deselect("full", config, items)
+    if django.VERSION < (6, 1):
+        _deselect("newest_django", config, items)
+
+
+def _deselect(mark: str, config: pytest.Config, items: list[pytest.Function]) -> None:
+    config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker(mark)])
+    items[:] = [item for item in items if not item.get_closest_marker(mark)]
 
 
 @pytest.fixture(scope="module")

@@ -5,6 +5,8 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+  schedule:
+    - cron: "17 4 * * 1" # weekly, with pre-releases: see the job "everything"
 
 permissions:
   contents: read
@@ -61,6 +63,9 @@ jobs:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
       - run: bash .ci/run
+        env:
+          # The weekly run finds what the next versions of Django and the other packages will break.
+          PIP_PRE: ${{ github.event_name == 'schedule' }}
 
   containers:
     runs-on: ubuntu-latest

@@ -177,6 +177,7 @@ def project(tmp_path_factory: pytest.TempPathFactory, endpoints: str) -> Path:
                 file.write(code.replace("127.0.0.1:7101", endpoints))
     with (folder / "mysite/settings.py").open("a") as file:
         file.write('NAMESTORE["TIMEOUT"] = 60  # for slow machines\n')
+        file.write('SILENCED_SYSTEM_CHECKS = ["mail.E001"]  # Django 6.1 prints new mail\n')
         frees_names = {"preset": "username", "hold_back": "none", "redirect_after_rename": False}
         file.write(f'NAMESTORE["POLICIES"]["user"] = {frees_names}\n')
     (folder / "accounts/admin.py").write_text(ADMIN)
