@@ -12,7 +12,7 @@ import pytest
 import sqlalchemy as sa
 
 from namestore.claims import Claims, Swept
-from namestore.contrib.sqlalchemy import _Connection
+from namestore.contrib.sqlalchemy._connection import Connection
 from namestore.errors import NameRefused, NoQuorum
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
@@ -129,7 +129,7 @@ def test_a_claim_is_withdrawn_if_the_search_for_a_better_candidate_fails(
     claims = Claims(site.names, "eu")
     monkeypatch.setattr(type(site.names.claims), "list", Mock(side_effect=NoQuorum("no leader")))
     with site.engine.begin() as connection, pytest.raises(NoQuorum):
-        claims.change(_Connection(connection), "owner", new=["post:hello", "post:hello-2"])
+        claims.change(Connection(connection), "owner", new=["post:hello", "post:hello-2"])
     monkeypatch.undo()
     site.database.sweep()
     assert site.held() == ["post:hello"]

@@ -1,0 +1,267 @@
+"""Columns whose values are unique across databases, for `Session` and `AsyncSession`.
+
+A flush claims the names of the rows that it writes, and the end of the session's transaction
+settles them; see `namestore.claims`. docs/guides/sqlalchemy.md shows how to use this module.
+
+Invariant: on an attached engine, a statement built by SQLAlchemy changes such a column only as part
+of a flush. On any other engine, such a flush fails.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, overload
+
+import sqlalchemy as sa
+from sqlalchemy import event, orm
+from sqlalchemy.util import await_only, greenlet_spawn
+
+from namestore import aio
+from namestore.claims import Claims, Swept, check_schema, check_vendor
+from namestore.claims._lookups import Finder
+from namestore.client.sync_client import NameStore
+from namestore.contrib.sqlalchemy._columns import Field, unique_name, unique_slug
+from namestore.contrib.sqlalchemy._connection import KEY, SCHEMA, Connection
+from namestore.contrib.sqlalchemy._guard import refuse_bulk
+from namestore.contrib.sqlalchemy._lookups import get_by_name
+from namestore.contrib.sqlalchemy._moves import Copy, move
+from namestore.contrib.sqlalchemy._reconcile import Row, comparisons, read_rows
+from namestore.errors import ConfigError
+from namestore.reconcile import Report, reconcile
+
+if TYPE_CHECKING:  # it needs greenlet
+    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
+
+
+__all__ = ["AsyncDatabase", "Database", "attach", "unique_name", "unique_slug"]
+
+T = TypeVar("T")
+
+
+class Database:
+    """An engine that is attached to a registry. `attach` creates it."""
+
+    def __init__(self, engine: sa.Engine, names: NameStore, claims: Claims) -> None:
+        self._engine, self._names, self._claims = engine, names, claims
+
+    def sweep(self) -> Swept:
+        """Settles the claims that crashes left behind. Run it about once a minute, anywhere.
+
+        Raises:
+            ConfigError: The table of claims is missing or not safe. Or another database has claims
+                under the same name; this one's were swept.
+            NamestoreError: The registry did not answer. Trying again is safe.
+        """
+        with self._engine.connect() as connection:
+            return self._claims.sweep(Connection(connection))
+
+    def get_by_name(
+        self,
+        session: orm.Session,
+        rows: type[T] | sa.Select[Any],
+        name: str,
+        *,
+        field: str | None = None,
+        scope: Any = ...,
+        follow_renames: bool = False,
+    ) -> T:
+        """Returns the row that has a name, in any spelling that the policy treats as the same name.
+
+        An exact match makes no call, so it works while the registry is down. A name that only looks
+        like the row's never matches. A retry is safe.
+
+        Args:
+            session: A session of this database, or of a replica of it.
+            rows: A mapped class. Or a query, such as `select(User).where(User.is_active)`; only its
+                rows are found.
+            name: The name without its namespace, such as "ALICE".
+            field: The attribute with the name. None: the only one of the class.
+            scope: The value of the column's scope, which may be None. Give it only, and always, for
+                a column that has a scope.
+            follow_renames: Also find the row by a former name, until that one is registered again.
+                The policy must have `redirect_after_rename`.
+
+        Raises:
+            sqlalchemy.exc.NoResultFound: None of the rows has the name.
+            namestore.errors.RegistryUnavailable: There is no exact match, and the registry is down.
+            PermissionDenied: The application lacks the right `read`.
+            ConfigError: `field` or `scope` does not fit the class.
+        """
+        finder = partial(Finder, self._names)
+        return get_by_name(session, finder, rows, name, field, scope, follow_renames)
+
+    def move(self, kind: type[T], owner: Any, *, to: Database, copy: Copy[T] | None = None) -> T:
+        """Moves a row and its names to another database, in transactions of its own.
+
+        It locks the row, commits a copy, and then deletes the original with `Session.delete`. No
+        other owner can take the names at any moment. If the target has the row already, that one
+        counts, and only the original is deleted.
+
+        Args:
+            kind: The mapped class.
+            owner: The value of the row's owner column, which must be unique.
+            to: The target database.
+            copy: Gets the locked row and a `Session` of the target, and adds copies of the row and
+                of those that belong to it. None: only the row's columns are copied, and an
+                autoincrementing key gets a new value.
+
+        Returns:
+            The row in the target database, detached.
+
+        Raises:
+            InvalidRequest: Both databases are the same, neither has the row, their rows share no
+                name, its owner is not unique, or `copy` omitted it. Or `copy` is needed, because
+                other rows depend on this one, or it refers to an autoincrementing number. Nothing
+                was changed.
+            namestore.errors.NameRefused: As for a flush, or another tenant of `to` has a copy.
+            namestore.errors.RegistryUnavailable: As for a flush.
+
+        Retry: safe, and needed after an error or a crash. Until then, both may have the row.
+        """
+        return move(self._engine, to._engine, kind, owner, copy)
+
+    def reconcile(
+        self,
+        metadata: sa.MetaData,
+        *,
+        fix: bool = False,
+        release: bool = False,
+        shared: bool = False,
+        skip_schemas: Collection[str] = (),
+    ) -> dict[str, Report]:
+        """Compares the unique columns of all tables with the registry. Also the first import.
+
+        It reads each table in every schema that has it, except in `skip_schemas`. It raises the
+        database's error if it may not read all rows, and `ConfigError` if a table does not fit
+        the model. See `namestore.reconcile.reconcile` for the other options and errors.
+        `release` affects only names that this database claimed.
+
+        Returns:
+            The report for each namespace.
+        """
+
+        def read(fields: Sequence[Field]) -> list[Row]:
+            with self._engine.connect() as connection:
+                return read_rows(connection, fields, skip_schemas)
+
+        compare = partial(reconcile, self._names, fix=fix, release=release, shared=shared)
+        return {key: run() for key, run in comparisons(compare, self._claims, metadata, read)}
+
+
+class AsyncDatabase:
+    """`Database` for an `AsyncEngine`. `attach` creates it."""
+
+    def __init__(self, engine: AsyncEngine, names: aio.NameStore, claims: Claims) -> None:
+        self._engine, self._names, self._claims = engine, names, claims
+
+    async def sweep(self) -> Swept:
+        """See `Database.sweep`."""
+        async with self._engine.connect() as connection:
+            return await connection.run_sync(lambda own: self._claims.sweep(Connection(own)))
+
+    async def get_by_name(
+        self,
+        session: AsyncSession,
+        rows: type[T] | sa.Select[Any],
+        name: str,
+        *,
+        field: str | None = None,
+        scope: Any = ...,
+        follow_renames: bool = False,
+    ) -> T:
+        """See `Database.get_by_name`."""
+        finder = partial(Finder, self._names, wait=await_only)
+        found: T = await session.run_sync(
+            get_by_name, finder, rows, name, field, scope, follow_renames
+        )
+        return found
+
+    async def move(
+        self, kind: type[T], owner: Any, *, to: AsyncDatabase, copy: Copy[T] | None = None
+    ) -> T:
+        """See `Database.move`. `copy` is a plain function, as for `AsyncSession.run_sync`."""
+        engines = self._engine.sync_engine, to._engine.sync_engine
+        return await greenlet_spawn(move, *engines, kind, owner, copy)
+
+    async def reconcile(
+        self,
+        metadata: sa.MetaData,
+        *,
+        fix: bool = False,
+        release: bool = False,
+        shared: bool = False,
+        skip_schemas: Collection[str] = (),
+    ) -> dict[str, Report]:
+        """See `Database.reconcile`. The comparison runs in a thread."""
+        loop, names = asyncio.get_running_loop(), NameStore._wrapping(self._names)
+
+        async def read(fields: Sequence[Field]) -> list[Row]:
+            async with self._engine.connect() as connection:
+                return await connection.run_sync(read_rows, fields, skip_schemas)
+
+        def wait(fields: Sequence[Field]) -> list[Row]:
+            return asyncio.run_coroutine_threadsafe(read(fields), loop).result()
+
+        compare = partial(reconcile, names, fix=fix, release=release, shared=shared)
+        runs = comparisons(compare, self._claims, metadata, wait)
+        return {key: await asyncio.to_thread(run) for key, run in runs}
+
+
+@overload
+def attach(
+    engine: sa.Engine, names: NameStore, *, database: str, schema: str | None = None
+) -> Database: ...
+
+
+@overload
+def attach(
+    engine: AsyncEngine, names: aio.NameStore, *, database: str, schema: str | None = None
+) -> AsyncDatabase: ...
+
+
+def attach(
+    engine: sa.Engine | AsyncEngine,
+    names: NameStore | aio.NameStore,
+    *,
+    database: str,
+    schema: str | None = None,
+) -> Database | AsyncDatabase:
+    """Makes all sessions of an engine keep their unique columns in the registry.
+
+    Call it before the engine is used. It makes no call, so the registry may be down.
+
+    Args:
+        engine: For the primary of a PostgreSQL, MySQL, MariaDB or SQLite database.
+        names: A `namestore.NameStore` for an `Engine`, a `namestore.aio.NameStore` for an
+            `AsyncEngine`.
+        database: A name for this database, such as "eu". No other database of the registry may
+            have it, not even a copy.
+        schema: The schema that has the table `namestore_claims`, for all tenants. None: `public` on
+            PostgreSQL, and the database in the engine's URL on MySQL and MariaDB.
+
+    Raises:
+        ConfigError: An argument is not as described.
+    """
+    check_vendor(engine.dialect.name)
+    if schema is None and engine.dialect.name in ("mysql", "mariadb"):
+        schema = engine.url.database or ""
+    if schema is not None:
+        check_schema(schema)
+    attached: Database | AsyncDatabase
+    if not isinstance(engine, sa.Engine) and isinstance(names, aio.NameStore):
+        claims = Claims(names, database, wait=await_only)
+        attached, engine = AsyncDatabase(engine, names, claims), engine.sync_engine
+    elif isinstance(engine, sa.Engine) and isinstance(names, NameStore):
+        claims = Claims(names, database)
+        attached = Database(engine, names, claims)
+    else:
+        raise ConfigError(
+            "use namestore.NameStore with an Engine, and namestore.aio.NameStore with an "
+            "AsyncEngine"
+        )
+    engine.update_execution_options(**{KEY: claims, SCHEMA: schema})
+    if not event.contains(engine, "before_cursor_execute", refuse_bulk):
+        event.listen(engine, "before_cursor_execute", refuse_bulk)
+    return attached

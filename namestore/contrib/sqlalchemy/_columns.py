@@ -1,0 +1,276 @@
+"""The unique columns, and which tables and classes have them."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID
+from weakref import WeakKeyDictionary
+
+import sqlalchemy as sa
+from sqlalchemy import orm
+
+from namestore.claims._rows import (
+    SLUG_CHARS_MIN,
+    candidates,
+    label_of,
+    shared_owner_warning,
+    spelled,
+)
+from namestore.contrib.sqlalchemy._connection import KEY
+from namestore.core.names import NAMESPACE
+from namestore.errors import ConfigError
+
+
+def unique_name(
+    namespace: str,
+    *args: Any,
+    owner_field: str | None = None,
+    scope: str | None = None,
+    **options: Any,
+) -> orm.MappedColumn[Any]:
+    """A `mapped_column` whose values are registered in a namespace.
+
+    A flush raises `NameRefused` or `RegistryUnavailable` of `namestore.errors`; roll the session
+    back then. An empty or null value is not registered.
+
+    Args:
+        namespace: Such as "user".
+        *args: For `mapped_column`, such as `String(30)`.
+        owner_field: The attribute that identifies the owner in all databases, such as a UUID. It
+            must never change. None: the primary key.
+        scope: An attribute, such as "author_id". Names are then unique only for each of its values,
+            and are registered as `<namespace>:<scope>/<name>`.
+        **options: For `mapped_column`. Without a scope, `unique` is True by default.
+
+    Raises:
+        ConfigError: The namespace is invalid. Other mistakes are raised when the class is mapped,
+            or by its first flush.
+    """
+    return _column(_Options(namespace, owner_field, scope), args, options)
+
+
+def unique_slug(
+    namespace: str,
+    *args: Any,
+    populate_from: str | None = None,
+    owner_field: str | None = None,
+    scope: str | None = None,
+    **options: Any,
+) -> orm.MappedColumn[Any]:
+    """Like `unique_name`, but a flush generates a slug if the value is None or empty.
+
+    The slug comes from the attribute `populate_from`: hello, hello-2 and so on. Without that, or if
+    the title has no letter or digit, the slug is a short SHA. It stays when the title changes. The
+    column must have room for 16 characters.
+    """
+    return _column(_Options(namespace, owner_field, scope, populate_from or ""), args, options)
+
+
+@dataclass(frozen=True, slots=True)
+class _Options:
+    namespace: str
+    owner: str | None
+    scope: str | None
+    populate_from: str | None = None  # None: not a slug
+    table: sa.Table | None = None  # where the column was mapped; a copy of the column keeps this
+
+
+def _column(own: _Options, args: Sequence[Any], options: dict[str, Any]) -> orm.MappedColumn[Any]:
+    if not NAMESPACE.fullmatch(own.namespace):
+        raise ConfigError(f"{own.namespace!r} is not a namespace; use a name such as 'user'")
+    if own.scope is None and not options.get("primary_key"):
+        options.setdefault("unique", True)
+    return orm.mapped_column(*args, info={**options.pop("info", {}), KEY: own}, **options)
+
+
+class Field:
+    """A unique column of a mapped class.
+
+    Attributes:
+        columns: The columns of the name, the owner and, if there is one, the scope.
+        keys: Their attributes.
+    """
+
+    def __init__(self, mapper: orm.Mapper[Any], column: sa.Column[Any]) -> None:
+        self.mapper = mapper
+        self.options: _Options = column.info[KEY]
+        self.title = f"{mapper.class_.__name__}.{mapper.get_property_by_column(column).key}"
+        self.columns = [column, self._owner_column()]
+        if self.options.scope is not None:
+            self.columns.append(self._column_of(self.options.scope))
+        self.keys = [mapper.get_property_by_column(each).key for each in self.columns]
+        source = self.options.populate_from
+        if source and not hasattr(mapper.class_, source):
+            raise ConfigError(f"{self.title}: the class has no attribute {source!r}")
+        if source is not None and (_length(column) or SLUG_CHARS_MIN) < SLUG_CHARS_MIN:
+            raise ConfigError(f"{self.title}: a slug needs a length of at least {SLUG_CHARS_MIN}")
+        if column.server_default is not None or any(
+            each.onupdate is not None or each.server_onupdate is not None for each in self.columns
+        ):
+            raise ConfigError(
+                f"{self.title}: remove server_default and onupdate; they would bypass the registry"
+            )
+        if any((key.ondelete or "").upper() == "CASCADE" for key in column.table.foreign_keys):
+            raise ConfigError(
+                f"{self.title}: ON DELETE CASCADE would delete rows without releasing their names; "
+                "use relationship(cascade='all, delete-orphan') instead"
+            )
+        for key in (key for each in self.columns for key in each.foreign_keys):
+            if (key.ondelete or "").upper().startswith("SET"):
+                raise ConfigError(
+                    f"{self.title}: remove ON DELETE {key.ondelete}; it would change names"
+                )
+            if (key.onupdate or "").upper().startswith(("SET", "CASCADE")):
+                raise ConfigError(
+                    f"{self.title}: remove ON UPDATE {key.onupdate}; it would change names"
+                )
+        self._is_checked = False
+
+    def check_once(self) -> None:
+        """Checks the owner and the scope. It needs other tables, and indexes outside the class."""
+        if self._is_checked:
+            return
+        for key, column in zip(self.keys[1:], self.columns[1:], strict=True):
+            if is_automatic(column):
+                raise ConfigError(
+                    f"{self.title}: each database chooses its own numbers for {key}; use a column "
+                    "that means the same in all databases, such as a UUID"
+                )
+        owner = self.columns[1]
+        if self.options.owner is not None and not (owner.foreign_keys or is_unique(owner)):
+            warnings.warn(f"{self.title}: {shared_owner_warning(self.keys[1])}", stacklevel=1)
+        self._is_checked = True
+
+    def _column_of(self, key: str) -> Any:
+        if key not in self.mapper.columns:
+            raise ConfigError(f"{self.title}: the class has no column {key!r}")
+        return self.mapper.columns[key]
+
+    def _owner_column(self) -> Any:
+        owner = self.options.owner
+        columns = self.mapper.primary_key if owner is None else (self._column_of(owner),)
+        if len(columns) > 1 or columns[0] is columns[0].table.autoincrement_column:
+            raise ConfigError(
+                f"{self.title}: the owner must be one column that is unique across databases; add "
+                "uid: Mapped[UUID] = mapped_column(default=uuid4, unique=True), and pass "
+                "owner_field='uid'"
+            )
+        return columns[0]
+
+    def name(self, value: str, scope: Sequence[object]) -> str:
+        """Returns the name in the registry. `scope` has the value of the scope, or is empty."""
+        return f"{self.options.namespace}:{label_of(value, scope)}"
+
+    def holding(self, stored: Sequence[Any] | None) -> tuple[str, str] | None:
+        """Returns the owner and the name for the values of `columns`. None: there is no name."""
+        if not stored or not stored[0]:
+            return None
+        return spelled(stored[1]), self.name(stored[0], stored[2:])
+
+    def candidates(self, target: object, value: str | None) -> list[str]:
+        """Returns the values that the column may get, best first."""
+        if (source := self.options.populate_from) is None:
+            return [value] if value else []
+        return candidates(target, value, source, _length(self.columns[0]))
+
+    def as_stored(self, values: Sequence[Any]) -> list[Any]:
+        """Returns values for `columns` as a query will return them. PostgreSQL converts texts."""
+        return [
+            as_stored(column.type, value)
+            for column, value in zip(self.columns, values, strict=True)
+        ]
+
+    def assigned(self, target: Any) -> list[list[Any]]:
+        """Returns what a flush will write to each of `columns`: one value or none."""
+        return [list(sa.inspect(target).attrs[key].history.added) for key in self.keys]
+
+    def select(self) -> Any:
+        """Returns the query for `columns`."""
+        return sa.select(*self.columns).select_from(self.mapper.persist_selectable)
+
+    def stored(
+        self, connection: sa.Connection, identity: Sequence[Any], *, lock: bool = False
+    ) -> Sequence[Any] | None:
+        """Reads `columns` of the row with a primary key. Returns None if there is none."""
+        key = zip(self.mapper.primary_key, identity, strict=True)
+        query = self.select().where(*(column == value for column, value in key))
+        found: Sequence[Any] | None = connection.execute(
+            query.with_for_update(key_share=True) if lock else query
+        ).first()
+        return found
+
+
+def column_names(columns: Any) -> set[str]:
+    return {column.name for column in columns}
+
+
+def _length(column: Any) -> int | None:
+    return getattr(column.type, "length", None)
+
+
+def is_automatic(column: Any, seen: frozenset[Any] = frozenset()) -> bool:
+    """Returns True if a column is an autoincrementing number, or refers to one."""
+    targets = {key.column for key in column.foreign_keys} - seen
+    return column is column.table.autoincrement_column or any(
+        is_automatic(target, seen | targets) for target in targets
+    )
+
+
+def is_unique(column: Any) -> bool:
+    kinds = sa.UniqueConstraint | sa.PrimaryKeyConstraint
+    groups = [each for each in column.table.constraints if isinstance(each, kinds)]
+    groups += [each for each in column.table.indexes if each.unique]
+    return any(column_names(group.columns) == {column.name} for group in groups)
+
+
+def as_stored(kind: Any, value: Any) -> Any:
+    if isinstance(value, str) and isinstance(kind, sa.Uuid):
+        return UUID(value)
+    return int(value) if isinstance(value, str) and isinstance(kind, sa.Integer) else value
+
+
+# The fields that have a column in a table, oldest first, by the table's name in lower case. They
+# are not in `Table.info`, because Alembic writes that into migrations.
+_fields: dict[str, WeakKeyDictionary[Field, None]] = {}
+
+
+def add_field(own: Field) -> None:
+    """Makes a field known to `fields_named`, for as long as its class exists."""
+    for each in own.columns:
+        _fields.setdefault(each.table.name.lower(), WeakKeyDictionary())[own] = None
+
+
+def fields_named(table: Any) -> list[Field]:
+    return list(_fields.get(table.name.lower(), ()))
+
+
+def fields_in(table: sa.Table) -> dict[Any, Field]:
+    """Returns the unique columns of a table, each with the field of its first class."""
+    found: dict[Any, Field] = {}
+    for own in fields_named(table):
+        if own.columns[0].table is table:
+            found.setdefault(own.columns[0], own)
+    return found
+
+
+def fields_of(mapper: Any) -> list[Field]:
+    """Returns the unique columns of a class, including inherited ones."""
+    named = (own for table in mapper.tables for own in fields_named(table))
+    return sorted({own for own in named if own.mapper is mapper}, key=lambda own: own.title)
+
+
+def is_version(column: Any) -> bool:
+    """Returns True for a copy of a column in a table that keeps the versions of the rows.
+
+    A row has several versions, so its name and its primary key repeat in their table.
+    """
+    original = column.info[KEY].table
+    if original is None or column.unique:
+        return False
+    key = column_names(original.primary_key)
+    return key <= column_names(column.table.columns) and key != column_names(
+        column.table.primary_key
+    )

@@ -1,0 +1,254 @@
+"""Claims the names of the rows that a flush writes, and settles them after the transaction."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any
+
+import sqlalchemy as sa
+from sqlalchemy import event, orm
+
+from namestore.claims import TABLE, Claims, check_table, leaving_to_sweep, lock_sqlite
+from namestore.claims._rows import check_written, label_of, spelled, translated_errors
+from namestore.contrib.sqlalchemy._columns import (
+    Field,
+    add_field,
+    fields_in,
+    fields_named,
+    is_version,
+)
+from namestore.contrib.sqlalchemy._connection import KEY, Connection
+from namestore.contrib.sqlalchemy._errors import InvalidRequest, NameRefused, RegistryUnavailable
+from namestore.errors import ConfigError
+
+
+@event.listens_for(orm.Mapper, "after_mapper_constructed")
+def _prepare_class(mapper: Any, class_: type) -> None:
+    _refuse_dropped_columns(class_)
+    _prepare(mapper, mapper.columns)
+
+
+@event.listens_for(object, "attribute_instrument")
+def _prepare_attribute(class_: Any, key: str, _attribute: Any) -> None:
+    """Finds the columns that were added to a finished class."""
+    mapper: Any = sa.inspect(class_, raiseerr=False)
+    if mapper is not None and key in mapper.columns:
+        _prepare(mapper, [mapper.columns[key]])
+
+
+def _refuse_dropped_columns(class_: Any) -> None:
+    """SQLModel takes only a `Column`. It replaces a `mapped_column` without a word."""
+    if not issubclass(class_, getattr(sys.modules.get("sqlmodel"), "SQLModel", ())):
+        return
+    for key, given in class_.model_fields.items():
+        parts = (getattr(each, "sa_column", None) for each in (given, *given.metadata))
+        for each in (given.default, *parts):
+            if isinstance(each, orm.MappedColumn) and KEY in each.column.info:
+                raise ConfigError(
+                    f"{class_.__name__}.{key}: SQLModel would ignore this column; write "
+                    "Field(sa_column=unique_name(...).column)"
+                )
+
+
+def _prepare(mapper: Any, columns: Any) -> None:
+    """Makes flushes claim the unique columns among these, and defines the table of claims."""
+    for column in columns:
+        if not isinstance(column, sa.Column) or KEY not in column.info or is_version(column):
+            continue
+        known = fields_named(column.table)
+        if any(each.mapper is mapper and each.columns[0] is column for each in known):
+            continue
+        column.info[KEY] = replace(column.info[KEY], table=column.table)
+        own = Field(mapper, column)
+        add_field(own)
+        if TABLE not in column.table.metadata.tables:
+            key = sa.Column("id", sa.String(64), primary_key=True)
+            sa.Table(TABLE, column.table.metadata, key, schema=sa.BLANK_SCHEMA)
+        event.listen(mapper, "before_insert", partial(_before_insert, own))
+        event.listen(mapper, "before_update", partial(_before_update, own))
+        event.listen(mapper, "after_insert", partial(_after_write, own))
+        event.listen(mapper, "after_update", partial(_after_write, own))
+        event.listen(mapper, "before_delete", partial(_before_delete, own))
+        event.listen(mapper, "after_delete", partial(_after_delete, own))
+        if not event.contains(base := mapper.base_mapper, "before_insert", _allow_writes):
+            for moment in ("before_insert", "before_delete"):  # also of classes that share a table
+                event.listen(base, moment, _allow_writes, propagate=True)
+            for moment in ("after_insert", "after_update", "after_delete"):
+                event.listen(base, moment, _end_writes, propagate=True, insert=True)
+
+
+@dataclass(slots=True)
+class Work:
+    """The ids of the claims in a session's transaction.
+
+    Attributes:
+        writing: The base mapper whose rows the flush has claimed, and is about to write.
+    """
+
+    claim_ids: dict[sa.Connection, list[str]] = field(default_factory=dict)
+    writing: orm.Mapper[Any] | None = None
+
+
+def _allow_writes(mapper: Any, connection: sa.Connection, target: Any) -> None:
+    work = connection.info[KEY] = sa.inspect(target).session.info.setdefault(KEY, Work())
+    work.writing = mapper.base_mapper
+
+
+def _end_writes(_mapper: Any, connection: sa.Connection, _target: Any) -> None:
+    """A flush writes a batch of rows before it calls the first listener for any of them."""
+    if work := connection.info.get(KEY):
+        work.writing = None
+
+
+def _before_insert(own: Field, mapper: Any, connection: sa.Connection, target: Any) -> None:
+    for key, column in zip(own.keys, own.columns, strict=True):
+        # SQLAlchemy would apply these defaults only after the claim.
+        default: Any = column.default
+        if getattr(target, key) is None:  # also assign None, for the UPDATE described below
+            value = default and (default.arg(None) if default.is_callable else default.arg)
+            setattr(target, key, value)
+    session = sa.inspect(target).session
+    # Deleting a row and adding one with its primary key becomes an UPDATE, without before_delete.
+    replaced = session.identity_map.get(mapper.identity_key_from_instance(target))
+    is_replacing = replaced is not None and replaced in session.deleted
+    stored = begin(own, connection, target, replaced if is_replacing else None)
+    claimed = _change(own, connection, target, stored, [getattr(target, key) for key in own.keys])
+    sa.inspect(target).info[own] = own.assigned(target), claimed
+
+
+def _before_update(own: Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
+    histories = [sa.inspect(target).attrs[key].history for key in own.keys]
+    is_changed = any(history.has_changes() for history in histories)
+    claimed = None
+    # If the row is gone, the UPDATE raises StaleDataError.
+    if is_changed and (stored := begin(own, connection, target, target)) is not None:
+        values = [
+            next(iter(history.added), None) if history.has_changes() else value
+            for history, value in zip(histories, stored, strict=True)
+        ]
+        claimed = _change(own, connection, target, stored, values)
+    sa.inspect(target).info[own] = own.assigned(target), claimed
+
+
+def _after_write(own: Field, mapper: Any, connection: sa.Connection, target: Any) -> None:
+    """Fails the flush if the row differs from its claim. The application's listeners run later."""
+    assigned, claimed = sa.inspect(target).info.pop(own)
+    if assigned != own.assigned(target):
+        raise InvalidRequest(
+            f"a listener changed {' or '.join(own.keys)} after {own.title} was claimed; change it "
+            "in @validates or in the session's event before_flush"
+        )
+    if claimed is not None:
+        identity = mapper.primary_key_from_instance(target)
+        check_written(own.title, claimed, own.stored(connection, identity))
+
+
+def _before_delete(own: Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
+    sa.inspect(target).info[own] = begin(own, connection, target, target)
+
+
+def _after_delete(own: Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
+    """Gives up the name if the row is gone. A trigger can keep it."""
+    state, column = sa.inspect(target), own.columns[0]
+    held = own.holding(state.info.pop(own))
+    first = fields_in(column.table)[column]  # its query joins no table of a subclass
+    if held and first.stored(connection, state.identity) is None:
+        claim(own, connection, target, *held, [])
+
+
+def begin(own: Field, connection: sa.Connection, target: Any, row: Any) -> Sequence[Any] | None:
+    """Allows the flush to write. Returns what the columns of `row` contain now, and locks it."""
+    if KEY not in connection.get_execution_options():
+        raise ConfigError(
+            f"{own.title} needs the registry: call namestore.contrib.sqlalchemy.attach(engine, …)"
+        )
+    raw: Any = connection.connection
+    if connection.dialect.name == "sqlite":
+        lock_sqlite(Connection(connection))  # which also begins the transaction
+        is_autocommit = not raw.driver_connection.in_transaction
+    else:
+        is_autocommit = connection.dialect.detect_autocommit_setting(raw.dbapi_connection)
+    if is_autocommit:
+        raise ConfigError(f"{own.title} needs a transaction; do not use AUTOCOMMIT")
+    own.check_once()
+    _allow_writes(own.mapper, connection, target)
+    return None if row is None else own.stored(connection, sa.inspect(row).identity, lock=True)
+
+
+def _change(
+    own: Field,
+    connection: sa.Connection,
+    target: Any,
+    stored: Sequence[Any] | None,
+    values: Sequence[Any],
+) -> Sequence[Any]:
+    """Claims the change of a row from `stored` to `values`, and sets the granted name.
+
+    Returns:
+        The values that the row must have after the flush.
+    """
+    value, owner, *scope = own.as_stored(values)
+    if owner is None or any(isinstance(each, sa.ClauseElement) for each in values):
+        raise InvalidRequest(
+            f"{own.title}: {', '.join(own.keys)} must be Python values before the flush, and "
+            f"{own.keys[1]} must be set"
+        )
+    if stored is not None and spelled(stored[1]) != spelled(owner):
+        raise InvalidRequest(
+            f"{own.title}: {own.keys[1]} is the owner of the name and cannot change"
+        )
+    _, old = own.holding(stored) or (None, None)
+    is_kept = value and old == own.name(value, scope)
+    new = {} if is_kept else {own.name(each, scope): each for each in own.candidates(target, value)}
+    if is_kept or not (old or new):
+        return [value, owner, *scope]
+    granted = claim(own, connection, target, spelled(owner), old, list(new), label_of("", scope))
+    if granted is not None and new[granted] != value:
+        value = new[granted]
+        setattr(target, own.keys[0], value)
+    return [value, owner, *scope]
+
+
+def claim(
+    own: Field,
+    connection: sa.Connection,
+    target: Any,
+    owner: str,
+    old: str | None,
+    new: Sequence[str],
+    scope: str = "",
+) -> str | None:
+    claims: Claims = connection.get_execution_options()[KEY]
+    table = own.columns[0].table
+    check_table(Connection(connection), table.name, connection.schema_for_object(table))
+    with translated_errors(
+        NameRefused,
+        RegistryUnavailable,
+        own.keys[0],
+        lambda answer: str(answer.message).replace(scope, ""),
+    ):
+        change = claims.change(Connection(connection), owner, old=old, new=new)
+    work: Work = sa.inspect(target).session.info[KEY]
+    work.claim_ids.setdefault(connection, []).append(change.claim_id)
+    return change.name
+
+
+@event.listens_for(orm.Session, "after_transaction_end")
+def _finish(session: orm.Session, transaction: orm.SessionTransaction) -> None:
+    """Runs after each flush, savepoint and transaction. Settles the claims of a transaction."""
+    work: Work | None = session.info.get(KEY)
+    if work is None:
+        return
+    work.writing = None
+    if transaction.parent is not None:
+        return
+    del session.info[KEY]
+    for used, claim_ids in work.claim_ids.items():
+        # A session can be bound to a connection whose own transaction continues.
+        if used.in_transaction():
+            continue
+        with leaving_to_sweep(), used.engine.connect() as connection:
+            used.get_execution_options()[KEY].finish(Connection(connection), claim_ids)
