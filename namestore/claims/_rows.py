@@ -98,6 +98,11 @@ def _as_answer(error: errors.InvalidName) -> CheckResult:
     )
 
 
+def compared(values: Values, *, is_inside: bool) -> Values:
+    """Returns what `check_written` compares. Without a name, a row's condition does not matter."""
+    return values if is_inside or not values[0] else [*values, "outside the condition"]
+
+
 def check_written(column: str, claimed: Values, stored: Values | None) -> None:
     """Compares a row that was just written with the values for which its name was claimed.
 

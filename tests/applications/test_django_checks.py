@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -14,6 +15,8 @@ from django.db import connections, models
 from django.db.migrations.autodetector import MigrationAutodetector
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.state import ProjectState
+from django.db.models import Exists, Q
+from django.db.models.functions import Cast, Lower, Now
 from django.test import override_settings
 from django.test.utils import isolate_apps
 
@@ -84,6 +87,49 @@ def test_an_owner_that_could_be_shared_or_changed_is_reported(
         for each in reversed(fields) if is_late else fields:
             model.add_to_class(*each)
         assert [each.id for each in name.check()] == found
+
+
+@pytest.mark.parametrize(
+    ("condition", "advice"),
+    (
+        (Q(state__in=["a", "b"]) & ~Q(name__iexact="root") & Q(user=None, left__isnull=True), None),
+        (Q(state=Lower("name")) | Q(user_id__gt=3), None),
+        (True, "must be a Q object"),
+        (Q(), "must be a Q object"),
+        (Q(missing=1), "only the fields of this table"),
+        (Q(user__bio="a"), "only the fields of this table"),
+        (Q(user__in=User.objects.all()), "may depend on other tables"),
+        (Q(Exists(User.objects.all())), "may depend on other tables"),
+        (Q(state__in=["a", Cast(Now(), models.TextField())]), "on the time"),
+        (Q(left__gt=Now()), "on the time"),
+        (Q(left__gt=datetime(2030, 1, 1, tzinfo=UTC)), "on the time"),
+        (Q(left__year=2030), "on the time"),
+        (Q(changed__isnull=True), "only when the row is written"),
+        (Q(id__gt=1), "only when the row is written"),
+        (Q(friend=None), "on_delete of 'friend'"),
+    ),
+)
+def test_a_condition_that_could_change_without_a_save_is_reported(
+    condition: Any, advice: str | None
+) -> None:
+    with isolate_apps("tests.applications.django_site"):
+
+        class Shop(models.Model):
+            uid = models.UUIDField(default=uuid4, unique=True)
+            state = models.TextField()
+            left = models.DateTimeField(null=True)
+            changed = models.DateTimeField(auto_now=True)
+            user = models.ForeignKey(User, models.CASCADE, null=True, related_name="+")
+            friend = models.ForeignKey(User, models.SET_NULL, null=True, related_name="+")
+            name = UniqueNameField(
+                namespace="shop", owner_field="uid", max_length=9, condition=condition
+            )
+
+            class Meta:
+                app_label = "django_site"
+
+        found = [each.msg for each in Shop._meta.get_field("name").check()]
+    assert [advice in each for each in found] == [True] * bool(advice), found
 
 
 def test_a_copy_of_a_field_stays_registered_unless_its_table_keeps_versions() -> None:

@@ -11,8 +11,11 @@ GUIDE = Path(__file__).parents[2] / "docs/guides/sqlalchemy.md"
 
 
 def test_the_guide_prints_what_its_comments_say(tmp_path: Path) -> None:
-    moving = GUIDE.with_name("moving-a-row.md").read_text().partition("## With SQLAlchemy")[2]
-    code = "\n".join(re.findall(r"```python\n(.*?)```", GUIDE.read_text() + moving, re.DOTALL))
+    further = "".join(
+        GUIDE.with_name(each).read_text().partition("## With SQLAlchemy")[2]
+        for each in ("moving-a-row.md", "life-of-an-account.md")
+    )
+    code = "\n".join(re.findall(r"```python\n(.*?)```", GUIDE.read_text() + further, re.DOTALL))
     code = re.sub(r'NameStore\(".*"\)', 'embedded.open("names", timeout=60)', code)
     ran = run_python(f"from namestore import embedded\n{code}\nnames.close()", cwd=tmp_path)
     assert ran.stdout.splitlines() == re.findall(r"print\(.*\)  # (.*)", code), ran.stderr

@@ -1,6 +1,7 @@
 """A model of the claim protocol (docs/claims.md), explored in every interleaving.
 
-Transactions in the databases "eu" and "us" sign up, rename, delete and move rows. Each can stop at
+Transactions in the databases "eu" and "us" sign up, rename, delete and move rows. They also take
+rows out of their condition and back, move names between columns, and use options. Each can stop at
 any step and roll back, wholly or to a savepoint. A call to the registry can arrive after its caller
 gave up. Any number of sweepers run, and their calls can be delayed without limit.
 
@@ -31,25 +32,38 @@ class Rule(Enum):
     CLAIM_A_COPY_WITH_THE_DATABASE_OF_ITS_ORIGINAL = auto()
     DELETE_THE_ORIGINAL_ONLY_AFTER_THE_COPY_HAS_COMMITTED = auto()
     LOCK_THE_COPY_BEFORE_DELETING_THE_ORIGINAL = auto()
+    CLAIM_WHEN_ONLY_THE_CONDITION_CHANGES = auto()
+    READ_THE_CONDITION_FROM_THE_LOCKED_ROW = auto()
+    A_NAME_LEAVES_ITS_COLUMN_BEFORE_IT_ENTERS_ANOTHER = auto()
+    AN_OVERRIDE_NEVER_PASSES_A_ROW = auto()
+    KEEP_THE_OPTIONS_WITH_THE_CLAIM = auto()
+
+
+# A row outside its condition has its value in upper case. These changes write only the condition.
+LEAVE, ENTER = "leave", "enter"
+OVERRIDE, SKIP_HOLD_BACK, SKIP_REDIRECT = "override", "skip_hold_back", "skip_redirect"
 
 
 class Change(NamedTuple):
     """Gives a row a name, or deletes it (""). A row is its database and its owner, as in "eu1".
 
     A move is two transactions: one inserts a `copy_of` a row, and one deletes it as `moved_to`.
+    "eu1'" is the second column of "eu1". The registry cannot tell the two apart.
     """
 
     row: str
     name: str
     copy_of: str = ""
     moved_to: str = ""
+    option: str = ""
 
 
 class Scenario(NamedTuple):
-    """The names of the rows at first, and the transactions."""
+    """The values of the rows at first, the transactions, and whether names are held back."""
 
     rows: dict[str, str]
     transactions: list[list[Change]]
+    holds_back: bool = False
 
 
 MOVE = [Change("eu1", "", moved_to="us1")], [Change("us1", "a", copy_of="eu1")]
@@ -78,9 +92,46 @@ SCENARIOS = {
     "unfinished move, repeated in both directions": Scenario(
         {"eu1": "a", "us1": "a"}, [MOVE[0], [Change("us1", "", moved_to="eu1")]]
     ),
+    "deactivation and rename": Scenario(
+        {"eu1": "a"}, [[Change("eu1", LEAVE)], [Change("eu1", "b")]]
+    ),
+    "reactivation and sign-up": Scenario(
+        {"eu1": "A"}, [[Change("eu1", ENTER)], [Change("us3", "a")]]
+    ),
+    "anonymising and sign-up": Scenario(
+        {"eu1": "a"}, [[Change("eu1", "B")], [Change("us3", "a", option=OVERRIDE)]], holds_back=True
+    ),
+    "merge and sign-up": Scenario(
+        {"eu1": "a", "eu2": "b"},
+        [[Change("eu1", ""), Change("eu2", "a", option=OVERRIDE)], [Change("us3", "a")]],
+        holds_back=True,
+    ),
+    "rename without a hold-back, and sign-up": Scenario(
+        {"eu1": "a"},
+        [[Change("eu1", "b", option=SKIP_HOLD_BACK)], [Change("eu2", "a")]],
+        holds_back=True,
+    ),
+    "rename without a redirect, and back": Scenario(
+        {"eu1": "a"},
+        [[Change("eu1", "b", option=SKIP_REDIRECT)], [Change("eu1", "a")]],
+        holds_back=True,
+    ),
+    "a name changes its column, and sign-up": Scenario(
+        {"eu1": "a", "eu1'": "b"}, [[Change("eu1'", ""), Change("eu1", "b")], [Change("us3", "b")]]
+    ),
+    "two columns swap their names": Scenario(
+        {"eu1": "a", "eu1'": "b"}, [[Change("eu1", ""), Change("eu1'", "a"), Change("eu1", "b")]]
+    ),
 }
 
 Id = tuple[int, int]  # of a claim: the transaction, and the position of its change
+
+
+class Left(NamedTuple):
+    """What remains of a name: the owner for whom it is held back, and where it redirects to."""
+
+    owner: str = ""
+    redirect: str = ""
 
 
 class Mark(NamedTuple):
@@ -91,6 +142,7 @@ class Mark(NamedTuple):
     rows: int
     copy_of: str = ""
     committed: bool = False
+    left: Left = Left()
 
 
 class Name(NamedTuple):
@@ -98,15 +150,18 @@ class Name(NamedTuple):
 
     rows: frozenset[str] = frozenset()  # without the marks
     marks: tuple[Mark, ...] = ()
+    left: Left = Left()
 
 
 class Transaction(NamedTuple):
     change: int = 0
     step: int = 0
     old: str = ""
+    new: str = ""
     ids: frozenset[Id] = frozenset()
     writes: tuple[tuple[str, str], ...] = ()
     locks: frozenset[str] = frozenset()
+    ends: tuple[tuple[str, Left], ...] = ()
 
 
 class State(NamedTuple):
@@ -115,9 +170,12 @@ class State(NamedTuple):
     rows: frozenset[tuple[str, str]]  # with their names
     transactions: tuple[Transaction | None, ...]  # None: ended
     ids: frozenset[Id] = frozenset()  # committed in the table of claims
-    late_claims: frozenset[tuple[Id, str]] = frozenset()  # with the old name
+    late_claims: frozenset[tuple[Id, str, str]] = frozenset()  # with the old and the new name
     late_settles: frozenset[tuple[Id, bool]] = frozenset()  # with "committed"
     lost_a_lock: bool = False  # that of an original, while its copy was not committed
+    ends: frozenset[tuple[str, Left]] = (
+        frozenset()
+    )  # what the last commit wanted to leave of a name
 
 
 class Model:
@@ -136,11 +194,19 @@ class Model:
     def database(self, claim: Id) -> str:
         return self.change(claim).row[:2]
 
+    def left(self, claim: Id, new: str, option: str) -> Left:
+        if not self.scenario.holds_back or option == SKIP_HOLD_BACK:
+            return Left()
+        return Left(self.change(claim).row[2], "" if option == SKIP_REDIRECT else new)
+
     # -- the registry ----------------------------------------------------------------------------
 
-    def claim(self, s: State, claim: Id, old: str, follows: frozenset[Id]) -> State | None:
+    def claim(
+        self, s: State, claim: Id, old: str, new: str, follows: frozenset[Id]
+    ) -> State | None:
         """The rpc Claim. None: refused."""
-        row, new, copy_of, _ = self.change(claim)
+        row, _, copy_of, _, option = self.change(claim)
+        row = row[:3]
         if Rule.CLAIM_A_COPY_WITH_THE_DATABASE_OF_ITS_ORIGINAL not in self.rules:
             copy_of = ""
         if new:
@@ -148,7 +214,17 @@ class Model:
             keeps = new == old and is_known(row, name)
             may_commit = [m for m in name.marks if m.rows >= 0 or m.committed or m.claim in follows]
             rows = rows_after(name, may_commit)
+            if (
+                Rule.A_NAME_LEAVES_ITS_COLUMN_BEFORE_IT_ENTERS_ANOTHER not in self.rules
+                and not copy_of
+            ):
+                rows -= {row}
+            if Rule.AN_OVERRIDE_NEVER_PASSES_A_ROW not in self.rules and option == OVERRIDE:
+                rows = set()
             if any(not keeps or each[2:] != row[2:] for each in rows) or (copy_of and row in rows):
+                return None
+            left = may_commit[-1].left if may_commit else name.left
+            if option != OVERRIDE and not keeps and left.owner not in ("", row[2]):
                 return None
             mark = Mark(claim, row, int(not keeps), copy_of)
             s = put(s, new, name._replace(marks=(*name.marks, mark)))
@@ -157,14 +233,17 @@ class Model:
             if Rule.THE_OLD_NAME_STAYS_UNTIL_THE_COMMIT not in self.rules:
                 return put(s, old, Name())
             if is_known(row, name):
-                s = put(s, old, name._replace(marks=(*name.marks, Mark(claim, row, -1))))
+                # Otherwise only the worker has the options, and a sweeper settles without them.
+                kept = option if Rule.KEEP_THE_OPTIONS_WITH_THE_CLAIM in self.rules else ""
+                mark = Mark(claim, row, -1, left=self.left(claim, new, kept))
+                s = put(s, old, name._replace(marks=(*name.marks, mark)))
         return s
 
     def settle(self, s: State, claim: Id, committed: bool) -> State:
         """The rpc Settle."""
         new = self.change(claim).name
         is_conditional = Rule.SETTLING_IS_CONDITIONAL_ON_THE_CLAIM in self.rules
-        if not is_conditional and new and not committed and claim not in unsettled(s):
+        if not is_conditional and new in ("a", "b") and not committed and claim not in unsettled(s):
             return put(s, new, Name())
         for label in "ab":
             name: Name = getattr(s, label)
@@ -181,22 +260,32 @@ class Model:
             if not all(mark.committed for mark in marks):
                 s = put(s, label, name._replace(marks=marks))
             else:
-                s = put(s, label, Name(frozenset(rows_after(name, marks))))
+                left = marks[-1].left if marks else name.left
+                s = put(s, label, Name(frozenset(rows_after(name, marks)), left=left))
         return s
 
     # -- a transaction: each step yields the states after it, and the transaction -----------------
 
     def read(self, s: State, t: Transaction, claim: Id) -> Iterator[tuple[State, Transaction]]:
-        row, new, copy_of, _ = self.change(claim)
+        change = self.change(claim)
         if Rule.READ_THE_OLD_NAME_UNDER_THE_LOCK_OF_THE_ROW in self.rules:
-            if is_locked(s, t, row):
+            if is_locked(s, t, change.row):
                 return
-            t = t._replace(locks=t.locks | {row})
-        old = dict([*s.rows, *t.writes]).get(row, "")
-        if not copy_of:
-            yield s, next_change(t) if old == new else t._replace(old=old, step=1)
-        elif not old and (mover := s.transactions[claim[0] - 1]) and mover.old == new:
-            yield s, t._replace(old=new, step=1)
+            t = t._replace(locks=t.locks | {change.row[:3]})
+        stored = dict([*s.rows, *t.writes]).get(change.row, "")
+        if Rule.READ_THE_CONDITION_FROM_THE_LOCKED_ROW not in self.rules:  # but from the instance
+            was_outside = self.scenario.rows.get(change.row, "").isupper()
+            stored = stored.upper() if was_outside else stored.lower()
+        old, new = name_of(stored), name_of(written(stored, change))
+        if change.name in (LEAVE, ENTER):
+            new = new if Rule.CLAIM_WHEN_ONLY_THE_CONDITION_CHANGES in self.rules else old
+        if change.copy_of:
+            if not old and (mover := s.transactions[claim[0] - 1]) and mover.old == new:
+                yield s, t._replace(old=new, new=new, step=1)
+        elif old != new:
+            yield s, t._replace(old=old, new=new, step=1)
+        else:  # it needs no claim
+            yield s, next_change(t) if stored == written(stored, change) else t._replace(step=3)
 
     def may_go_on(self, s: State, t: Transaction, claim: Id) -> bool:
         """Whether a move has seen the copy. It keeps no lock on it."""
@@ -217,16 +306,23 @@ class Model:
         follows = frozenset(unsettled(s))
         if Rule.FOLLOW_ONLY_VISIBLE_CLAIMS in self.rules:
             follows = t.ids | {id_ for id_ in s.ids if self.database(id_) == self.database(claim)}
-        if granted := self.claim(s, claim, t.old, follows):
+        if granted := self.claim(s, claim, t.old, t.new, follows):
             yield granted, t._replace(step=t.step + 1)
-        gave_up = s._replace(late_claims=s.late_claims | {(claim, t.old)})
+        gave_up = s._replace(late_claims=s.late_claims | {(claim, t.old, t.new)})
         yield gave_up, self.rolled_back_to_savepoint(t, claim)
 
     def write(self, s: State, t: Transaction, claim: Id) -> Iterator[tuple[State, Transaction]]:
-        row = self.change(claim).row
-        if not is_locked(s, t, row):
-            writes = (*t.writes, self.change(claim)[:2])
-            yield s, next_change(t._replace(writes=writes, locks=t.locks | {row}))
+        change = self.change(claim)
+        if not is_locked(s, t, change.row):
+            value = written(dict([*s.rows, *t.writes]).get(change.row, ""), change)
+            done = t._replace(
+                writes=(*t.writes, (change.row, value)), locks=t.locks | {change.row[:3]}
+            )
+            if t.old and self.scenario.holds_back:
+                done = done._replace(
+                    ends=(*t.ends, (t.old, self.left(claim, t.new, change.option)))
+                )
+            yield s, next_change(done)
         yield s, self.rolled_back_to_savepoint(t, claim)
 
     def rolled_back_to_savepoint(self, t: Transaction, claim: Id) -> Transaction:
@@ -246,7 +342,8 @@ class Model:
         yield having(s._replace(lost_a_lock=s.lost_a_lock or bool(is_copying)), None)
         if t.change == len(changes):
             rows = frozenset(row for row in dict([*s.rows, *t.writes]).items() if row[1])
-            yield having(s._replace(rows=rows, ids=s.ids | t.ids), None)
+            ends = frozenset(dict([*s.ends, *t.ends]).items())
+            yield having(s._replace(rows=rows, ids=s.ids | t.ids, ends=ends), None)
         elif self.may_go_on(s, t, (index, t.change)):
             for after in self.steps[t.step](s, t, (index, t.change)):
                 yield having(*after)
@@ -313,7 +410,7 @@ def put(s: State, label: str, name: Any) -> State:
 
 
 def rows_with(rows: Iterable[tuple[str, str]], label: str) -> frozenset[str]:
-    return frozenset(row for row, has in rows if has == label)
+    return frozenset(row[:3] for row, has in rows if has == label)
 
 
 def is_known(row: str, name: Name) -> bool:
@@ -333,11 +430,22 @@ def rows_after(name: Name, marks: Iterable[Mark]) -> set[str]:
 
 
 def next_change(t: Transaction) -> Transaction:
-    return t._replace(change=t.change + 1, step=0, old="")
+    return t._replace(change=t.change + 1, step=0, old="", new="")
 
 
 def is_locked(s: State, own: Transaction, row: str) -> bool:
-    return row not in own.locks and any(t and row in t.locks for t in s.transactions)
+    return row[:3] not in own.locks and any(t and row[:3] in t.locks for t in s.transactions)
+
+
+def written(stored: str, change: Change) -> str:
+    """The value of a row after a change. A rename keeps a row outside its condition."""
+    if change.name in (LEAVE, ENTER):
+        return stored.upper() if change.name == LEAVE else stored.lower()
+    return change.name.upper() if stored.isupper() else change.name
+
+
+def name_of(value: str) -> str:
+    return value if value.islower() else ""
 
 
 def unsettled(s: State) -> set[Id]:
@@ -348,8 +456,10 @@ def broken_promise(s: State, scenario: Scenario) -> str | None:
     for label in "ab":
         name: Name = getattr(s, label)
         rows = rows_with(s.rows, label)
-        if len({row[2:] for row in rows}) > 1:
-            return "two owners have one name"
+        if len({row[2:] for row, has in s.rows if has == label}) > 1:
+            return "two owners or columns have one name"
+        if not (name.marks or rows) and name.left != dict(s.ends).get(label, Left()):
+            return "a name has not ended as its options say"
         # After a lost lock, the registry may remember an original that is gone. Reconciling helps.
         if not name.marks and name.rows != rows and not (s.lost_a_lock and name.rows > rows):
             return "a name that is not pending differs from the rows"

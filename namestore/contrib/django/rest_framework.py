@@ -73,7 +73,7 @@ def validate_in_serializer(field: UniqueNameField, value: str, serializer_field:
 
 
 def _row(field: UniqueNameField, serializer: Any) -> models.Model | None:
-    """Returns the row with the owner and the scope that it will have. None: it is unknown."""
+    """Returns the row with the values that will decide its name. None: it is unknown."""
     from rest_framework import exceptions, fields
 
     data = getattr(serializer, "initial_data", None)
@@ -81,7 +81,7 @@ def _row(field: UniqueNameField, serializer: Any) -> models.Model | None:
         return None
     edited = serializer.instance or _user_of_djoser(serializer)
     row: models.Model = copy.copy(edited) if isinstance(edited, field.model) else field.model()
-    for column in field.columns[1:]:
+    for column in field.guarded:
         for each in serializer.fields.values():
             # A name that is the primary key is its own owner, and is being validated already.
             if column is not field and each.source in (column.name, column.attname):

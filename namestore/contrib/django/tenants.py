@@ -13,7 +13,7 @@ from typing import Any
 from django.apps import apps
 from django.db import connection
 
-from namestore.contrib.django import writes
+from namestore.contrib.django import conditions, writes
 from namestore.contrib.django.fields import name_fields
 
 _ADVICE = "Clone a schema without such rows, and save them in the new tenant with their own names."
@@ -50,7 +50,8 @@ def _refuse_names_in(schema: str) -> None:
             table = f"{quote(schema)}.{quote(field.model._meta.db_table)}"
             cursor.execute("SELECT to_regclass(%s)", [table])
             if cursor.fetchone() != (None,):
-                named = f"{quote(str(field.column))} <> ''"
-                cursor.execute(f"SELECT 1 FROM {table} WHERE {named} LIMIT 1")  # noqa: S608  quoted
+                inside, values = conditions.as_sql(field, connection.alias)
+                named = f"{quote(str(field.column))} <> '' AND ({inside})"
+                cursor.execute(f"SELECT 1 FROM {table} WHERE {named} LIMIT 1", values)  # noqa: S608
                 if cursor.fetchone():
                     writes.refuse_unless_bypassed(field, f"Cloning the schema {schema!r}", _ADVICE)

@@ -19,6 +19,7 @@ from django.db.models.signals import post_delete, pre_delete
 from django.db.models.sql import UpdateQuery
 
 from namestore.claims import lock_sqlite
+from namestore.claims._columns import claim_columns
 from namestore.contrib.django.connections import Database
 from namestore.contrib.django.errors import InvalidRequest
 
@@ -79,7 +80,7 @@ def connect(model: type[Model], fields: Fields) -> None:
         if not hasattr(vars(model).get("_save_table"), "claims_names"):
             _wrap_save(model, fields)
         for field in fields():
-            for column in field.columns:
+            for column in field.guarded:
                 guard(column, is_name=column is field)
 
 
@@ -143,10 +144,11 @@ def _wrap_save(model: type[Model], fields: Fields) -> None:
                 rows = (
                     [None] * len(changing) if force_insert else _locked_rows(self, changing, using)
                 )
-                claimed = [
-                    field.claim(database, self, old, using, update_fields, generates=not raw)
+                plans = [
+                    field.plan(database, self, old, using, update_fields, generates=not raw)
                     for field, old in zip(changing, rows, strict=True)
                 ]
+                granted = claim_columns([renaming for _, renaming in plans])
                 # If another transaction creates the row meanwhile, do not overwrite its name.
                 inserts = rows[0] is None and not (force_update or update_fields)
                 token = _claimed.set(model)
@@ -154,8 +156,8 @@ def _wrap_save(model: type[Model], fields: Fields) -> None:
                     updated = write(raw, cls, inserts, force_update, using, update_fields)
                 finally:
                     _claimed.reset(token)
-                for field, row in zip(changing, claimed, strict=True):
-                    field.check_written(self, row, using)
+                for field, (row, _), label in zip(changing, plans, granted, strict=True):
+                    field.check_written(self, row._replace(label=label or row.label), using)
                 return updated
         except Exception:
             for field, value in before.items():  # a generated slug was not the author's choice
@@ -190,7 +192,7 @@ def unguard_copies(model: type[Model]) -> None:
 
 
 def guard(column: Any, *, is_name: bool) -> None:
-    """Refuses to write a name, an owner or a scope outside `save()`, from any manager."""
+    """Refuses to write one of a field's `guarded` columns outside `save()`, from any manager."""
     if is_guarded(column):
         return
     # Django 6.1 replaces the first with the second.

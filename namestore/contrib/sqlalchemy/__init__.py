@@ -70,7 +70,7 @@ class Database:
         """Returns the row that has a name, in any spelling that the policy treats as the same name.
 
         An exact match makes no call, so it works while the registry is down. A name that only looks
-        like the row's never matches. A retry is safe.
+        like the row's never matches, and neither does a row outside the condition. A retry is safe.
 
         Args:
             session: A session of this database, or of a replica of it.

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
@@ -15,10 +15,12 @@ from sqlalchemy import orm
 from namestore.claims._rows import (
     SLUG_CHARS_MIN,
     candidates,
+    compared,
     label_of,
     shared_owner_warning,
     spelled,
 )
+from namestore.contrib.sqlalchemy._conditions import Condition
 from namestore.contrib.sqlalchemy._connection import KEY
 from namestore.core.names import NAMESPACE
 from namestore.errors import ConfigError
@@ -29,6 +31,7 @@ def unique_name(
     *args: Any,
     owner_field: str | None = None,
     scope: str | None = None,
+    condition: Callable[[Any], Any] | None = None,
     **options: Any,
 ) -> orm.MappedColumn[Any]:
     """A `mapped_column` whose values are registered in a namespace.
@@ -43,13 +46,17 @@ def unique_name(
             must never change. None: the primary key.
         scope: An attribute, such as "author_id". Names are then unique only for each of its values,
             and are registered as `<namespace>:<scope>/<name>`.
-        **options: For `mapped_column`. Without a scope, `unique` is True by default.
+        condition: Only the rows inside it have a name. It gets the columns by their attributes, as
+            in `lambda row: row.deleted_at.is_(None)`, and can read neither other tables nor the
+            time.
+        **options: For `mapped_column`. Without a scope, the column has a unique index for the rows
+            inside the condition, unless you pass `unique`.
 
     Raises:
         ConfigError: The namespace is invalid. Other mistakes are raised when the class is mapped,
             or by its first flush.
     """
-    return _column(_Options(namespace, owner_field, scope), args, options)
+    return _column(_Options(namespace, owner_field, scope, condition), args, options)
 
 
 def unique_slug(
@@ -58,6 +65,7 @@ def unique_slug(
     populate_from: str | None = None,
     owner_field: str | None = None,
     scope: str | None = None,
+    condition: Callable[[Any], Any] | None = None,
     **options: Any,
 ) -> orm.MappedColumn[Any]:
     """Like `unique_name`, but a flush generates a slug if the value is None or empty.
@@ -66,7 +74,8 @@ def unique_slug(
     the title has no letter or digit, the slug is a short SHA. It stays when the title changes. The
     column must have room for 16 characters.
     """
-    return _column(_Options(namespace, owner_field, scope, populate_from or ""), args, options)
+    own = _Options(namespace, owner_field, scope, condition, populate_from or "")
+    return _column(own, args, options)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,16 +83,41 @@ class _Options:
     namespace: str
     owner: str | None
     scope: str | None
+    condition: Callable[[Any], Any] | None
     populate_from: str | None = None  # None: not a slug
+    needs_index: bool = False  # a unique one for the rows inside the condition
     table: sa.Table | None = None  # where the column was mapped; a copy of the column keeps this
 
 
 def _column(own: _Options, args: Sequence[Any], options: dict[str, Any]) -> orm.MappedColumn[Any]:
     if not NAMESPACE.fullmatch(own.namespace):
         raise ConfigError(f"{own.namespace!r} is not a namespace; use a name such as 'user'")
-    if own.scope is None and not options.get("primary_key"):
-        options.setdefault("unique", True)
+    if own.condition is not None and not callable(own.condition):
+        raise ConfigError("condition must be a function, such as lambda row: row.is_active")
+    if own.scope is None and not options.get("primary_key") and "unique" not in options:
+        own = replace(own, needs_index=own.condition is not None)
+        # An index with a condition does not serve a query without it.
+        options.setdefault("index" if own.needs_index else "unique", True)
     return orm.mapped_column(*args, info={**options.pop("info", {}), KEY: own}, **options)
+
+
+class Row(NamedTuple):
+    """What determines the name of a row.
+
+    Attributes:
+        values: Those of a field's `columns`.
+        facts: Those of the columns that the condition reads.
+        is_inside: Whether the condition holds. True without a condition.
+    """
+
+    values: Sequence[Any]
+    facts: Sequence[Any] = ()
+    is_inside: bool = True
+
+    @property
+    def compared(self) -> Sequence[Any]:
+        """The values for `check_written`."""
+        return compared(self.values, is_inside=self.is_inside)
 
 
 class Field:
@@ -92,6 +126,8 @@ class Field:
     Attributes:
         columns: The columns of the name, the owner and, if there is one, the scope.
         keys: Their attributes.
+        facts: The columns that the condition reads.
+        guarded: `columns` and `facts`, which can change the name, each with its attribute.
     """
 
     def __init__(self, mapper: orm.Mapper[Any], column: sa.Column[Any]) -> None:
@@ -102,13 +138,21 @@ class Field:
         if self.options.scope is not None:
             self.columns.append(self._column_of(self.options.scope))
         self.keys = [mapper.get_property_by_column(each).key for each in self.columns]
+        self.condition: Condition | None = None
+        if self.options.condition is not None:
+            expression = self.options.condition(mapper.columns)
+            self.condition = Condition(expression, column.table, self.title)
+        self.facts = self.condition.columns if self.condition else []
+        self.guarded = {
+            each: mapper.get_property_by_column(each).key for each in (*self.columns, *self.facts)
+        }
         source = self.options.populate_from
         if source and not hasattr(mapper.class_, source):
             raise ConfigError(f"{self.title}: the class has no attribute {source!r}")
         if source is not None and (_length(column) or SLUG_CHARS_MIN) < SLUG_CHARS_MIN:
             raise ConfigError(f"{self.title}: a slug needs a length of at least {SLUG_CHARS_MIN}")
         if column.server_default is not None or any(
-            each.onupdate is not None or each.server_onupdate is not None for each in self.columns
+            each.onupdate is not None or each.server_onupdate is not None for each in self.guarded
         ):
             raise ConfigError(
                 f"{self.title}: remove server_default and onupdate; they would bypass the registry"
@@ -118,7 +162,7 @@ class Field:
                 f"{self.title}: ON DELETE CASCADE would delete rows without releasing their names; "
                 "use relationship(cascade='all, delete-orphan') instead"
             )
-        for key in (key for each in self.columns for key in each.foreign_keys):
+        for key in (key for each in self.guarded for key in each.foreign_keys):
             if (key.ondelete or "").upper().startswith("SET"):
                 raise ConfigError(
                     f"{self.title}: remove ON DELETE {key.ondelete}; it would change names"
@@ -127,6 +171,8 @@ class Field:
                 raise ConfigError(
                     f"{self.title}: remove ON UPDATE {key.onupdate}; it would change names"
                 )
+        if self.condition and self.options.needs_index:
+            self.condition.add_index(column)
         self._is_checked = False
 
     def check_once(self) -> None:
@@ -164,11 +210,12 @@ class Field:
         """Returns the name in the registry. `scope` has the value of the scope, or is empty."""
         return f"{self.options.namespace}:{label_of(value, scope)}"
 
-    def holding(self, stored: Sequence[Any] | None) -> tuple[str, str] | None:
-        """Returns the owner and the name for the values of `columns`. None: there is no name."""
-        if not stored or not stored[0]:
+    def holding(self, row: Row | None) -> tuple[str, str] | None:
+        """Returns the owner and the name of a row. None: there is no name."""
+        if row is None or not row.values[0] or not row.is_inside:
             return None
-        return spelled(stored[1]), self.name(stored[0], stored[2:])
+        value, owner, *scope = row.values
+        return spelled(owner), self.name(value, scope)
 
     def candidates(self, target: object, value: str | None) -> list[str]:
         """Returns the values that the column may get, best first."""
@@ -183,24 +230,41 @@ class Field:
             for column, value in zip(self.columns, values, strict=True)
         ]
 
-    def assigned(self, target: Any) -> list[list[Any]]:
-        """Returns what a flush will write to each of `columns`: one value or none."""
-        return [list(sa.inspect(target).attrs[key].history.added) for key in self.keys]
+    def assigned(self, target: Any) -> dict[str, list[Any]]:
+        """Returns what a flush will write to each `guarded` attribute: one value or none."""
+        attributes = sa.inspect(target).attrs
+        return {key: list(attributes[key].history.added) for key in self.guarded.values()}
 
     def select(self) -> Any:
-        """Returns the query for `columns`."""
+        """Returns the query for `columns` of all rows."""
         return sa.select(*self.columns).select_from(self.mapper.persist_selectable)
+
+    def select_named(self) -> Any:
+        """Like `select`, without the rows outside the condition."""
+        return self.select().where(self.condition.expression) if self.condition else self.select()
 
     def stored(
         self, connection: sa.Connection, identity: Sequence[Any], *, lock: bool = False
-    ) -> Sequence[Any] | None:
-        """Reads `columns` of the row with a primary key. Returns None if there is none."""
+    ) -> Row | None:
+        """Reads the row with a primary key. Returns None if there is none."""
         key = zip(self.mapper.primary_key, identity, strict=True)
         query = self.select().where(*(column == value for column, value in key))
-        found: Sequence[Any] | None = connection.execute(
-            query.with_for_update(key_share=True) if lock else query
-        ).first()
-        return found
+        if self.condition:
+            verdict = sa.case((self.condition.expression, 1), else_=0)
+            query = query.add_columns(*(each.label(None) for each in self.facts), verdict)
+        found = connection.execute(query.with_for_update(key_share=True) if lock else query).first()
+        if found is None or not self.condition:
+            return None if found is None else Row(found)
+        count = len(self.columns)
+        return Row(found[:count], found[count:-1], bool(found[-1]))
+
+    def is_inside(self, connection: sa.Connection, facts: Sequence[Any], old: Row | None) -> bool:
+        """Returns whether a row with these `facts` would be inside. It asks unless `old` tells."""
+        if self.condition is None:
+            return True
+        if old is not None and repr([*facts]) == repr([*old.facts]):  # for Python, 1 equals True
+            return old.is_inside
+        return connection.execute(self.condition.query(facts)).first() is not None
 
 
 def column_names(columns: Any) -> set[str]:
@@ -239,7 +303,7 @@ _fields: dict[str, WeakKeyDictionary[Field, None]] = {}
 
 def add_field(own: Field) -> None:
     """Makes a field known to `fields_named`, for as long as its class exists."""
-    for each in own.columns:
+    for each in own.guarded:
         _fields.setdefault(each.table.name.lower(), WeakKeyDictionary())[own] = None
 
 

@@ -12,14 +12,18 @@ import sqlalchemy as sa
 from sqlalchemy import event, orm
 
 from namestore.claims import TABLE, Claims, check_table, leaving_to_sweep, lock_sqlite
+from namestore.claims._columns import Renaming, claim_columns
 from namestore.claims._rows import check_written, label_of, spelled, translated_errors
 from namestore.contrib.sqlalchemy._columns import (
     Field,
+    Row,
     add_field,
     fields_in,
     fields_named,
+    fields_of,
     is_version,
 )
+from namestore.contrib.sqlalchemy._conditions import reads_columns
 from namestore.contrib.sqlalchemy._connection import KEY, Connection
 from namestore.contrib.sqlalchemy._errors import InvalidRequest, NameRefused, RegistryUnavailable
 from namestore.errors import ConfigError
@@ -67,8 +71,9 @@ def _prepare(mapper: Any, columns: Any) -> None:
         if TABLE not in column.table.metadata.tables:
             key = sa.Column("id", sa.String(64), primary_key=True)
             sa.Table(TABLE, column.table.metadata, key, schema=sa.BLANK_SCHEMA)
-        event.listen(mapper, "before_insert", partial(_before_insert, own))
-        event.listen(mapper, "before_update", partial(_before_update, own))
+        if fields_of(mapper) == [own]:  # these claim all names of a row together
+            event.listen(mapper, "before_insert", _before_insert)
+            event.listen(mapper, "before_update", _before_update)
         event.listen(mapper, "after_insert", partial(_after_write, own))
         event.listen(mapper, "after_update", partial(_after_write, own))
         event.listen(mapper, "before_delete", partial(_before_delete, own))
@@ -103,47 +108,65 @@ def _end_writes(_mapper: Any, connection: sa.Connection, _target: Any) -> None:
         work.writing = None
 
 
-def _before_insert(own: Field, mapper: Any, connection: sa.Connection, target: Any) -> None:
-    for key, column in zip(own.keys, own.columns, strict=True):
-        # SQLAlchemy would apply these defaults only after the claim.
-        default: Any = column.default
-        if getattr(target, key) is None:  # also assign None, for the UPDATE described below
-            value = default and (default.arg(None) if default.is_callable else default.arg)
-            setattr(target, key, value)
-    session = sa.inspect(target).session
-    # Deleting a row and adding one with its primary key becomes an UPDATE, without before_delete.
-    replaced = session.identity_map.get(mapper.identity_key_from_instance(target))
-    is_replacing = replaced is not None and replaced in session.deleted
-    stored = begin(own, connection, target, replaced if is_replacing else None)
-    claimed = _change(own, connection, target, stored, [getattr(target, key) for key in own.keys])
-    sa.inspect(target).info[own] = own.assigned(target), claimed
+def _before_insert(mapper: Any, connection: sa.Connection, target: Any) -> None:
+    session, plans = sa.inspect(target).session, {}
+    for own in fields_of(mapper):
+        for column, key in own.guarded.items():
+            # SQLAlchemy would apply these defaults only after the claim.
+            default: Any = column.default
+            if getattr(target, key) is None:  # also assign None, for the UPDATE described below
+                value = default and (default.arg(None) if default.is_callable else default.arg)
+                setattr(target, key, value)
+        # Deleting a row and adding one with its primary key becomes an UPDATE, without
+        # before_delete.
+        replaced = session.identity_map.get(mapper.identity_key_from_instance(target))
+        is_replacing = replaced is not None and replaced in session.deleted
+        stored = begin(own, connection, target, replaced if is_replacing else None)
+        values = {column: getattr(target, key) for column, key in own.guarded.items()}
+        plans[own] = _plan(own, connection, target, stored, values)
+    _claim_row(mapper, target, plans)
 
 
-def _before_update(own: Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
-    histories = [sa.inspect(target).attrs[key].history for key in own.keys]
-    is_changed = any(history.has_changes() for history in histories)
-    claimed = None
-    # If the row is gone, the UPDATE raises StaleDataError.
-    if is_changed and (stored := begin(own, connection, target, target)) is not None:
-        values = [
-            next(iter(history.added), None) if history.has_changes() else value
-            for history, value in zip(histories, stored, strict=True)
-        ]
-        claimed = _change(own, connection, target, stored, values)
-    sa.inspect(target).info[own] = own.assigned(target), claimed
+def _before_update(mapper: Any, connection: sa.Connection, target: Any) -> None:
+    attributes, plans = sa.inspect(target).attrs, {}
+    for own in fields_of(mapper):
+        changed = {
+            column: next(iter(history.added), None)
+            for column, key in own.guarded.items()
+            if (history := attributes[key].history).has_changes()
+        }
+        # If the row is gone, the UPDATE raises StaleDataError.
+        if changed and (stored := begin(own, connection, target, target)) is not None:
+            kept = zip([*own.columns, *own.facts], [*stored.values, *stored.facts], strict=True)
+            plans[own] = _plan(own, connection, target, stored, dict(kept) | changed)
+    _claim_row(mapper, target, plans)
+
+
+def _claim_row(mapper: Any, target: Any, plans: dict[Field, tuple[Row, Renaming]]) -> None:
+    """Claims the names of a row, and notes the values that it must have after the flush."""
+    claimed = {}
+    granted = claim_columns([renaming for _, renaming in plans.values()])
+    for (own, (row, _)), value in zip(plans.items(), granted, strict=True):
+        if value is not None and value != row.values[0]:
+            setattr(target, own.keys[0], value)
+        claimed[own] = row._replace(values=[value or row.values[0], *row.values[1:]])
+    for own in fields_of(mapper):
+        sa.inspect(target).info[own] = own.assigned(target), claimed.get(own)
 
 
 def _after_write(own: Field, mapper: Any, connection: sa.Connection, target: Any) -> None:
     """Fails the flush if the row differs from its claim. The application's listeners run later."""
     assigned, claimed = sa.inspect(target).info.pop(own)
-    if assigned != own.assigned(target):
-        raise InvalidRequest(
-            f"a listener changed {' or '.join(own.keys)} after {own.title} was claimed; change it "
-            "in @validates or in the session's event before_flush"
-        )
+    for key, now in own.assigned(target).items():
+        is_expired = any(isinstance(each, sa.ClauseElement) for each in assigned[key])
+        if not is_expired and assigned[key] != now:
+            raise InvalidRequest(
+                f"a listener changed {key} after {own.title} was claimed; change it in @validates "
+                "or in the session's event before_flush"
+            )
     if claimed is not None:
-        identity = mapper.primary_key_from_instance(target)
-        check_written(own.title, claimed, own.stored(connection, identity))
+        stored = own.stored(connection, mapper.primary_key_from_instance(target))
+        check_written(own.title, claimed.compared, stored and stored.compared)
 
 
 def _before_delete(own: Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
@@ -159,7 +182,7 @@ def _after_delete(own: Field, _mapper: Any, connection: sa.Connection, target: A
         claim(own, connection, target, *held, [])
 
 
-def begin(own: Field, connection: sa.Connection, target: Any, row: Any) -> Sequence[Any] | None:
+def begin(own: Field, connection: sa.Connection, target: Any, row: Any) -> Row | None:
     """Allows the flush to write. Returns what the columns of `row` contain now, and locks it."""
     if KEY not in connection.get_execution_options():
         raise ConfigError(
@@ -178,38 +201,44 @@ def begin(own: Field, connection: sa.Connection, target: Any, row: Any) -> Seque
     return None if row is None else own.stored(connection, sa.inspect(row).identity, lock=True)
 
 
-def _change(
-    own: Field,
-    connection: sa.Connection,
-    target: Any,
-    stored: Sequence[Any] | None,
-    values: Sequence[Any],
-) -> Sequence[Any]:
-    """Claims the change of a row from `stored` to `values`, and sets the granted name.
+def _plan(
+    own: Field, connection: sa.Connection, target: Any, stored: Row | None, values: dict[Any, Any]
+) -> tuple[Row, Renaming]:
+    """Compares the `values` of a field's `guarded` columns with the locked row.
 
     Returns:
-        The values that the row must have after the flush.
+        The values that the row must have after the flush, and the claim that this needs. If that
+        grants a value, it replaces the row's.
     """
-    value, owner, *scope = own.as_stored(values)
-    if owner is None or any(isinstance(each, sa.ClauseElement) for each in values):
+    given = [values[each] for each in own.columns]
+    value, owner, *scope = own.as_stored(given)
+    if owner is None or any(isinstance(each, sa.ClauseElement) for each in given):
         raise InvalidRequest(
             f"{own.title}: {', '.join(own.keys)} must be Python values before the flush, and "
             f"{own.keys[1]} must be set"
         )
-    if stored is not None and spelled(stored[1]) != spelled(owner):
+    for column in (each for each in own.facts if reads_columns(values[each])):
+        raise InvalidRequest(f"{own.title}: {own.guarded[column]} must be a Python value")
+    if stored is not None and spelled(stored.values[1]) != spelled(owner):
         raise InvalidRequest(
             f"{own.title}: {own.keys[1]} is the owner of the name and cannot change"
         )
     _, old = own.holding(stored) or (None, None)
-    is_kept = value and old == own.name(value, scope)
-    new = {} if is_kept else {own.name(each, scope): each for each in own.candidates(target, value)}
-    if is_kept or not (old or new):
-        return [value, owner, *scope]
-    granted = claim(own, connection, target, spelled(owner), old, list(new), label_of("", scope))
-    if granted is not None and new[granted] != value:
-        value = new[granted]
-        setattr(target, own.keys[0], value)
-    return [value, owner, *scope]
+    is_same = value and old == own.name(value, scope)
+    labels = [value] if is_same else own.candidates(target, value)
+    facts = [labels[0] if labels and each is own.columns[0] else values[each] for each in own.facts]
+    is_inside = not labels or own.is_inside(connection, facts, stored)
+    if not is_inside and value is None and not own.columns[0].nullable:
+        setattr(target, own.keys[0], value := "")  # a slug is generated when its row enters
+    new = {own.name(each, scope): each for each in labels if is_inside}
+
+    def claim_one(old: str | None, names: Sequence[str]) -> str | None:
+        granted = claim(own, connection, target, spelled(owner), old, names, label_of("", scope))
+        return None if granted is None else new[granted]
+
+    names: Any = (None, ()) if is_same and is_inside else (old, list(new))
+    row = Row([value, owner, *scope], facts, is_inside)
+    return row, Renaming(own.options.namespace, names[0], names[1], claim_one)
 
 
 def claim(

@@ -32,7 +32,7 @@ def refuse_bulk(
         if work is not None and any(own.mapper.base_mapper is work.writing for own in declared):
             continue
         for own in declared or (own for own in named if _can_stand_for(table, own)):
-            columns = "|".join(re.escape(column.name) for column in own.columns)
+            columns = "|".join(re.escape(column.name) for column in own.guarded)
             assignment = rf"(?i)(SET|,) {before}\W?({columns})\W?="
             if not statement.is_update or re.search(assignment, sql):
                 raise InvalidRequest(

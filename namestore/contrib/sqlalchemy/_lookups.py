@@ -67,6 +67,9 @@ class _Rows:
         name_key, owner_key, *scope_keys = self.own.keys
         wanted = {name_key: value, **dict(zip(scope_keys, scope, strict=True))}
         same = [getattr(self.entity, key) == each for key, each in wanted.items()]
+        if condition := self.own.condition:
+            keys = (self.own.guarded[each] for each in condition.columns)
+            same.append(condition.over([getattr(self.entity, key).expression for key in keys]))
         if owner is not None:
             typed = _for_query(self.own.columns[1], owner)
             same.append(getattr(self.entity, owner_key).in_(typed or ()))
@@ -77,6 +80,6 @@ class _Rows:
         name, column, *scope = self.own.columns
         if (typed := _for_query(column, owner)) is None:
             return ()
-        query = self.own.select().with_only_columns(name, *scope).where(column.in_(typed))
+        query = self.own.select_named().with_only_columns(name, *scope).where(column.in_(typed))
         bind = {"mapper": self.own.mapper}
         return self.session.execute(query.limit(OWNED_MAX), bind_arguments=bind).all()

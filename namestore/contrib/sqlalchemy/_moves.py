@@ -93,7 +93,7 @@ def _copy_columns(row: Any, session: orm.Session) -> None:
                 if state.session.connection().scalar(sa.select(sa.exists().where(*refers))):
                     raise InvalidRequest(f"rows of {table.name} depend on this {title}; {advice}")
     made = mapper.class_manager.new_instance()
-    claimed = {key for own in fields_of(mapper) for key in own.keys}
+    claimed = {key for own in fields_of(mapper) for key in own.guarded.values()}
     for key, column in mapper.columns.items():
         if not isinstance(column, sa.Column) or column.computed is not None:
             continue

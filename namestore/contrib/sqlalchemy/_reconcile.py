@@ -42,7 +42,7 @@ def _schemas_of(connection: sa.Connection, own: Field, skipped: Collection[str])
     }
     if table.schema in others:  # it is the shared table, and that without a schema is the tenants'
         return {} if table.schema in skipped else {table.schema: True}
-    columns = [each.name for each in own.columns if each.table is table]
+    columns = [each.name for each in own.guarded if each.table is table]
     schemas: dict[Any, bool] = schemas_with(
         Connection(connection), table.name, columns, skipped, has_namesake=bool(others)
     )
@@ -62,7 +62,7 @@ def read_rows(
         for schema, is_own in _schemas_of(connection, own, skipped).items():
             translated = {**(given.get("schema_translate_map") or {}), table.schema: schema}
             found = connection.execute(
-                own.select(), execution_options={"schema_translate_map": translated}
+                own.select_named(), execution_options={"schema_translate_map": translated}
             )
             database = given[KEY].database if is_own else None
             with reading(schema, table.name):

@@ -73,6 +73,27 @@ class Label(models.Model):
     folder = models.ForeignKey(Folder, models.CASCADE, to_field="code")
 
 
+class Person(models.Model):
+    """Only some rows have names, and these can move between two columns."""
+
+    NAMED = models.Q(is_active=True, left=None) & ~models.Q(username="admin")
+
+    id = models.UUIDField(primary_key=True, default=uuid4)
+    is_active = models.BooleanField(default=True)
+    left = models.DateTimeField(null=True, blank=True)
+    username = UniqueNameField(namespace="user", max_length=60, condition=NAMED)
+    alias = UniqueNameField(namespace="user", max_length=60, null=True, blank=True)
+
+
+class Draft(models.Model):
+    id = models.UUIDField(primary_key=True, default=uuid4)
+    stars = models.DecimalField(max_digits=3, decimal_places=1, db_default=0)
+    title = models.TextField()
+    slug = UniqueSlugField(
+        namespace="post", populate_from="title", condition=models.Q(stars__gt=9), unique=False
+    )
+
+
 class Account(models.Model):
     """Another model of the users' table."""
 

@@ -1,0 +1,52 @@
+"""The recipes of "The life of an account", in a project with django-guardian and two databases."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from namestore import NameStore
+from tests.applications.test_django_guide import ROOT, SET_UP, blocks, shell
+
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
+
+GUIDE = (ROOT / "docs/guides/life-of-an-account.md").read_text().partition("## With SQLAlchemy")[0]
+SETTINGS = """
+DATABASES["us"] = {**DATABASES["default"], "NAME": "us.sqlite3"}
+NAMESTORE |= {"DATABASE": {"default": "eu", "us": "us"}, "TIMEOUT": 60}
+"""
+SYSTEM_ROWS = """
+from django.forms import modelform_factory
+
+for alias in ("default", "us"):
+    assert User.objects.using(alias).get(username="AnonymousUser")
+assert not modelform_factory(User, fields=["username", "is_active"])(
+    {"username": "AnonymousUser", "is_active": True}
+).is_valid()
+"""
+
+
+def test_the_recipes_for_django_work(tmp_path: Path, endpoints: str) -> None:
+    pytest.importorskip("guardian")
+    start = "python -m django startproject mysite . && python -m django startapp accounts"
+    shell(tmp_path, start, endpoints)
+    for code in (blocks(SET_UP, "python")[0] + SETTINGS, *blocks(GUIDE, "python")):
+        place = re.match(r"# (\S+\.py)\n", code)
+        with (tmp_path / (place[1] if place else "recipes.py")).open("a") as file:
+            file.write(code.replace("127.0.0.1:7101", endpoints))
+    with (tmp_path / "recipes.py").open("a") as file:
+        file.write(SYSTEM_ROWS)
+    commands = """
+        python manage.py check --fail-level WARNING
+        python manage.py migrate --database us
+        python manage.py makemigrations --check
+        grep -q accounts_user_username_unique accounts/migrations/0001_initial.py
+        python manage.py shell -c 'import recipes'
+        python manage.py namestore_reconcile
+    """
+    shell(tmp_path, "".join(blocks(SET_UP, "sh")) + commands, endpoints)
+    with NameStore(endpoints, timeout=60) as names:
+        assert [each.name for each in names.list()] == ["email:new@example.org", "user:ann"]
+        assert names.resolve("user:jane.doe").redirect is None

@@ -1,0 +1,152 @@
+"""Conditions, options and names that change their column in Django, on each kind of database."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.db import IntegrityError, connections
+from django.db.models import F
+from django.db.models.functions import Now
+from django.db.transaction import atomic, set_rollback
+from django.forms import modelform_factory
+
+from namestore import PRESETS, Refusal
+from namestore.contrib.django import bypass, get_by_name, move
+from namestore.errors import ConfigError, InvalidRequest, NameRefused
+from namestore.policy import policy_from
+from namestore.testing import MemoryStore
+from tests.applications import django_site
+from tests.applications.django_site.models import Draft, Person
+from tests.applications.test_django import command, held
+
+PersonForm = modelform_factory(Person, fields=["username", "alias", "is_active"])
+
+
+@pytest.fixture(autouse=True)
+def names(namestore: MemoryStore, database_url: str, tmp_path: Path) -> Iterator[MemoryStore]:
+    namestore.put_namespace("user", policy_from({"preset": "username", "names_per_owner_max": 2}))
+    namestore.put_namespace("post", PRESETS["slug"])
+    for alias, url in (("default", database_url), ("other", f"sqlite:///{tmp_path}/other.db")):
+        django_site.connect(alias, url, timeout=60, init_command="PRAGMA synchronous = OFF")
+        django_site.create_tables(alias)
+    yield namestore
+    connections.close_all()
+
+
+def change(row: Any, **values: Any) -> None:
+    vars(row).update(values)
+    row.save(update_fields=list(values))
+
+
+def refusal(row: Any, **values: Any) -> Refusal:
+    with pytest.raises(NameRefused) as caught:
+        change(row, **values)
+    row.refresh_from_db()
+    return caught.value.refusal
+
+
+def errors(row: Person | None, **data: Any) -> dict[str, str]:
+    form = PersonForm({"is_active": True, **data}, instance=row and Person.objects.get(pk=row.pk))
+    return {key: each[0].code for key, each in form.errors.as_data().items()}
+
+
+def test_a_row_has_its_name_only_inside_the_condition(names: MemoryStore) -> None:
+    for alias in ("default", "other"):
+        Person.objects.using(alias).create(username="admin")
+        Person.objects.using(alias).create(username="<jane>", is_active=False)
+    jane = Person.objects.create(username="jane")
+    assert held(names) == ["user:jane"]
+
+    outdated = Person.objects.get(pk=jane.pk)
+    change(jane, is_active=False)
+    assert (held(names), names.check("user:jane").refusal) == ([], Refusal.HELD_BACK)
+    change(outdated, username="janet")  # the stored row decides, not the instance
+    assert held(names) == []
+    change(jane, is_active=True)
+    assert held(names) == ["user:janet"]
+    assert refusal(jane, username="root") is Refusal.RESERVED_WORD
+
+    change(jane, left=Now())
+    assert names.register("user:janet", "another", override=True)
+    assert refusal(jane, left=None) is Refusal.TAKEN
+    assert jane.left is not None
+    jane.delete()
+    assert names.lookup("user:janet").owner == "another"
+
+
+def test_one_save_anonymises_and_the_old_name_leads_nowhere(names: MemoryStore) -> None:
+    jane = Person.objects.create(username="jane")
+    change(jane, username="jane.doe")
+    change(jane, username=f"deleted_{jane.pk}", is_active=False)
+    assert held(names) == []
+    assert [names.resolve(each).redirect for each in ("user:jane", "user:jane.doe")] == [None] * 2
+
+
+def test_a_slug_is_generated_when_its_row_enters(names: MemoryStore) -> None:
+    first, second = (Draft.objects.create(title="Hello", stars=2) for _ in range(2))
+    assert (first.slug, held(names)) == ("", [])
+    for each in (second, first):
+        each.stars = 10  # as a text, it would be less than 9
+        each.save()
+    assert (first.slug, held(names)) == ("hello-2", ["post:hello", "post:hello-2"])
+
+
+def test_the_columns_of_a_condition_are_guarded(names: MemoryStore) -> None:
+    jane = Person.objects.create(username="jane")
+    with pytest.raises(InvalidRequest):
+        Person.objects.update(is_active=False)
+    with pytest.raises(InvalidRequest):
+        change(jane, is_active=~F("is_active"))
+    draft = Draft.objects.create(slug="hello")
+    if connections["default"].vendor != "sqlite":  # which does not round
+        with pytest.raises(ConfigError, match="outside the condition"):
+            change(draft, stars="9.01")
+    assert held(names) == ["user:jane"]
+
+
+def test_forms_look_ups_reconciling_moves_and_the_index_follow_the_condition(
+    names: MemoryStore,
+) -> None:
+    former = Person.objects.create(username="jane", is_active=False)
+    jane = Person.objects.create(username="jane")
+    assert errors(former, username="jane") == {"username": "taken"}
+    assert errors(former, username="jane", is_active=False) == errors(None, username="admin") == {}
+    assert {get_by_name(Person, each, field="username") for each in ("jane", "JANE")} == {jane}
+    assert "exit" not in command("namestore_reconcile")
+    if connections["default"].features.supports_partial_indexes:
+        with bypass(), pytest.raises(IntegrityError), atomic():
+            Person.objects.create(username="jane")
+    move(former, to="other")
+    assert [(each.database, each.moving_from) for each in names.list()] == [("eu", "")]
+    with pytest.raises(Person.DoesNotExist):
+        get_by_name(Person.objects.using("other"), "jane", field="username")
+
+
+@pytest.mark.parametrize(
+    ("username", "alias"), (("bob", None), ("BOB", "carol"), ("carol", "Alice"), ("Bob", "alice"))
+)
+def test_a_name_moves_between_the_columns_of_a_row(
+    names: MemoryStore, username: str, alias: str | None
+) -> None:
+    row = Person.objects.create(username="alice", alias="bob")
+    assert errors(row, username=username, alias=alias) == {}
+    with atomic():
+        change(row, username=username, alias=alias)
+        set_rollback(True)
+    change(row, username=username, alias=alias)
+    wanted = {f"user:{each}" for each in (username, alias) if each}
+    assert {each.display_name + "?" * each.pending for each in names.list()} == wanted
+    if alias is None:
+        assert get_by_name(Person, "alice", field="username", follow_renames=True) == row
+
+
+def test_two_columns_neither_share_a_name_nor_take_that_of_another_row(names: MemoryStore) -> None:
+    row = Person.objects.create(username="alice", alias="bob")
+    Person.objects.using("other").create(username="carol")
+    assert errors(row, username="bob", alias="bob") == {"username": "taken"}
+    assert refusal(row, username="bob") is Refusal.TAKEN
+    assert refusal(row, username="bob", alias="carol") is Refusal.TAKEN
+    assert held(names) == ["user:alice", "user:bob", "user:carol"]

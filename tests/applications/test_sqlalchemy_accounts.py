@@ -1,0 +1,215 @@
+"""Conditions, options and names that change their column in SQLAlchemy, on each database."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+from enum import Enum
+from typing import Any
+from uuid import UUID, uuid4
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy import orm
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+
+from namestore import PRESETS, Refusal
+from namestore.contrib.sqlalchemy import Database, attach, unique_name, unique_slug
+from namestore.errors import ConfigError, InvalidRequest, NameRefused
+from namestore.policy import policy_from
+from namestore.testing import MemoryStore
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class State(Enum):
+    DRAFT = 1
+    PUBLIC = 2
+
+
+def is_named(row: Any) -> Any:
+    return row.is_active & row.left.is_(None) & (row.username != "admin")
+
+
+class Person(Base):
+    __tablename__ = "people"
+    id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
+    username: Mapped[str] = unique_name("user", sa.String(60), condition=is_named)
+    alias: Mapped[str | None] = unique_name("user", sa.String(60))
+    is_active: Mapped[bool] = mapped_column("active", default=True)
+    left: Mapped[datetime | None]
+
+
+class Draft(Base):
+    __tablename__ = "drafts"
+    id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
+    title: Mapped[str] = mapped_column(sa.Text)
+    state: Mapped[State] = mapped_column(default=State.DRAFT)
+    slug: Mapped[str] = unique_slug(
+        "post", sa.String(50), populate_from="title", condition=lambda r: r.state == State.PUBLIC
+    )
+
+
+@pytest.fixture
+def names(namestore: MemoryStore) -> MemoryStore:
+    namestore.put_namespace("user", policy_from({"preset": "username", "names_per_owner_max": 2}))
+    namestore.put_namespace("post", PRESETS["slug"])
+    return namestore
+
+
+@pytest.fixture
+def sql_engine(database_url: str) -> Iterator[sa.Engine]:
+    made = sa.create_engine(database_url)
+    Base.metadata.create_all(made)
+    yield made
+    made.dispose()
+
+
+@pytest.fixture
+def database(sql_engine: sa.Engine, names: MemoryStore) -> Database:
+    return attach(sql_engine, names, database="eu")
+
+
+@pytest.fixture
+def session(sql_engine: sa.Engine, database: Database) -> Iterator[Session]:
+    with Session(sql_engine) as opened:
+        yield opened
+
+
+def held(names: MemoryStore) -> list[str]:
+    return [each.display_name + "?" * each.pending for each in names.list()]
+
+
+def save(session: Session, row: Any, **values: Any) -> Any:
+    for key, value in values.items():
+        setattr(row, key, value)
+    session.add(row)
+    session.commit()
+    return row
+
+
+def refusal(session: Session, row: Any, **values: Any) -> Refusal:
+    with pytest.raises(NameRefused) as caught:
+        save(session, row, **values)
+    session.rollback()
+    return caught.value.refusal
+
+
+def test_a_row_has_its_name_only_inside_the_condition(session: Session, names: MemoryStore) -> None:
+    save(session, Person(username="admin"))
+    save(session, Person(username="<jane>", is_active=False))
+    jane = save(session, Person(username="jane"))
+    assert held(names) == ["user:jane"]
+
+    save(session, jane, username=f"deleted_{jane.id}", is_active=False)
+    assert (held(names), names.check("user:jane").refusal) == ([], Refusal.HELD_BACK)
+    assert names.resolve("user:jane").redirect is None
+    save(session, jane, username="janet")
+    assert held(names) == []
+    save(session, jane, is_active=True)
+    assert held(names) == ["user:janet"]
+
+    save(session, jane, left=sa.func.now())
+    assert names.register("user:janet", "another", override=True)
+    assert refusal(session, jane, left=None) is Refusal.TAKEN
+    session.delete(jane)
+    session.commit()
+    assert names.lookup("user:janet").owner == "another"
+
+
+def test_a_slug_is_generated_when_its_row_enters(session: Session, names: MemoryStore) -> None:
+    first, second = (save(session, Draft(title="Hello")) for _ in range(2))
+    assert (first.slug, held(names)) == ("", [])
+    for each in (second, first):
+        save(session, each, state=State.PUBLIC)
+    assert (first.slug, held(names)) == ("hello-2", ["post:hello", "post:hello-2"])
+
+
+def test_the_columns_of_a_condition_are_guarded(session: Session, names: MemoryStore) -> None:
+    def deactivate(_mapper: Any, _connection: Any, target: Person) -> None:
+        target.is_active = False
+
+    jane = save(session, Person(username="jane"))
+    with pytest.raises(InvalidRequest):
+        session.execute(sa.update(Person).values(is_active=False))
+    with pytest.raises(InvalidRequest):
+        save(session, jane, is_active=~Person.is_active)
+    session.rollback()
+    sa.event.listen(Person, "before_update", deactivate, once=True)
+    with pytest.raises(InvalidRequest, match="a listener changed is_active"):
+        save(session, jane, alias="janet")
+    session.rollback()
+    assert held(names) == ["user:jane"]
+
+
+def test_look_ups_reconciling_moves_and_the_index_follow_the_condition(
+    session: Session, database: Database, names: MemoryStore, database_url: str, tmp_path: Any
+) -> None:
+    former = save(session, Person(username="jane", is_active=False))
+    jane = save(session, Person(username="jane"))
+    for rows in (Person, sa.select(orm.aliased(Person))):
+        assert database.get_by_name(session, rows, "jane", field="username") is jane
+    assert not database.reconcile(Base.metadata)["user"].differences
+    owner = former.id
+    session.close()
+    if database_url.startswith(("sqlite", "postgresql")):
+        plain = sa.create_engine(database_url, poolclass=sa.NullPool)
+        with pytest.raises(sa.exc.IntegrityError), plain.begin() as connection:
+            connection.execute(sa.insert(Person).values(username="jane"))
+    other = sa.create_engine(f"sqlite:///{tmp_path}/other.db", poolclass=sa.NullPool)
+    Base.metadata.create_all(other)
+    database.move(Person, owner, to=attach(other, names, database="us"))
+    assert [(each.database, each.moving_from) for each in names.list()] == [("eu", "")]
+
+
+@pytest.mark.parametrize(("username", "alias"), (("bob", None), ("Bob", "alice")))
+def test_a_name_moves_between_the_columns_of_a_row(
+    session: Session, names: MemoryStore, username: str, alias: str | None
+) -> None:
+    row = save(session, Person(username="alice", alias="bob"))
+    assert refusal(session, row, username="bob") is Refusal.TAKEN
+    save(session, row, username=username, alias=alias)
+    assert set(held(names)) == {f"user:{each}" for each in (username, alias) if each}
+
+
+@pytest.mark.parametrize(
+    ("condition", "advice"),
+    (
+        (lambda row: row.state.in_(["a", "b"]) & (sa.func.lower(row.name) != "root"), None),
+        (sa.true(), "must be a function"),
+        (lambda row: row.state is None, "must return an SQL expression"),
+        (lambda _: sa.true(), "must depend on a column"),
+        (lambda row: row.state == Person.__table__.c.alias, "in another table"),
+        (lambda row: row.state.in_(sa.select(Person.alias)), "may depend on other tables"),
+        (lambda row: row.state == sa.literal_column("current_user"), "may depend on other tables"),
+        (lambda row: row.left > sa.func.now(), "on the time"),
+        (lambda row: row.left > datetime.fromisoformat("2030-01-01"), "on the time"),
+        (lambda row: row.changed.is_(None), "remove server_default and onupdate"),
+        (lambda row: row.rank > 1, "also give it a default"),
+        (lambda row: row.friend.is_(None), "remove ON DELETE SET NULL"),
+    ),
+)
+def test_a_condition_that_could_change_without_a_flush_is_refused(
+    condition: Any, advice: str | None
+) -> None:
+    def define() -> None:
+        class Own(DeclarativeBase):
+            pass
+
+        class Shop(Own):
+            __tablename__ = "conditional_shops"
+            id = mapped_column(sa.Uuid, primary_key=True)
+            name = unique_name("shop", sa.String(9), condition=condition)
+            state = mapped_column(sa.Text)
+            left = mapped_column(sa.DateTime)
+            changed = mapped_column(sa.DateTime, onupdate=sa.func.now())
+            rank = mapped_column(sa.Integer, server_default="1")
+            friend = mapped_column(sa.ForeignKey("conditional_shops.id", ondelete="SET NULL"))
+
+    if advice is None:
+        define()
+    else:
+        with pytest.raises(ConfigError, match=advice):
+            define()
