@@ -3,8 +3,8 @@
 The command line and the framework integrations all use this module.
 
 Invariants: a name is taken from its owner only on request, and never if it is pending, reserved in
-an open cluster, or changed after the rows were read. A name that is released stays closed to other
-owners for 30 days, because the rows may have been incomplete.
+an open cluster, or changed after the rows were read. A name that is released, or whose record loses
+a database or its owner, stays closed to other owners for 30 days: the rows may be incomplete.
 """
 
 from __future__ import annotations
@@ -165,7 +165,8 @@ def reconcile(
             skipped.
         fix: Register the missing names, also those that reconciling has released, and correct
             wrong databases. One that is not in `databases` stays in the record as `moving_from`.
-            While the cluster is closed, also hand names with a wrong owner over.
+            While the cluster is closed, also hand names with a wrong owner over. A name whose
+            record loses a database or its owner stays closed, like a released one.
         release: With `fix`: also release the names without a row, and hand names with a wrong owner
             over to the owner of the row. Without `databases`, use this only if `rows` has the rows
             of *all* databases that share the namespace. A released name stays closed to other

@@ -538,6 +538,10 @@ class NameStore:
         record's `moving_from`, so give that if another database may still have the row. A new owner
         keeps the `create_revision`.
 
+        `database` is for reconciling. If the record loses a database, the name stays closed to
+        other owners for 30 days, even if it is released. So it does after a call with both
+        `database` and `new_owner`, which needs the right `list`.
+
         Raises:
             NameNotFound, NotOwner, StaleFence: The name was not changed.
             ChangeUnderWay: The name is pending.

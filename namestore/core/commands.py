@@ -252,7 +252,11 @@ class Confirm(Change, frozen=True, tag=3):
 
 
 class Update(Change, frozen=True, tag=4):
-    """Changes the payload, the owner, or the database with its `moving_from`. None keeps it."""
+    """Changes the payload, the owner, or the database with its `moving_from`. None keeps it.
+
+    With a `database`, it comes from reconciling. If it then takes a database or the owner from the
+    record, the name stays closed as after `Release.reconciling`.
+    """
 
     payload: Payload | None = None
     new_owner: str | None = None

@@ -42,7 +42,8 @@ from namestore.core.values import (
 _BETWEEN_NAMES = "\0"
 # Beyond this many names, a unique key forgets a held-back one for each new one.
 _NAMES_OF_KEY_MAX = 8
-# The shortest hold-back of a name that reconciling frees. Databases are reconciled more often.
+# For how long a name stays closed once reconciling takes it, or a database or the owner from its
+# record. Databases are reconciled more often.
 _RECONCILED_MS = 30 * 24 * 60 * 60 * 1000
 
 
@@ -54,10 +55,7 @@ def release(txn: Transaction, command: Release) -> Outcome:
     record = held(txn, command)
     if isinstance(record, Outcome):
         return record
-    last = record
-    if command.reconciling:  # as if the holding had interrupted such a hold-back
-        until_ms = max(record.held_back_until_ms, txn.time_ms + _RECONCILED_MS)
-        last = replace(record, held_back_until_ms=until_ms, was_reconciled=True)
+    last = _closed(txn, record) if command.reconciling else record
     end(txn, last, EventKind.RELEASED, by=command.by, skip_hold_back=command.skip_hold_back)
     return Outcome(Verdict.RELEASED, txn.revision, record)
 
@@ -83,6 +81,8 @@ def update(txn: Transaction, command: Update) -> Outcome:
         new = replace(new, payload=command.payload)
     if command.database is not None:
         new = replace(new, database=command.database, moving_from=command.moving_from)
+        if command.new_owner not in (None, old.owner) or old.databases - new.databases:
+            new = _closed(txn, new)
     if command.new_owner is not None and command.new_owner != old.owner:
         if owner_limit_reached(txn, old.name, command.new_owner):
             return Outcome(Verdict.OWNER_LIMIT, txn.revision)
@@ -93,6 +93,15 @@ def update(txn: Transaction, command: Update) -> Outcome:
     if new != old:
         new = change(txn, old, new, kind, command.by)
     return Outcome(Verdict.UPDATED, txn.revision, new)
+
+
+def _closed(txn: Transaction, record: Record) -> Record:
+    """The record of a name that reconciling takes from a row, which it may only have missed.
+
+    However the holding ends, the name stays held back, as if the holding had interrupted that.
+    """
+    until_ms = max(record.held_back_until_ms, txn.time_ms + _RECONCILED_MS)
+    return replace(record, held_back_until_ms=until_ms, was_reconciled=True)
 
 
 def expire(txn: Transaction, command: Expire) -> Decision:
@@ -309,7 +318,7 @@ def _hold_back(txn: Transaction, record: Record, to_name: str, to_revision: int)
         _unindex_keys(txn, name, record.keys)
         _keep_redirect(txn, name, left)
         return
-    reconciled = _is_reconciled(txn, record)
+    reconciled = is_reconciled(txn, record)
     most = None if reconciled else policy.held_back_per_owner_max
     left = replace(
         left,
@@ -325,8 +334,8 @@ def _hold_back(txn: Transaction, record: Record, to_name: str, to_revision: int)
         _limit_hold_backs(txn, name, record.owner, most)
 
 
-def _is_reconciled(txn: Transaction, record: Record) -> bool:
-    """Whether the holding has interrupted a hold-back of reconciling that is not over."""
+def is_reconciled(txn: Transaction, record: Record) -> bool:
+    """Whether reconciling still keeps a held name closed, for a row that it may have missed."""
     return record.was_reconciled and record.held_back_until_ms > txn.time_ms
 
 
@@ -376,7 +385,7 @@ def index_hold_back(
         return
     if (record := holder(txn, canonical)) is not None:
         until_ms = max(record.held_back_until_ms, left.until_ms)
-        reconciled = left.reconciled or _is_reconciled(txn, record)
+        reconciled = left.reconciled or is_reconciled(txn, record)
         extended = replace(record, held_back_until_ms=until_ms, was_reconciled=reconciled)
         txn.put(keys.name_key(canonical), encode(extended))
     elif (other := txn.held_back(canonical)) is None or other.until_ms <= txn.time_ms:

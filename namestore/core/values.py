@@ -92,7 +92,8 @@ class Record(Value, frozen=True):
             policy with `index_owners`.
         override: Whether this owner got the name as an exception from the policy.
         moving_from: Another database that still has the row; empty if the row is not moving.
-        was_reconciled: The `reconciled` of the hold-back that the holding interrupted.
+        was_reconciled: The `reconciled` of the hold-back that the holding interrupted. Reconciling
+            also sets it and `held_back_until_ms` when it takes a database or the owner away.
     """
 
     name: str
@@ -123,6 +124,11 @@ class Record(Value, frozen=True):
     def display_name(self) -> str:
         """The name as the caller wrote it."""
         return self.written or self.name
+
+    @property
+    def databases(self) -> set[str]:
+        """The databases that have the name's row: none, one, or two while the row moves."""
+        return {self.database, self.moving_from} - {""}
 
     @property
     def held_from_ms(self) -> int:

@@ -461,9 +461,7 @@ class RegistryModel:
         match command:
             case Release():
                 if command.reconciling:
-                    before = self.interrupted[old.name] or Left(None, 0, 0, "", 0)
-                    until_ms = max(before.until_ms, self.time_ms + 30 * DAY_MS)
-                    self.interrupted[old.name] = before._replace(until_ms=until_ms, reconciled=True)
+                    self._close(old.name)
                 self._end(old, "RELEASED", skip=command.skip_hold_back)
                 return self._say("RELEASED", old)
             case Confirm():
@@ -474,9 +472,14 @@ class RegistryModel:
                 new = old if payload is None else old._replace(payload=payload)
                 if command.database is not None:
                     new = new._replace(database=command.database, moving_from=command.moving_from)
-                if new_owner is not None and new_owner != old.owner:
-                    if refused := self._too_many(name, new_owner, 0):
-                        return refused
+                hands_over = new_owner not in (None, old.owner)
+                if hands_over and (refused := self._too_many(name, new_owner, 0)):
+                    return refused
+                kept = "", new.database, new.moving_from
+                loses = hands_over or old.database not in kept or old.moving_from not in kept
+                if loses and command.database is not None:
+                    self._close(name)
+                if hands_over:
                     self._note_past(old, self.by)
                     self.overridden.discard(name)
                     new = new._replace(owner=new_owner)
@@ -485,6 +488,12 @@ class RegistryModel:
                 if new != old:
                     new = self._replace(new, "UPDATED")
                 return self._say("UPDATED", new)
+
+    def _close(self, name: str) -> None:
+        """Reconciling has taken something from a holding."""
+        before = self.interrupted[name] or Left(None, 0, 0, "", 0)
+        until_ms = max(before.until_ms, self.time_ms + 30 * DAY_MS)
+        self.interrupted[name] = before._replace(until_ms=until_ms, reconciled=True)
 
     def _rename(self, command: Rename) -> Answer:
         to_name, from_name, owner = command.to_name, command.name, command.owner

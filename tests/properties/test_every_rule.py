@@ -125,6 +125,11 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     "eve",
     take("user:r"),
     make._register([Wanted("user:r", b"", "kim", reconciling=True)], True, Mode.INDEPENDENT),
+    take("mail:a"),
+    make._update(held("mail:a"), None, None, ("us", "eu")),
+    make._update(held("mail:a"), None, None, ("us", "")),
+    make._owned(Release, held("mail:a")),
+    take("mail:a", owner="bob"),
 )
 
 

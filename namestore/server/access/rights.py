@@ -186,6 +186,11 @@ def _update_owners(request: pb.UpdateRequest) -> Sequence[str]:
     return (request.owner, *((request.new_owner,) if request.HasField("new_owner") else ()))
 
 
+def _reconciled_hand_over(request: pb.UpdateRequest) -> Sequence[str]:
+    is_both = request.HasField("new_owner") and request.HasField("database")
+    return (request.name,) if is_both else ()
+
+
 def _database(request: Any) -> Sequence[str]:
     """Returns the database of a request in the form of a prefix, as in the right `claim:eu:`."""
     return (f"{request.database}:" if request.database else "",)
@@ -264,6 +269,8 @@ _CLAIM = Rule(("claim",), _database, spans_owners=True)
 _SET_DATABASE = Rule(
     ("claim",), lambda request: _database(request) if request.database else (), spans_owners=True
 )
+# It closes the name, as the flag `reconciling` does.
+_HAND_OVER = Rule(("list",), _reconciled_hand_over, are_names=True, spans_owners=True)
 _MOVE = Rule(
     ("claim",), lambda request: (f"{request.from_database}:",) if request.from_database else ()
 )
@@ -302,7 +309,7 @@ RULES = {
         also=(_exception("skip_hold_back", "name"), _reconciling(_name)),
     ),
     "update": Rule(
-        ("change",), _name, are_names=True, owners=_update_owners, also=(_SET_DATABASE,)
+        ("change",), _name, are_names=True, owners=_update_owners, also=(_SET_DATABASE, _HAND_OVER)
     ),
     "confirm": _CHANGE,
     "rename": Rule(

@@ -308,3 +308,49 @@ def test_a_released_name_stays_closed_for_30_days_unless_a_row_has_it(
         assert [each.name for each in report.differences if each.fixed] == [f"user:{twin}"]
         set_clock(monkeypatch, BEFORE + timedelta(days=30))
         assert names.register("user:gone", "5")
+
+
+@pytest.mark.parametrize("mistake", ("moving row", "row with a copy", "owner"))
+@pytest.mark.parametrize("then", ("delete", "rename", "respell", "respell without a claim"))
+def test_whatever_reconciling_takes_from_a_record_stays_closed_for_30_days(
+    monkeypatch: pytest.MonkeyPatch, mistake: str, then: str
+) -> None:
+    """The rows of eu lack Il. Only that spelling looks like ll."""
+    with testing.registry() as names:
+        names.put_namespace("user", policy_from({"profile": "username", "look_alikes": True}))
+        claimed(names, "user:kept", "1", "eu")
+        claimed(names, "user:Il", "2", "eu")
+        if mistake == "moving row":
+            claimed(names, "user:Il", "2", "us", "eu")
+        owner = "3" if mistake == "owner" else "2"
+        rows = [("kept", "1", "eu"), ("Il", owner, "us")]
+        options: Any = {"fix": True, "release": mistake == "owner", "databases": ["eu", "us"]}
+        assert not reconcile(names, "user", lambda: rows, **options).remaining
+        set_clock(monkeypatch, BEFORE + timedelta(days=1))
+        if then == "respell without a claim":
+            names.rename("user:Il", "user:il", owner)
+        steps = {"rename": [["user:new"]], "respell": [["user:il"], []]}.get(then, [[]])
+        for number, new in enumerate(steps):
+            names.claims.claim(str(number), "us", owner, names=new, old_name="user:il")
+            names.claims.settle("us", committed=[str(number)])
+        set_clock(monkeypatch, BEFORE + timedelta(days=30, seconds=-1))
+        refused = names.register_many(["user:il", "user:ll"], "5")
+        assert [each.refusal for each in refused] == [Refusal.HELD_BACK] * 2
+        set_clock(monkeypatch, BEFORE + timedelta(days=30))
+        assert names.register("user:Il", "5")
+
+
+def test_adding_a_database_to_a_record_does_not_close_its_name(store: ObservedStore) -> None:
+    reconcile(store.names, "user", lambda: [("bob", "2")], fix=True, databases=["eu"])
+    store.names.release("user:bob", "2")
+    assert store.names.register("user:bob", "5")
+
+
+@pytest.mark.parametrize("label", ("o1", "ol"))
+def test_reconciling_passes_no_hold_back_of_a_policy(label: str) -> None:
+    with testing.registry() as names:
+        names.put_namespace("user", policy_from({"look_alikes": True, "hold_back": 3600}))
+        names.register("user:o1", "9")
+        names.release("user:o1", "9")
+        report = reconcile(names, "user", lambda: [(label, "7")], fix=True)
+        assert (len(report.remaining), names.lookup(f"user:{label}")) == (1, None)

@@ -250,6 +250,7 @@ _FOR_RECONCILING = (
     ("register_many", pb.RegisterManyRequest(names=["user:a"], reconciling=True), "list:user:"),
     ("register_many", pb.RegisterManyRequest(names=["user:a"], database="eu"), "claim:eu:"),
     ("update", pb.UpdateRequest(name="user:a", database="eu"), "claim:eu:"),
+    ("update", pb.UpdateRequest(name="user:a", database="", new_owner=""), "list:user:"),
 )
 
 
