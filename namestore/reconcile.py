@@ -30,7 +30,13 @@ from namestore.client.values import (
 )
 from namestore.core.limits import CLAIM_LABEL
 from namestore.core.names import counted, normalized_name, shown
-from namestore.errors import InvalidName, InvalidRequest, Refused, RevisionCompacted
+from namestore.errors import (
+    InvalidName,
+    InvalidRequest,
+    PermissionDenied,
+    Refused,
+    RevisionCompacted,
+)
 
 __all__ = ["Difference", "Kind", "Report", "reconcile"]
 
@@ -149,8 +155,9 @@ def reconcile(
     """Compares rows with a namespace of the registry. It holds both in memory.
 
     It needs the rights `list` and `read`, and with `as_of` also `watch`. Repairs need `register`,
-    `change`, and `claim` for the rows' databases. While the cluster is closed after a restore, they
-    also need `operate`.
+    `change`, and `claim` for the rows' databases. A record that names another database is repaired
+    only with `claim` for that one, too. While the cluster is closed after a restore, repairs also
+    need `operate`.
 
     Args:
         names: The client.
@@ -499,6 +506,10 @@ def _correct(names: NameStore, difference: Difference) -> None:
         difference.fixed = True
     except Refused as error:
         difference.problem = error.message
+    except PermissionDenied as error:
+        if {*_places(record)} <= {difference.row_database}:
+            raise
+        difference.problem = error.message  # only the names of another database are affected
 
 
 def _confirm(names: NameStore, difference: Difference) -> None:

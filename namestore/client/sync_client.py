@@ -534,7 +534,8 @@ class NameStore:
     ) -> NameRecord:
         """Changes the payload, the owner or the database of a name. Returns the new record.
 
-        None keeps a value. A `database` needs the right `claim` for it. It also replaces the
+        None keeps a value. Like every change of a record, it needs the right `claim` for each
+        database that the record names, before and afterwards. A `database` also replaces the
         record's `moving_from`, so give that if another database may still have the row. A new owner
         keeps the `create_revision`.
 
@@ -1120,6 +1121,8 @@ class ClaimCalls:
             InvalidName: A name is malformed, or the policy finds all candidates invalid.
             ChangeUnderWay: The old name has 100 claims, and some are not settled. Or a move meets
                 an unfinished one with a third database.
+            PermissionDenied: Also if the row keeps a name whose record names a database without the
+                caller's right `claim`, or takes a reservation without the right `change`.
 
         Retry: with the same arguments.
         """

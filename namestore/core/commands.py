@@ -209,6 +209,33 @@ def _shortened(column: tuple[Any, ...], default: Any) -> tuple[Any, ...]:
 # -- changing a holding -------------------------------------------------------------------------
 
 
+class Reach(Part, frozen=True):
+    """The rights of a caller that only the state machine can check. The default has all.
+
+    Attributes:
+        taken: The prefixes of the names that the caller may register.
+        changed: The prefixes of the names that it may change.
+        databases: The prefixes of its right `claim`, such as "eu:".
+    """
+
+    taken: tuple[str, ...] = ("",)
+    changed: tuple[str, ...] = ("",)
+    databases: tuple[str, ...] = ("",)
+
+    def covers(self, name: str, old_name: str) -> bool:
+        """Whether it has a claim with these canonical names. One of them may be empty."""
+        return (not name or name.startswith(self.taken)) and (
+            not old_name or old_name.startswith(self.changed)
+        )
+
+    def has_databases(self, databases: Iterable[str]) -> bool:
+        """Whether it has all these databases. An unknown one, which is empty, needs no right."""
+        return all(f"{each}:".startswith(self.databases) for each in databases if each)
+
+
+ALL_RIGHTS = Reach()
+
+
 class Change(Command, frozen=True):
     """Base class of the commands that only the owner of a name may send.
 
@@ -223,6 +250,7 @@ class Change(Command, frozen=True):
         by: The caller that sent the request; empty if unknown.
         mod_revision: Restricts the command to a record whose last change has this revision; 0 means
             any.
+        reach: It must have each database of the record.
     """
 
     request_id: RequestId
@@ -233,6 +261,7 @@ class Change(Command, frozen=True):
     policy_version: RevisionOrNone = 0
     by: str = ""
     mod_revision: RevisionOrNone = 0
+    reach: Reach = ALL_RIGHTS
 
 
 class Release(Change, frozen=True, tag=2):
@@ -293,12 +322,15 @@ class Candidate(Part, frozen=True):
     Attributes:
         is_allowed: False if the policy refuses the name. It stays in the command, so that the
             request has the same fingerprint under any policy.
+        must_be_held: True if the policy allows the name only while the claim's owner holds it, as
+            with a reserved word.
     """
 
     name: Name
     written: str = ""
     judgements: Judgements = ()
     is_allowed: bool = True
+    must_be_held: bool = False
 
 
 class Claim(Command, frozen=True, tag=20):
@@ -315,6 +347,7 @@ class Claim(Command, frozen=True, tag=20):
         policy_version: As in `Change`.
         by: The caller that sent the request; empty if unknown.
         from_database: For a move, the database that has the original of the row; otherwise empty.
+        reach: Decides which existing records the claim may mark.
     """
 
     claim_id: ClaimLabel
@@ -327,6 +360,7 @@ class Claim(Command, frozen=True, tag=20):
     policy_version: RevisionOrNone = 0
     by: str = ""
     from_database: str = ""
+    reach: Reach = ALL_RIGHTS
 
     def __post_init__(self) -> None:
         """Raises `ValueError` if there is no name."""
@@ -349,27 +383,6 @@ def claim_request_id(claim_id: str) -> bytes:
     return b"\0c" + claim_id.encode()
 
 
-class Reach(Part, frozen=True):
-    """The claims that a caller has the rights for. The default has all.
-
-    Attributes:
-        taken: The name that a claim takes must begin with one of these.
-        given_up: The name that it gives up must begin with one of these.
-    """
-
-    taken: tuple[str, ...] = ("",)
-    given_up: tuple[str, ...] = ("",)
-
-    def covers(self, name: str, old_name: str) -> bool:
-        """Whether it has a claim with these canonical names. One of them may be empty."""
-        return (not name or name.startswith(self.taken)) and (
-            not old_name or old_name.startswith(self.given_up)
-        )
-
-
-EVERY_CLAIM = Reach()
-
-
 class Settle(Command, frozen=True, tag=21):
     """Ends claims. It is idempotent and needs no request id.
 
@@ -385,7 +398,7 @@ class Settle(Command, frozen=True, tag=21):
     ]
     database: ClaimLabel
     by: str = ""
-    reach: Reach = EVERY_CLAIM
+    reach: Reach = ALL_RIGHTS
 
 
 # -- erasing an owner ---------------------------------------------------------------------------
@@ -538,8 +551,10 @@ class Open(Command, frozen=True, tag=16):
     revision: RevisionOrNone = 0
 
 
-def sent_by(command: C, caller: str) -> C:
-    """Returns the command with the name of its caller, which is stored with the change."""
+def sent_by(command: C, caller: str, reach: Reach = ALL_RIGHTS) -> C:
+    """Returns the command with its caller's name, which is stored with the change, and rights."""
+    if reach != ALL_RIGHTS:
+        command = structs.replace(command, reach=reach)
     if not caller:
         return command
     return structs.replace(command, by=(caller,) if isinstance(command, Register) else caller)

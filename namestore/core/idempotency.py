@@ -5,9 +5,9 @@ nothing extra. The outcome table keeps all other outcomes, and those of register
 ended, for at least `retention.OUTCOME_RETENTION_MS`.
 
 A request is identified by its request id and a fingerprint of what its caller asked for. Changes of
-a policy or of the holding therefore do not matter. Neither does the caller's name: an application
-may retry with a new token or certificate that names it differently, and a refusal would hide that
-its request was applied. The change stays attributed to the first caller.
+a policy or of the holding therefore do not matter. Neither do the caller's name and rights: an
+application may retry with a new token or certificate, and a refusal would hide that its request was
+applied. The change stays attributed to the first caller.
 
 Request ids are unique within a namespace. So callers with rights for other namespaces cannot use
 them up, even if they can guess them.
@@ -25,6 +25,7 @@ from msgspec.structs import astuple, replace
 
 from namestore.core import keys
 from namestore.core.commands import (
+    ALL_RIGHTS,
     PERMANENT,
     Candidate,
     Change,
@@ -100,7 +101,9 @@ def asked_by_command(command: Command) -> bytes:
     """The fingerprint of any other command, with names as the caller wrote them."""
     if isinstance(command, Change):
         written = command.written or command.name
-        command = replace(command, name=written, written="", policy_version=0, by="")
+        command = replace(
+            command, name=written, written="", policy_version=0, by="", reach=ALL_RIGHTS
+        )
         if isinstance(command, Rename):
             to_name = command.to_written or command.to_name
             command = replace(command, to_name=to_name, to_written="", judgements=())
@@ -112,6 +115,7 @@ def asked_by_command(command: Command) -> bytes:
             old_written="",
             policy_version=0,
             by="",
+            reach=ALL_RIGHTS,
         )
     elif isinstance(command, PutNamespace):
         command = replace(command, by="")

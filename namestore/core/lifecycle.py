@@ -3,6 +3,7 @@
 Invariants:
 
 - Only the owner changes a holding, and only with a name checked under the active policy.
+- A caller changes a record only with the right for each of its databases.
 - A unique key leads to the names whose record or hold-back has it, newest first. Several are held
   only after an exception from the policy, or while a claim renames a name to its look-alike.
 - An owner's count is the number of the owner's records and marks with `counts_for_owner`.
@@ -133,6 +134,8 @@ def held(txn: Transaction, command: Change) -> Record | Outcome:
         return Outcome(Verdict.REQUEST_ID_REUSED, txn.revision)
     if record.owner != command.owner:
         return Outcome(Verdict.NOT_OWNER, txn.revision, record)
+    if not command.reach.has_databases(record.databases):
+        return Outcome(Verdict.OUT_OF_REACH, txn.revision)
     if command.create_revision not in (0, record.create_revision):
         return Outcome(Verdict.STALE_FENCE, txn.revision, record)
     if command.mod_revision not in (0, record.mod_revision):

@@ -426,7 +426,7 @@ class Verdict(IntEnum):
     NOT_OWNER = 6
     STALE_FENCE = 7
     REQUEST_ID_REUSED = 8
-    POLICY_CHANGED = 9  # not checked under the active policy: check again; never remembered
+    POLICY_CHANGED = 9  # the check against the policy is outdated: check again; never remembered
     CONFUSABLE = 10
     HELD_BACK = 11
     OWNER_LIMIT = 12
@@ -446,7 +446,7 @@ class Verdict(IntEnum):
     CLAIMED = 30
     SETTLED = 31
     PENDING = 32  # the name cannot change before its claims are settled
-    OUT_OF_REACH = 39  # the caller lacks the rights for a name of one of the claims
+    OUT_OF_REACH = 39  # the caller lacks a right for a record or a claim; see `commands.Reach`
     ERASED = 40  # the erasure is complete
 
 

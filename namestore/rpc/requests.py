@@ -23,7 +23,6 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from msgspec.structs import replace
 
 from namestore.core.commands import (
-    EVERY_CLAIM,
     PAYLOAD_BYTES_MAX,
     PERIOD_MS_MAX,
     PERMANENT,
@@ -33,7 +32,6 @@ from namestore.core.commands import (
     Erase,
     Mode,
     PutNamespace,
-    Reach,
     Register,
     Release,
     Rename,
@@ -405,7 +403,7 @@ def claim_command(request: pb.ClaimRequest) -> Claim:
     )
 
 
-def settle_command(request: pb.SettleRequest, reach: Reach = EVERY_CLAIM) -> Settle:
+def settle_command(request: pb.SettleRequest) -> Settle:
     """Converts a Settle request to a command. Raises the errors of `register_command`."""
     check_known(request)
     count = len(request.committed) + len(request.rolled_back)
@@ -418,7 +416,7 @@ def settle_command(request: pb.SettleRequest, reach: Reach = EVERY_CLAIM) -> Set
     items |= {_checked_label(each, "rolled_back"): False for each in request.rolled_back}
     if len(items) < count:
         raise InvalidRequest("the id of a claim is given twice", field="committed")
-    return Settle(tuple(items.items()), _checked_label(request.database, "database"), reach=reach)
+    return Settle(tuple(items.items()), _checked_label(request.database, "database"))
 
 
 def owner_filter(request: pb.ListRequest | pb.ListClaimsRequest) -> str | None:

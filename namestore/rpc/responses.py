@@ -314,6 +314,7 @@ def release_response(result: Result) -> pb.ReleaseResponse:
 
     Raises:
         Refused: The state does not allow the release; the class says why.
+        PermissionDenied: The caller lacks the right for a database of the record.
         InvalidRequest: The request_id was used for another request.
         NamestoreError: The request was not decided.
     """
@@ -353,6 +354,7 @@ def claim_response(result: Result) -> pb.ClaimResponse:
 
     Raises:
         ChangeUnderWay: The old name has too many claims that are not settled.
+        PermissionDenied: The caller lacks a right for a record that the claim would change.
         RequestIdReused: The claim_id was used for another request.
         NamestoreError: The request was not decided.
     """
@@ -445,6 +447,12 @@ def _refused(outcome: Outcome) -> NamestoreError:
             return ChangeUnderWay(
                 "the name is pending, or its row is moving; retry after its claims are settled "
                 "(see namestore-cli claims list), and its move is finished or reconciled"
+            )
+        case Verdict.OUT_OF_REACH:
+            return PermissionDenied(
+                "the caller lacks a right for the name's record: it needs claim for each database "
+                "that the record names, and change to take a reservation. Send a new request with "
+                "these rights"
             )
         case Verdict.OWNER_LIMIT:
             return OwnerLimit(

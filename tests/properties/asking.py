@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from namestore.core.commands import (
+    ALL_RIGHTS,
     Change,
     Claim,
     Command,
@@ -49,9 +50,9 @@ def asked(request: Wanted | Command) -> object:
         case Rename():
             to_name = request.to_written or request.to_name
             request = replace(request, to_name=to_name, to_written="", judgements=())
-            return replace(request, name=written(request), written="", policy_version=0, by="")
+            return _as_written(request)
         case Change():
-            return replace(request, name=written(request), written="", policy_version=0, by="")
+            return _as_written(request)
         case Claim():
             names = tuple(each.written or each.name for each in request.candidates)
             old_name = request.old_written or request.old_name
@@ -63,6 +64,11 @@ def asked(request: Wanted | Command) -> object:
             return replace(request, rows=(), by="")
         case _:
             return request
+
+
+def _as_written(command: Change) -> Change:
+    name = written(command)
+    return replace(command, name=name, written="", policy_version=0, by="", reach=ALL_RIGHTS)
 
 
 def written(command: Change) -> str:

@@ -569,16 +569,31 @@ class RegistryModel:
             return self._say("POLICY_CHANGED")
         if command.claim_id in self.claims:
             return self._say("REQUEST_ID_REUSED")
+        for each in (each for each in allowed if each.must_be_held):
+            if getattr(self.standing(each.name), "owner", None) != command.owner:
+                return self._say("POLICY_CHANGED")
         old = self.standing(command.old_name)
         if old is not None:
             owners = [old.owner, *(mark.claim.owner for mark in self._marks(old.name))]
             old = old if command.owner in owners and not old.expire_ms else None
-        if old is not None and old.name in [each.name for each in command.candidates]:
+        keeps = old is not None and old.name in [each.name for each in command.candidates]
+        if old is not None:
+            rows = self._possible_rows(old, command)
+            if _lacks(command, *([row[1] for row in rows] or [old.database, old.moving_from])):
+                if keeps:
+                    return self._say("OUT_OF_REACH")
+                old = old if (command.owner, command.database) in rows else None
+        if old is not None and keeps:
             places = {database for _, database in self._possible_rows(old, command)}
             if len({*places, command.from_database, command.database} - {""}) > 2:
                 return self._say("PENDING")
         refusals = []
         for candidate in allowed:
+            there = self.standing(candidate.name)
+            if there and there.expire_ms and command.owner and there.owner == command.owner:
+                may_change = there.name.startswith(command.reach.changed)
+                if not may_change or _lacks(command, there.database, there.moving_from):
+                    return self._say("OUT_OF_REACH")
             refusal = self._refusal_of_claim(command, candidate.name, old)
             if isinstance(refusal, bool):
                 return self._grant_claim(command, candidate, old, adds=refusal)
@@ -694,7 +709,7 @@ class RegistryModel:
     def _settle_all(self, command: Settle) -> list[Answer]:
         for claim_id in self.claims.keys() & dict(command.items):
             _, name, old_name = self.claims[claim_id]
-            needed = (name, command.reach.taken), (old_name, command.reach.given_up)
+            needed = (name, command.reach.taken), (old_name, command.reach.changed)
             if not all(each.startswith(prefixes) for each, prefixes in needed if each):
                 return [self._say("OUT_OF_REACH")] * len(command.items)
         return [self._settle(command.database, *item) for item in command.items]
@@ -1018,6 +1033,8 @@ class RegistryModel:
             return self._say("REQUEST_ID_REUSED")
         if holding.owner != command.owner:
             return self._say("NOT_OWNER", holding)
+        if _lacks(command, holding.database, holding.moving_from):
+            return self._say("OUT_OF_REACH")
         if fence not in (0, holding.revision) or command.mod_revision not in (0, holding.changed):
             return self._say("STALE_FENCE", holding)
         if name in self.pending:
@@ -1140,6 +1157,11 @@ class RegistryModel:
 
     def _say(self, verdict: str, holding: Holding | None = None) -> Answer:
         return Answer(verdict, self.revision, holding)
+
+
+def _lacks(command: Change | Claim, *databases: str) -> bool:
+    """Whether the caller lacks the right for one of these databases."""
+    return any(each and not {"", f"{each}:"} & {*command.reach.databases} for each in databases)
 
 
 def _rows(holding: Holding, was_held: bool, marks: list[Mark]) -> list[tuple[str, str]]:

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from namestore.core.commands import (
-    EVERY_CLAIM,
+    ALL_RIGHTS,
     PERMANENT,
     AbandonPolicy,
     Candidate,
@@ -255,7 +255,23 @@ def _copy(target: Target, databases: tuple[str, str]) -> Make:
     return make
 
 
-def _settle(outcomes: list[tuple[int, bool]], database: str, reach: Reach = EVERY_CLAIM) -> Make:
+def _limited(make: Make, reach: Reach) -> Make:
+    """The same change or claim, from a caller with these rights."""
+    return lambda request_id, model: replace(make(request_id, model), reach=reach)
+
+
+def _excepted(target: Target, name: str | None = None) -> Make:
+    """A claim of a name that the policy allows only for its holder. None: that of `target`."""
+
+    def make(request_id: bytes, model: RegistryModel) -> Command:
+        claim: Any = _claim(target, [name or target.found(model)[0]], "", True)(request_id, model)
+        held = tuple(replace(each, must_be_held=True) for each in claim.candidates)
+        return replace(claim, candidates=held)  # type: ignore[no-any-return]
+
+    return make
+
+
+def _settle(outcomes: list[tuple[int, bool]], database: str, reach: Reach = ALL_RIGHTS) -> Make:
     """`outcomes` has places among the open claims, each with whether it has committed."""
 
     def make(_: bytes, model: RegistryModel) -> Command:
@@ -334,6 +350,17 @@ _kept = st.builds(
 )
 _databases = st.sampled_from(("eu", "eu", "us"))
 _outcomes = st.lists(st.tuples(st.integers(0, 3), _mostly), min_size=1, max_size=3)
+_reaches = st.builds(
+    Reach, changed=_prefixes, databases=st.sampled_from(((), ("eu:",), ("us:",), ("eu:", "us:")))
+)
+_changes = st.one_of(
+    st.builds(_owned, st.sampled_from((Release, Confirm)), _targets),
+    st.builds(_update, _targets, st.just(b"new"), st.none()),
+    st.builds(_rename, _targets, _names, st.booleans()),
+    st.builds(_claim, st.none(), st.lists(_names, min_size=1, max_size=2), _owners, _mostly),
+    st.builds(_claim, _targets, st.lists(_names, max_size=2), _owners, _mostly, _databases),
+    st.builds(_copy, _targets, st.sampled_from((("us", "eu"), ("us", "")))),
+)
 _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_register, _one, _mostly, st.just(Mode.INDEPENDENT)),
     st.builds(_register, _one, _mostly, st.just(Mode.INDEPENDENT)),
@@ -365,6 +392,8 @@ _makes: st.SearchStrategy[Make] = st.one_of(
     ),
     st.builds(_settle, _outcomes, st.sampled_from(("eu", "us", "us"))),
     st.builds(_settle, _outcomes, st.just("eu"), st.builds(Reach, _prefixes, _prefixes)),
+    st.builds(_limited, _changes, _reaches),
+    st.builds(_excepted, _targets, st.none() | _names),
     _spaces.map(_abandon),
     _mostly.map(_expire),
     _kept,

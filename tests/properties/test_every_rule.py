@@ -15,6 +15,7 @@ LOOKS = Policy(
     redirect_after_rename=True,
     names_per_owner_max=3,
 )
+US = Reach(databases=("us:",))
 FEW = Policy(
     look_alikes=True, hold_back=HoldBack.forever(), held_back_per_owner_max=1, index_owners=True
 )
@@ -94,7 +95,7 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     make._owned(Release, held("user:n")),
     make._claim(held("user:m"), ["user:n"], "", follow=True),
     make._settle([(1, True)], "us"),
-    make._settle([(1, True)], "eu", Reach(given_up=("post:",))),
+    make._settle([(1, True)], "eu", Reach(changed=("post:",))),
     make._settle([(1, False), (0, True)], "eu"),
     take("post:b", override=True),
     make._put("user", FEW, right=True, keep=True),
@@ -130,6 +131,16 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     make._update(held("mail:a"), None, None, ("us", "")),
     make._owned(Release, held("mail:a")),
     take("mail:a", owner="bob"),
+    make._excepted(held("mail:a")),
+    take("mail:b", ttl_ms=60_000),
+    make._limited(make._claim(None, ["mail:b"], "ann", follow=False), Reach(changed=())),
+    make._excepted(held("mail:b")),
+    make._settle([(0, True)], "eu"),
+    make._limited(make._owned(Release, held("mail:b")), US),
+    make._limited(make._copy(held("mail:b"), ("us", "")), US),
+    make._limited(make._claim(held("mail:b"), ["mail:c"], "", follow=False, database="us"), US),
+    make._copy(held("mail:b"), ("us", "eu")),
+    make._limited(make._claim(held("mail:b"), [], "", follow=False, database="us"), US),
 )
 
 

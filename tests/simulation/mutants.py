@@ -428,6 +428,12 @@ class SettlesBeyondItsRights(Planted):
     replaced = ((claims, "_is_within_reach", lambda txn, command: True),)
 
 
+class ChangesOtherDatabases(Planted):
+    """A caller changes records of databases for which it has no right."""
+
+    replaced = ((core.Reach, "has_databases", lambda reach, databases: True),)
+
+
 _search = erasure.search
 
 
@@ -476,7 +482,7 @@ class HeirsRefused(Planted):
     replaced = ((lifecycle, "held", _first_owners), (register, "held", _first_owners))
 
 
-async def _rename_in_two(node: Any, request: Any, timeout: float, by: str) -> pb.RenameResponse:
+async def _rename_in_two(node: Any, request: Any, timeout: float, *_: Any) -> pb.RenameResponse:
     with node.calls("Rename"):
         wanted = core.Wanted(request.to_name, request.request_id, request.owner)
         (outcome,) = await node.writes.write(core.register([wanted]), timeout)

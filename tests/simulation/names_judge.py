@@ -585,7 +585,8 @@ def differs(request: Any, heard: Any, answers: list[Answer]) -> str:
 
 def _error_differs(error: NamestoreError, answer: Answer) -> str:
     since = "" if answer.holding is None else str(answer.holding.revision)
-    reason = "CHANGE_UNDER_WAY" if answer.verdict == "PENDING" else answer.verdict
+    reasons = {"PENDING": "CHANGE_UNDER_WAY", "OUT_OF_REACH": "PERMISSION_DENIED"}
+    reason = reasons.get(answer.verdict, answer.verdict)
     if (error.REASON, error.metadata.get("create_revision", "")) == (reason, since):
         return ""
     return f"it was {answer}"

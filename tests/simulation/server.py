@@ -20,7 +20,7 @@ from typing import Any, NoReturn
 
 from namestore._config import ClusterConfig, HistoryConfig, LimitsConfig, NodeConfig
 from namestore._engine import BarrierDone
-from namestore.core.commands import EVERY_CLAIM, Reach
+from namestore.core.commands import ALL_RIGHTS, Reach
 from namestore.core.limits import PAGE_SIZE_MAX
 from namestore.errors import DiskDamaged, DiskFailed, NamestoreError
 from namestore.raft.node import NodeCalls
@@ -299,18 +299,31 @@ class NodeServer:
                 found = getattr(self.node, name)
                 if name == "settle":
                     found = partial(_settle_with_rights, found)
+                elif name in ("release", "confirm", "update", "rename", "claim"):
+                    found = partial(_change_with_rights, found)
                 return alarmed(found) if iscoroutinefunction(found) else found
 
         return Alarmed()
 
 
 async def _settle_with_rights(
-    settle: Any, request: Any, timeout: float, by: str = "", reach: Reach = EVERY_CLAIM
+    settle: Any, request: Any, timeout: float, by: str = "", reach: Reach = ALL_RIGHTS
 ) -> Any:
     """Gives a third of the calls the rights of a caller that may not give up every name."""
     if len(request.committed) % 3 == 1:
-        reach = Reach(given_up=("life:",))
+        reach = Reach(changed=("life:",))
     return await settle(request, timeout, by, reach)
+
+
+async def _change_with_rights(
+    change: Any, request: Any, timeout: float, by: str = "", reach: Reach = ALL_RIGHTS
+) -> Any:
+    """Gives a quarter of the requests the rights of a caller with one database, or with none."""
+    is_claim = hasattr(request, "claim_id")
+    if sum(request.claim_id.encode() if is_claim else request.request_id) % 4 == 0:
+        own = (f"{request.database}:",) if is_claim else ()
+        reach = Reach(changed=("life:",), databases=own)
+    return await change(request, timeout, by, reach)
 
 
 # -- calls and streams ------------------------------------------------------------------------

@@ -57,10 +57,11 @@ class Rights:
     Attributes:
         is_empty: True if the caller has no right at all.
         reads_all: True if the caller may read every name.
-        claims: The claims that the caller may see and settle: those that it could have made.
+        reach: The rights that depend on the state. The caller may see and settle the claims that
+            it could have made, and change the records of its databases.
     """
 
-    __slots__ = ("_divided", "_prefixes", "claims", "is_empty", "reads_all")
+    __slots__ = ("_divided", "_prefixes", "is_empty", "reach", "reads_all")
 
     def __init__(self, rights: Iterable[str]) -> None:
         prefixes: dict[str, set[str]] = {verb: set() for verb in VERBS}
@@ -74,7 +75,8 @@ class Rights:
         self._prefixes = {verb: tuple(found) for verb, found in prefixes.items()}
         self.is_empty = not any(prefixes.values())
         self.reads_all = self.allow(("read",), "")
-        self.claims = Reach(*(tuple(sorted(prefixes[verb])) for verb in ("register", "change")))
+        verbs = "register", "change", "claim"
+        self.reach = Reach(*(tuple(sorted(prefixes[verb])) for verb in verbs))
         self._divided: dict[tuple[str, ...], tuple[str, ...]] = {}
 
     @property
@@ -196,6 +198,11 @@ def _database(request: Any) -> Sequence[str]:
     return (f"{request.database}:" if request.database else "",)
 
 
+def _databases(field: str) -> Callable[[Any], Sequence[str]]:
+    """Returns a function like `_database`, for a field that needs no right if it is empty."""
+    return lambda request: [f"{each}:" for each in (getattr(request, field),) if each]
+
+
 def _namespace(request: Any) -> Sequence[str]:
     return (f"{request.namespace}:" if request.namespace else "",)
 
@@ -222,6 +229,7 @@ class Rule:
         is_folded: True if `names` returns one prefix, which a policy folds like a name.
         owners: Returns the owners on whose behalf the request acts.
         spans_owners: True if it can act for any owner, so that a caller bound to one is refused.
+        needs_reach: True if the call changes records, so that the state machine checks the rest.
         is_logged: True if operators want to know who made the call, and its result.
         also: Further rules that must allow the call.
     """
@@ -232,6 +240,7 @@ class Rule:
     is_folded: bool = False
     owners: Callable[[Any], Sequence[str]] = _no_owners
     spans_owners: bool = False
+    needs_reach: bool = False
     is_logged: bool = False
     also: tuple[Rule, ...] = ()
 
@@ -256,24 +265,21 @@ def _reconciling(names: Callable[[Any], Sequence[str]]) -> Rule:
 
 
 _REGISTER, _LOOK_UP = ("register",), ("read", "check")
-_CHANGE = Rule(("change",), _name, are_names=True, owners=_owner)
+_CHANGE = Rule(("change",), _name, are_names=True, owners=_owner, needs_reach=True)
 _OVERRIDE_BATCH = Rule(("override",), _overridden_in_batch, are_names=True)
 _KEEP_LOOK_ALIKES = Rule(
     ("override",),
     lambda request: (f"{request.namespace.name}:",) if request.keep_look_alikes else (),
 )
 # A database has the claims of all owners, and `follows` can name any of them. The names of open
-# claims are not in the request: `Rights.claims` restricts them.
+# claims are not in the request: `Rights.reach` restricts them.
 _CLAIM = Rule(("claim",), _database, spans_owners=True)
 # Reconciling takes the database of a record for the place of its row.
-_SET_DATABASE = Rule(
-    ("claim",), lambda request: _database(request) if request.database else (), spans_owners=True
-)
+_SET_DATABASE = Rule(("claim",), _databases("database"), spans_owners=True)
+_SET_MOVE = Rule(("claim",), _databases("moving_from"), spans_owners=True)
 # It closes the name, as the flag `reconciling` does.
 _HAND_OVER = Rule(("list",), _reconciled_hand_over, are_names=True, spans_owners=True)
-_MOVE = Rule(
-    ("claim",), lambda request: (f"{request.from_database}:",) if request.from_database else ()
-)
+_MOVE = Rule(("claim",), _databases("from_database"))
 _GIVE_UP = Rule(("change",), lambda request: [*filter(None, [request.old_name])], are_names=True)
 # For a caller that is bound to an owner, and lists only the names of that owner.
 _LIST_OWN = Rule(("list", "read", "register", "change"), _prefix, is_folded=True)
@@ -306,10 +312,16 @@ RULES = {
         _name,
         are_names=True,
         owners=_owner,
+        needs_reach=True,
         also=(_exception("skip_hold_back", "name"), _reconciling(_name)),
     ),
     "update": Rule(
-        ("change",), _name, are_names=True, owners=_update_owners, also=(_SET_DATABASE, _HAND_OVER)
+        ("change",),
+        _name,
+        are_names=True,
+        owners=_update_owners,
+        needs_reach=True,
+        also=(_SET_DATABASE, _SET_MOVE, _HAND_OVER),
     ),
     "confirm": _CHANGE,
     "rename": Rule(
@@ -317,6 +329,7 @@ RULES = {
         lambda request: (request.from_name, request.to_name),
         are_names=True,
         owners=_owner,
+        needs_reach=True,
         also=(_exception("override", "to_name"), _exception("skip_hold_back", "from_name")),
     ),
     "claim": Rule(
@@ -324,9 +337,10 @@ RULES = {
         lambda request: request.names,
         are_names=True,
         spans_owners=True,
+        needs_reach=True,
         also=(_CLAIM, _MOVE, _GIVE_UP),
     ),
-    "settle": _CLAIM,
+    "settle": Rule(("claim",), _database, spans_owners=True, needs_reach=True),
     "list_claims": _CLAIM,
     "erase": Rule(("erase",), _namespace, owners=_owner, is_logged=True, also=(_PURGE,)),
     "list": Rule(("list",), _prefix, is_folded=True),
@@ -383,6 +397,9 @@ class GuardedNode:
         self.caller_name, self.account = caller.name, caller.account
         self._caller = caller
         self.rights = caller.rights
+        self._reach = caller.rights.reach
+        if caller.owner is not None:  # it cannot use the right `claim`
+            self._reach = replace(self._reach, databases=())
         self._node = node
         self._note_refusal = note_refusal
         self._count_writes = count_writes
@@ -474,8 +491,8 @@ class GuardedNode:
         if getattr(request, "repair", False) and not self.rights.allow(_OPERATE.verbs, ""):
             request.repair = False  # an ordinary write, which only an open cluster accepts
         more: tuple[object, ...] = (self._caller.name,) if call in _WRITES else ()
-        if call == "settle":
-            more += (self.rights.claims,)
+        if RULES[call].needs_reach:
+            more += (self._reach,)
         result = "unknown"
         try:
             answer = await getattr(self._node, call)(request, timeout, *more)
@@ -594,7 +611,7 @@ class GuardedNode:
         rename. A history loses the other names of its renames, and a list the claims of others.
         """
         if isinstance(answer, pb.ListClaimsResponse):
-            covers = self.rights.claims.covers
+            covers = self._reach.covers
             kept = [each for each in answer.claims if covers(each.name, each.old_name)]
             del answer.claims[:]
             answer.claims.extend(kept)
@@ -604,7 +621,7 @@ class GuardedNode:
             return
         if self._caller.rights.reads_all:
             return
-        # A claim can take a record that another caller has written, such as a reservation.
+        # A claim can take a record that another caller has written, and whose row is gone.
         has_payload = isinstance(answer, pb.ClaimResponse) and answer.record.payload
         if has_payload and not self.rights.allow(("read", "change"), answer.record.name):
             answer.record.ClearField("payload")

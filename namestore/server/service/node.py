@@ -2,8 +2,9 @@
 
 gRPC servicers, embedded registries and the simulation call the same methods. A method that is named
 like an rpc takes its request and a timeout in seconds. It returns the response or yields the
-messages of a stream, and raises `NamestoreError`. Writes also take `by`, the name of the caller.
-Calls may be concurrent and can be cancelled at any time; a cancelled write may still be applied.
+messages of a stream, and raises `NamestoreError`. Writes also take `by`, the name of the caller,
+and those that change records take its rights as `reach`. Calls may be concurrent and can be
+cancelled at any time; a cancelled write may still be applied.
 
 Invariants: the node checks each call against the limits of the contract before it does any work for
 it, and answers it within its timeout. A write that was passed to the engine ends with the
@@ -25,7 +26,7 @@ from namestore._engine import Engine, EngineStatus, RaftControls, Role
 from namestore._logs import get_logger
 from namestore.core import queries
 from namestore.core.commands import (
-    EVERY_CLAIM,
+    ALL_RIGHTS,
     Close,
     Open,
     Reach,
@@ -203,48 +204,49 @@ class Node:
             return response
 
     async def release(
-        self, request: pb.ReleaseRequest, timeout: float, by: str = ""
+        self, request: pb.ReleaseRequest, timeout: float, by: str = "", reach: Reach = ALL_RIGHTS
     ) -> pb.ReleaseResponse:
         """Releases a name."""
         with self.calls("Release"):
-            command = sent_by(requests.release_command(request), by)
+            command = sent_by(requests.release_command(request), by, reach)
             result = await self._writes(request.repair).write_one(command, timeout)
             return responses.release_response(result)
 
     async def update(
-        self, request: pb.UpdateRequest, timeout: float, by: str = ""
+        self, request: pb.UpdateRequest, timeout: float, by: str = "", reach: Reach = ALL_RIGHTS
     ) -> pb.UpdateResponse:
         """Changes the payload or the owner of a name, or both."""
         with self.calls("Update"):
-            command = sent_by(requests.update_command(request), by)
+            command = sent_by(requests.update_command(request), by, reach)
             result = await self._writes(request.repair).write_one(command, timeout)
             return responses.update_response(result)
 
     async def confirm(
-        self, request: pb.ConfirmRequest, timeout: float, by: str = ""
+        self, request: pb.ConfirmRequest, timeout: float, by: str = "", reach: Reach = ALL_RIGHTS
     ) -> pb.ConfirmResponse:
         """Makes a reservation permanent."""
         with self.calls("Confirm"):
-            command = sent_by(requests.confirm_command(request), by)
+            command = sent_by(requests.confirm_command(request), by, reach)
             result = await self._writes(request.repair).write_one(command, timeout)
             return responses.confirm_response(result)
 
     async def rename(
-        self, request: pb.RenameRequest, timeout: float, by: str = ""
+        self, request: pb.RenameRequest, timeout: float, by: str = "", reach: Reach = ALL_RIGHTS
     ) -> pb.RenameResponse:
         """Registers a new name and releases the old one, atomically."""
         with self.calls("Rename"):
-            command = sent_by(requests.rename_command(request), by)
+            command = sent_by(requests.rename_command(request), by, reach)
             result = await self.writes.write_one(command, timeout)
             return responses.rename_response(result)
 
     async def claim(
-        self, request: pb.ClaimRequest, timeout: float, by: str = ""
+        self, request: pb.ClaimRequest, timeout: float, by: str = "", reach: Reach = ALL_RIGHTS
     ) -> pb.ClaimResponse:
         """Makes the new and the old name of a row pending."""
         with self.calls("Claim"):
             written = *request.names[:CANDIDATES_MAX], request.old_name
-            command = sent_by(await normalizing(written, requests.claim_command, request), by)
+            asked = await normalizing(written, requests.claim_command, request)
+            command = sent_by(asked, by, reach)
             response = responses.claim_response(await self.writes.write_one(command, timeout))
             if request.names:
                 result = pb.RegisterResponse(registered=response.claimed, refusal=response.refusal)
@@ -252,11 +254,11 @@ class Node:
             return response
 
     async def settle(
-        self, request: pb.SettleRequest, timeout: float, by: str = "", reach: Reach = EVERY_CLAIM
+        self, request: pb.SettleRequest, timeout: float, by: str = "", reach: Reach = ALL_RIGHTS
     ) -> pb.SettleResponse:
         """Confirms or releases the names of claims, if all of them are within `reach`."""
         with self.calls("Settle"):
-            command = sent_by(requests.settle_command(request, reach), by)
+            command = sent_by(requests.settle_command(request), by, reach)
             results = await self.writes.write(command, timeout)
             return responses.settle_response(command, results)
 

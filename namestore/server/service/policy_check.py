@@ -364,19 +364,20 @@ def _check_claim(book: Rulebook, command: Claim, revision: int) -> Checked:
     candidates, refusals = [], []
     for candidate in command.candidates:
         judged = _judge(book, candidate.name, candidate.written)
-        # Unlike a rename, a claim is also granted if its old name does not exist.
-        if (
+        # Unlike a rename, a claim is also granted if its old name does not exist. The name can end
+        # after this check, so the state machine looks again.
+        must_be_held = (
             isinstance(judged, Refusal)
-            and old_name
             and canonical_name(book, candidate.name) == old_name
             and rules.is_held_by(old_name, command.owner)
-        ):
+        )
+        if must_be_held:
             judged = _judge(book, candidate.name, candidate.written, exists=True)
         if isinstance(judged, Refusal):
             candidates.append(replace(candidate, is_allowed=False))
             refusals.append(judged)
         else:
-            candidates.append(Candidate(*judged))
+            candidates.append(Candidate(*judged, must_be_held=must_be_held))
     if refusals and len(refusals) == len(candidates):
         return Checked(command, {0: RefusedByPolicy(refusals[0], revision)})
     checked = replace(

@@ -250,6 +250,7 @@ _FOR_RECONCILING = (
     ("register_many", pb.RegisterManyRequest(names=["user:a"], reconciling=True), "list:user:"),
     ("register_many", pb.RegisterManyRequest(names=["user:a"], database="eu"), "claim:eu:"),
     ("update", pb.UpdateRequest(name="user:a", database="eu"), "claim:eu:"),
+    ("update", pb.UpdateRequest(name="user:a", database="us", moving_from="eu"), "claim:eu:"),
     ("update", pb.UpdateRequest(name="user:a", database="", new_owner=""), "list:user:"),
 )
 
@@ -331,15 +332,32 @@ async def test_a_move_needs_the_right_for_both_databases(node: Node) -> None:
 
 
 @pytest.mark.parametrize(("right", "payload"), (("check", b""), ("change", b"secret")))
-async def test_a_claim_shows_the_payload_of_a_reservation_only_with_a_right_to_it(
+async def test_a_claim_shows_the_payload_of_a_deleted_row_only_with_a_right_to_it(
     node: Node, right: str, payload: bytes
 ) -> None:
-    await node.register(
-        pb.RegisterRequest(name="user:a", owner="ann", payload=b"secret", ttl={"seconds": 60}), 5
-    )
-    request = pb.ClaimRequest(claim_id="1", database="eu", names=["user:a"], owner="ann")
+    await node.register(pb.RegisterRequest(name="user:a", owner="ann", payload=b"secret"), 5)
+    row: Any = {"database": "eu", "owner": "ann"}
+    await node.claim(pb.ClaimRequest(claim_id="1", old_name="user:a", **row), 5)
+    request = pb.ClaimRequest(claim_id="2", names=["user:a"], follows=["1"], **row)
     answer = await guarded(node, "claim", "register", right).claim(request, 5)
     assert (answer.claimed, answer.record.payload) == (True, payload)
+
+
+async def test_a_caller_that_is_bound_to_an_owner_changes_no_record_of_a_database(
+    node: Node,
+) -> None:
+    await node.register_many(pb.RegisterManyRequest(names=["user:a"], database="eu"), 5)
+    with pytest.raises(PermissionDenied):
+        await guarded(node, "*", owner="").release(pb.ReleaseRequest(name="user:a"), 5)
+
+
+async def test_a_retry_with_other_rights_gets_the_first_answer(node: Node) -> None:
+    await node.register_many(pb.RegisterManyRequest(names=["user:a"], database="eu"), 5)
+    release = pb.ReleaseRequest(name="user:a", request_id=b"r")
+    claim = pb.ClaimRequest(claim_id="1", database="eu", names=["user:b"])
+    for rights in (("*",), ("*:user:", "claim:eu:")):
+        assert (await guarded(node, *rights).release(release, 5)).released
+        assert (await guarded(node, *rights).claim(claim, 5)).claimed
 
 
 async def test_every_rpc_is_a_method_of_the_node(node: Node) -> None:

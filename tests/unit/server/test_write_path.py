@@ -238,6 +238,19 @@ async def together(node: Node, *names: str) -> list[Any]:
     return await asyncio.gather(*calls, return_exceptions=True)
 
 
+async def test_a_claim_does_not_bring_back_a_reserved_word_that_ends_after_its_check(
+    node: Node, fake: FakeEngine
+) -> None:
+    govern(fake, USERNAME)
+    await node.register(wish("user:admin", override=True), WAIT)
+    release = pb.ReleaseRequest(name="user:admin", owner="ann", skip_hold_back=True)
+    claim = pb.ClaimRequest(
+        claim_id="1", database="eu", owner="ann", names=["user:admin"], old_name="user:admin"
+    )
+    _, answer = await asyncio.gather(node.release(release, WAIT), node.claim(claim, WAIT))
+    assert answer.refusal == pb.RESERVED_WORD
+
+
 async def test_registers_that_wait_together_join_one_command(node: Node, fake: FakeEngine) -> None:
     """Its size is bounded. A call with a much shorter timeout gets a command of its own."""
     names = [f"user:{number}" for number in range(600)]
