@@ -27,6 +27,7 @@ TOKENS = {
     "staff": ["*"],
     "eu": [*_APPLICATION, "claim:eu:"],
     "us": [*_APPLICATION, "claim:us:"],
+    "forum": ["register:forum:"],
     "sign-up": ["register:user:", "claim:eu:"],
 }
 
@@ -44,7 +45,8 @@ def access(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]
         cluster.start()
         cluster.wait_until_serving(timeout=SERVE_SECONDS)
         with cluster.connect(timeout=SERVE_SECONDS) as names:
-            names.put_namespace("user", PRESETS["username"])
+            for namespace in ("user", "forum"):
+                names.put_namespace(namespace, PRESETS["username"])
         authority = tls_files(path, "n1").authority
         yield {"endpoints": cluster.endpoints, "tls": authority, "timeout": SERVE_SECONDS}
 
@@ -152,3 +154,33 @@ async def test_a_claim_that_races_the_release_of_a_reserved_word_does_not_get_it
             if isinstance(released, NamestoreError):  # the claim came first
                 await names.release(word, "rogue", skip_hold_back=True)
             assert await names.lookup(word) is None
+
+
+@pytest.mark.full
+async def test_sign_ups_overtake_the_slow_checks_of_another_namespace(
+    access: dict[str, Any],
+) -> None:
+    """Each of the forum's small writes is just cheap enough to share a proposal with a sign-up."""
+    letter = "\N{CYRILLIC SMALL LETTER ZHE}"
+    batch = [f"forum:{letter * 240}{number}" for number in range(1000)]
+    small = [f"forum:{letter * 140}{end}" for end in "ab"]
+    async with aio.NameStore(**access, token="forum") as forum:
+
+        async def flood() -> None:
+            while True:
+                await asyncio.gather(*(forum.register_many(small) for _ in range(3)))
+
+        async with aio.NameStore(**access, token="eu") as site:
+            await asyncio.gather(site.lookup("user:x"), forum.check("forum:x"))
+            checks = [asyncio.create_task(forum.check_many(batch)) for _ in range(8)]
+            await asyncio.wait(checks, return_when=asyncio.FIRST_COMPLETED)  # the others wait now
+            writes = asyncio.create_task(flood())
+            try:
+                for _ in range(3):
+                    await site.claims.claim(uuid4().hex, "eu", names=[f"user:{uuid4().hex[:9]}x"])
+                await site.register_many(f"user:{letter * 25}{number}" for number in range(20))
+                assert not all(each.done() for each in checks)
+            finally:
+                for task in (writes, *checks):
+                    task.cancel()
+                await asyncio.gather(writes, *checks, return_exceptions=True)

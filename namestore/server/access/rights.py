@@ -584,7 +584,7 @@ class GuardedNode:
             if places:
                 written = [names[place] for place in places]
                 plain = await normalizing(written, list, map(_plain, written))
-                stored = await self._node.stored_names(plain, timeout)
+                stored = await self._node.stored_names(plain, timeout, self._caller.name)
                 spelled = dict(zip(places, stored, strict=True))
                 names = [spelled.get(place, name) for place, name in enumerate(names)]
         elif rule.is_folded and names[0].startswith(rights.divided(rule.verbs)):

@@ -118,7 +118,7 @@ class Node:
         self._certificate_expiry = certificate_expiry
         callbacks = CallbackQueue()
         self.reads = ReadPath(engine, Admission(config.limits, clock), callbacks, clock)
-        limits = Admission(config.limits, clock), Admission(config.limits, clock)
+        limits = Admission(config.limits, clock), partial(Admission, config.limits, clock)
         self.writes = WritePath(engine, *limits, self.reads, callbacks, clock)
         self._repairs = WritePath(engine, *limits, self.reads, callbacks, clock, repairs=True)
         refuse = self._raft.refuse_proposals if self._raft else lambda _: None
@@ -196,7 +196,7 @@ class Node:
         """
         with self.calls("Register", len(ids)):
             response = pb.SessionResponse()
-            results = await self.writes.write(command, timeout)
+            results = await self.writes.write(command, timeout, is_small=True)
             others = responses.fill_registered(response, ids, results)
             self.metrics.granted(without(command.names, others))
             for place, answer in zip(others, response.answers, strict=True):
@@ -387,17 +387,19 @@ class Node:
             read = partial(queries.name_counts, count=count)
             return await self.reads.read(read, requests.Freshness(inf), timeout)
 
-    async def stored_names(self, names: Sequence[str], timeout: float) -> Sequence[str]:
+    async def stored_names(self, names: Sequence[str], timeout: float, by: str) -> Sequence[str]:
         """Returns names in the form in which this node's policies store them.
 
-        They must be in NFC.
+        They must be in NFC. Small writes need this too, so it waits for no other caller than `by`.
         """
 
         def read(view: StateView) -> Sequence[str]:
             book = rulebook(view, names)
             return [canonical_name(book, name) for name in names]
 
-        return await self.reads.look(read, self._clock() + timeout, names=names, only_records=True)
+        return await self.reads.look(
+            read, self._clock() + timeout, names=names, only_records=True, small_write_of=by
+        )
 
     async def stored_prefix(self, prefix: str, timeout: float) -> str:
         """Returns a prefix in NFC as `list` folds it under this node's policies."""

@@ -5,7 +5,7 @@ state is older than its caller allows.
 
 Reads of many or long names, or of a page, run in a thread. Invariant: once its caller has left or
 its deadline has passed, a thread stops reading after a few more names. If the state is in a
-database, every read runs in a thread.
+database, every read runs in a thread. The check of a small write shares no thread with batches.
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ import asyncio
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from itertools import islice, repeat
 from math import inf
 from typing import TypeVar
+from weakref import WeakValueDictionary
 
 from namestore._engine import Engine, RemoteState
 from namestore.core import queries
@@ -43,6 +44,7 @@ from namestore.storage.interfaces import StateView
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 
+R = TypeVar("R")
 T = TypeVar("T")
 Read = Callable[[StateView], T]
 
@@ -58,6 +60,8 @@ _PAGE_BYTES_MAX = 2 * 1024 * 1024
 # A page of one owner's names ends after reading this many names, also if none matched.
 _PAGE_READS_MAX = 20_000
 _CHECK_THREADS = 2
+# For small writes with long names. Each caller uses one at a time.
+_SMALL_WRITE_THREADS = 4
 # Threads that wait for a database, for names and for pages each.
 _REMOTE_THREADS = 16
 # A stale read waits this long for its `min_revision` before it asks the leader.
@@ -96,6 +100,9 @@ class ReadPath:
         self._check_threads = ThreadPoolExecutor(_CHECK_THREADS, "policy-check")
         # A batch in other scripts can take seconds, and must not delay batches in ASCII.
         self._unicode_thread = ThreadPoolExecutor(1, "policy-check-unicode")
+        self._small_write_threads = ThreadPoolExecutor(_SMALL_WRITE_THREADS, "policy-check-small")
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._compile_threads = ThreadPoolExecutor(_CHECK_THREADS, "policy-compile")
         # A database that hangs must not occupy the threads above, or those of the loop.
         self._remote = engine if isinstance(engine, RemoteState) else None
         self._remote_threads = ThreadPoolExecutor(_REMOTE_THREADS, "database-read")
@@ -174,6 +181,7 @@ class ReadPath:
         names: Sequence[str],
         only_records: bool = False,
         is_hint: bool = False,
+        small_write_of: str | None = None,
     ) -> T:
         """Reads the present state, once the policies that `read` needs are compiled.
 
@@ -183,41 +191,38 @@ class ReadPath:
             names: The names that it reads, as callers wrote them. Empty: a page.
             only_records: True if, without policies, it reads only the records of `names`.
             is_hint: True if it reads only policies, and they may be outdated.
+            small_write_of: If it checks a small write, the name of its caller. It then waits only
+                for the other small writes of that caller.
         """
         only = names if only_records else ()
+        threads, turn = self._threads_for(names), None
+        # On a database, slow reads must leave the threads for names to the quick ones.
+        remote_threads = self._page_threads if threads else self._remote_threads
+        if threads and small_write_of is not None:
+            threads, remote_threads = self._small_write_threads, self._remote_threads
+            turn = self._turns.setdefault(small_write_of, asyncio.Lock())
         while True:
             try:
                 if not names:
                     return await self.read_in_thread(read, deadline)
-                if self._remote is not None:
-                    return await self._look_remotely(self._remote, read, deadline, names, is_hint)
-                if threads := self._threads_for(names):
+                if (remote := self._remote) is not None:
+                    found = None
+                    if is_hint and threads:
+                        hint = partial(_while_wanted, remote.read_from_memory, read)
+                        found = await self._run(hint, deadline, threads, turn)
+                    elif is_hint:
+                        found = remote.read_from_memory(read)
+                    if found is not None:
+                        return found
+                    ask = partial(_while_wanted, remote.read, read)
+                    return await self._run(ask, deadline, remote_threads, turn)
+                if threads:
                     work = partial(self._read_while_wanted, read, only)
-                    return await self._run(work, deadline, threads)
+                    return await self._run(work, deadline, threads, turn)
                 with self._view(only) as view:
                     return read(view)
             except NotCompiled as missing:
-                await self._run(missing.compile, deadline, self._check_threads)
-
-    async def _look_remotely(
-        self,
-        remote: RemoteState,
-        read: Read[T],
-        deadline: float,
-        names: Sequence[str],
-        is_hint: bool,
-    ) -> T:
-        def wanted(unwanted: threading.Event) -> Read[T]:
-            return lambda view: read(_WantedView(view, unwanted))
-
-        found = None
-        if is_hint and (threads := self._threads_for(names)):
-            found = await self._run(lambda e: remote.read_from_memory(wanted(e)), deadline, threads)
-        elif is_hint:
-            found = remote.read_from_memory(read)
-        if found is not None:
-            return found
-        return await self._run(lambda e: remote.read(wanted(e)), deadline, self._remote_threads)
+                await self._run(missing.compile, deadline, self._compile_threads)
 
     def needs_thread(self, names: Sequence[str]) -> bool:
         """Whether `look` would use a thread for these names."""
@@ -276,26 +281,40 @@ class ReadPath:
         work: Callable[[threading.Event], T],
         deadline: float,
         threads: ThreadPoolExecutor | None,
+        turn: asyncio.Lock | None = None,
     ) -> T:
         """Runs work in a thread. The event tells the work that its result is no longer wanted.
+
+        Work with the same `turn` runs one after the other.
 
         Raises:
             Overloaded: The work was not done in time, or no thread was available.
         """
         unwanted = threading.Event()
         try:
-            result = asyncio.get_running_loop().run_in_executor(threads, work, unwanted)
-        except RuntimeError as error:  # for example when the process ends
-            raise Overloaded(f"the node cannot start a thread for this read: {error}") from error
-        try:
-            async with asyncio.timeout(max(0.0, deadline - self._clock())):
-                return await result
+            async with asyncio.timeout(max(0.0, deadline - self._clock())), turn or nullcontext():
+                return await _in_thread(threads, work, unwanted)
         except TimeoutError:
             if self._remote and not self._engine.status().serving:
                 raise NoDatabase.now() from None
             raise Overloaded("the read took too long; request less, or retry") from None
         finally:
             unwanted.set()
+
+
+def _in_thread(
+    threads: ThreadPoolExecutor | None,
+    work: Callable[[threading.Event], T],
+    unwanted: threading.Event,
+) -> asyncio.Future[T]:
+    try:
+        return asyncio.get_running_loop().run_in_executor(threads, work, unwanted)
+    except RuntimeError as error:  # for example when the process ends
+        raise Overloaded(f"the node cannot start a thread for this read: {error}") from error
+
+
+def _while_wanted(run: Callable[[Read[T]], R], read: Read[T], unwanted: threading.Event) -> R:
+    return run(lambda view: read(_WantedView(view, unwanted)))
 
 
 class _WantedView:

@@ -9,7 +9,7 @@ Invariants: each name has one result. An error answers only the names that are u
 decisions stand. A name is proposed again only after the registry reported that it did nothing, and
 with the same request_id. An admitted command keeps its place until nothing is in progress for it,
 even if its caller has left. Otherwise callers that give up would let in more than the engine can
-hold.
+hold. A small write never waits for the slow check of another caller.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from functools import partial
 from itertools import chain, islice, repeat
 from math import inf
 from typing import Any, NamedTuple, Protocol, TypeGuard, TypeVar, cast
+from weakref import WeakValueDictionary
 
 from namestore import _tracing as tracing
 from namestore._engine import Engine, Step
@@ -58,6 +59,7 @@ from namestore.rpc.responses import Result, Results
 from namestore.server.service import policy_check
 from namestore.server.service.admission import Admission, Ticket
 from namestore.server.service.callbacks import CallbackQueue, Pending, set_result
+from namestore.server.service.policy_check import written_names
 from namestore.server.service.status import closed_text
 from namestore.storage.interfaces import StateView
 
@@ -99,6 +101,7 @@ class Reads(Protocol):
         *,
         names: Sequence[str],
         is_hint: bool,
+        small_write_of: str | None,
     ) -> T:
         """Runs `read` on the node's state, once the policies that it needs are compiled."""
         ...
@@ -114,7 +117,8 @@ class WritePath:
     Args:
         engine: Decides the commands.
         admission: Limits the writes in progress.
-        checks: Limits the checks against policies that wait for a thread.
+        new_checks: Creates a limit for checks against policies that wait for a thread. Batches
+            share one, and each caller has one for its small writes.
         reads: Reads the state against which names are checked.
         callbacks: The callback queue of the event loop.
         clock: Returns monotonic seconds.
@@ -125,7 +129,7 @@ class WritePath:
         self,
         engine: Engine,
         admission: Admission,
-        checks: Admission,
+        new_checks: Callable[[], Admission],
         reads: Reads,
         callbacks: CallbackQueue,
         clock: Callable[[], float],
@@ -135,7 +139,8 @@ class WritePath:
         self._repairs = repairs
         self._engine = engine
         self._admission = admission
-        self._checks = checks
+        self._new_checks = new_checks
+        self._checks: WeakValueDictionary[str | None, Admission] = WeakValueDictionary()
         self._reads = reads
         self._callbacks = callbacks
         self._clock = clock
@@ -147,7 +152,7 @@ class WritePath:
         """The number of names whose changes are not decided yet."""
         return self._admission.waiting[0]
 
-    async def write(self, command: Command, timeout: float) -> Results:
+    async def write(self, command: Command, timeout: float, *, is_small: bool = False) -> Results:
         """Checks and proposes a command. Returns a result for each of its names.
 
         Small commands that wait together share a proposal. None waits for an earlier proposal.
@@ -155,15 +160,19 @@ class WritePath:
         Args:
             command: Its names are in NFC, and not checked against policies.
             timeout: Seconds.
+            is_small: True if it consists of small calls, however many names it has.
 
         Raises:
             NamestoreError: No name was decided.
         """
         deadline = self._clock() + timeout
-        if self._may_join(command):
-            results = await self._join(command, deadline, round(timeout / _TIMEOUT_STEP_S))
+        if names_count(command) > SMALL_CALL_NAMES_MAX:
+            results = await self._write_all([command], deadline, is_small)
+        elif tracing.is_sampled() or self._reads.needs_thread(names := written_names([command])):
+            # A traced command has its own span. One with a slow check would delay the others.
+            results = await self._write_all([command], deadline, is_small=True)
         else:
-            results = await self._write_all([command], deadline)
+            results = await self._join(command, names, deadline, round(timeout / _TIMEOUT_STEP_S))
         if all(isinstance(result, NamestoreError) for result in results):
             raise copy(cast("NamestoreError", results[0]))  # each caller raises its own
         return results
@@ -173,22 +182,19 @@ class WritePath:
         (result,) = await self.write(command, timeout)
         return result
 
-    def _may_join(self, command: Command) -> bool:
-        """A traced command has its own span. One with a slow check would delay the others."""
-        return (
-            names_count(command) <= SMALL_CALL_NAMES_MAX
-            and not tracing.is_sampled()
-            and not self._reads.needs_thread(policy_check.written_names([command]))
-        )
+    def _join(
+        self, command: Command, names: list[str], deadline: float, step: int
+    ) -> asyncio.Future[Results]:
+        """Adds a command to the open group of its `step` of timeouts.
 
-    def _join(self, command: Command, deadline: float, step: int) -> asyncio.Future[Results]:
-        """Adds a command to the open group of its `step` of timeouts."""
-        group = self._groups.get(step)
-        if group is None:
+        A group stays cheap enough for a check on the event loop, so that it waits for no thread.
+        """
+        group, has_policies = self._groups.get(step), self._engine.meta.namespace_count
+        if group is None or (has_policies and self._reads.needs_thread(group.names + names)):
             group = self._groups[step] = _Group()
             self._start(self._write_group(step, group))
         results: asyncio.Future[Results] = self._callbacks.loop.create_future()
-        group.add(command, deadline, results)
+        group.add(command, names, deadline, results)
         if group.weight >= _GROUP_WEIGHT_MAX:
             del self._groups[step]
         return results
@@ -198,14 +204,14 @@ class WritePath:
         if self._groups.get(step) is group:
             del self._groups[step]
         try:
-            group.answer(await self._write_all(group.commands(), group.deadline))
+            group.answer(await self._write_all(group.commands(), group.deadline, is_small=True))
         except Exception:  # noqa: BLE001  # every caller gets an answer
             _log.exception("write.failed")
             group.answer(repeat(OutcomeUnknown("internal error; see the log of the node")))
 
-    async def _write_all(self, commands: Sequence[Command], deadline: float) -> Results:
+    async def _write_all(self, commands: Sequence[Command], deadline: float, is_small: bool) -> Results:
         """Returns the results for the names of all commands, in order. An error is a result."""
-        whole = list(map(_Part.whole, commands))
+        whole = [_Part.whole(command, is_small) for command in commands]
         await self._decide_or_fail(whole, deadline)
         return cast("Results", list(chain.from_iterable(part.results for part in whole)))
 
@@ -320,11 +326,14 @@ class WritePath:
         """Checks parts against this node's state. `is_current`: a read barrier has passed."""
         may_have_policies = is_current or self._engine.meta.namespace_count
         commands = [part.command for part in parts] if may_have_policies else []
-        if not (names := policy_check.written_names(commands)):  # a Settle has no names to check
+        if not (names := written_names(commands)):  # a Settle has no names to check
             return _Checked([each for part in parts for each in _encoded(part, part.command)])
         check = partial(_check, parts=parts, is_current=is_current)
-        with self._checking(names):
-            return await self._reads.look(check, deadline, names=names, is_hint=not is_current)
+        caller = _caller_of(commands[0]) if parts[0].is_small else None
+        with self._checking(names, caller):
+            return await self._reads.look(
+                check, deadline, names=names, is_hint=not is_current, small_write_of=caller
+            )
 
     async def _propose(self, passed: Sequence[_Passed], deadline: float) -> None:
         encoded = [each.encoded for each in passed]
@@ -343,16 +352,17 @@ class WritePath:
         return None
 
     @contextmanager
-    def _checking(self, names: Sequence[str]) -> Iterator[None]:
+    def _checking(self, names: Sequence[str], small_write_of: str | None) -> Iterator[None]:
         """Counts a check that waits for a thread. Those of a few names run at once."""
         if not self._reads.needs_thread(names):
             yield
             return
-        ticket = self._checks.admit(len(names), 0)
+        checks = self._checks.setdefault(small_write_of, self._new_checks())
+        ticket = checks.admit(len(names), 0)
         try:
             yield
         finally:
-            self._checks.release(ticket)
+            checks.release(ticket)
 
 
 class _Group:
@@ -361,19 +371,22 @@ class _Group:
     Attributes:
         deadline: The earliest deadline of the callers.
         weight: The sum of their commands' weights.
+        names: The names in their commands, as they wrote them.
     """
 
     def __init__(self) -> None:
         self.deadline = inf
         self.weight = 0
+        self.names: list[str] = []
         # Registers of independent names, which can become one command.
         self._registers: dict[asyncio.Future[Results], Register] = {}
         self._others: dict[asyncio.Future[Results], Command] = {}
 
-    def add(self, command: Command, deadline: float, results: asyncio.Future[Results]) -> None:
+    def add(self, command: Command, names: list[str], deadline: float, results: asyncio.Future[Results]) -> None:
         """Adds a caller's command."""
         self.deadline = min(self.deadline, deadline)
         self.weight += weight(command)
+        self.names += names
         if _is_divisible(command):
             self._registers[results] = command
         else:
@@ -408,24 +421,26 @@ class _Part(NamedTuple):
         command: The command for these names, as requested.
         places: Their positions in the caller's command.
         results: The results for all names of the caller's command. None: undecided.
+        is_small: Whether the caller's command is a small write, or consists of them.
     """
 
     command: Command
     places: Sequence[int]
     results: list[Result | None]
+    is_small: bool
 
     @classmethod
-    def whole(cls, command: Command) -> _Part:
+    def whole(cls, command: Command, is_small: bool) -> _Part:
         """Returns all names of a command, without results."""
         count = names_count(command)
-        return cls(command, range(count), [None] * count)
+        return cls(command, range(count), [None] * count, is_small)
 
     def only(self, numbers: Sequence[int]) -> _Part:
         """Returns some of the names. `numbers` are their positions in this part."""
         if len(numbers) == len(self.places):
             return self
         places = [self.places[number] for number in numbers]
-        return _Part(_picked(self.command, numbers), places, self.results)
+        return _Part(_picked(self.command, numbers), places, self.results, self.is_small)
 
     def record(self, results: Iterable[Result | None]) -> None:
         """Records a result for each name."""
@@ -497,6 +512,12 @@ def _check(view: StateView, *, parts: Sequence[_Part], is_current: bool) -> _Che
         if kept := [number for number in numbers if number not in answered]:
             found.passed += _encoded(part.only(kept), _picked(checked, kept))
     return found
+
+
+def _caller_of(command: Command) -> str:
+    """The name of the caller that sent a command; empty if unknown."""
+    by: str | tuple[str, ...] = getattr(command, "by", "")
+    return by if isinstance(by, str) else next(iter(by), "")
 
 
 def _is_divisible(command: Command) -> TypeGuard[Register]:

@@ -717,7 +717,7 @@ async def test_labels_are_examined_only_where_they_decide_a_right() -> None:
         await guarded(node, "check:post:2026-", "check:page:a", "read:page:").lookup_many(
             request, 5
         )
-    node.stored_names.assert_awaited_once_with(["post:2026-A"], 5)
+    node.stored_names.assert_awaited_once_with(["post:2026-A"], 5, "page")
 
 
 async def test_a_policy_shows_existing_names_only_to_callers_that_may_list(node: Node) -> None:

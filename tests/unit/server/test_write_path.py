@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from contextlib import nullcontext
+from itertools import product
 from typing import Any
 
 import pytest
@@ -15,11 +17,14 @@ from namestore.core.commands import (
     Mode,
     PutNamespace,
     Register,
+    Wanted,
     decode_command,
     names_asked,
+    register,
 )
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import Verdict, encode_policy
+from namestore.server.service import policy_check
 from namestore.server.service.node import Node
 from namestore.server.service.read_path import ReadPath
 from namestore.v1 import registry_pb2 as pb
@@ -295,6 +300,54 @@ async def test_a_small_write_with_a_slow_check_joins_no_others(
     slow = pb.RegisterManyRequest(names=["user:" + "\u00e9" * 200] * 2 + ["user:bob"])
     await asyncio.gather(node.register_many(slow, WAIT), node.register(wish("user:ann"), WAIT))
     assert len(fake.calls.proposals) == 2
+
+
+@pytest.mark.parametrize("write", ("joined", "many joined", "long", "columns", "new policy"))
+async def test_a_small_write_never_waits_for_the_slow_checks_of_another_caller(
+    node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch, write: str
+) -> None:
+    """The checks of the forum's batches and long names last until the sign-ups are answered."""
+    govern(fake, USERNAME)
+    await node.register(wish("user:first"), WAIT)
+    check, answered = policy_check.check, threading.Event()
+
+    def slow_check(book: Any, command: Any, revision: int) -> Any:
+        if command.by == ("forum",) and threading.current_thread() is not threading.main_thread():
+            answered.wait()
+        return check(book, command, revision)
+
+    def post(letter: str, count: int, length: int) -> Any:
+        names = [f"post:{letter * length}{number}" for number in range(count)]
+        return node.register_many(pb.RegisterManyRequest(names=names), WAIT, "forum")
+
+    def sign_up(label: str) -> Any:
+        return node.register(wish(f"user:{label}", label), WAIT, "site")
+
+    monkeypatch.setattr(policy_check, "check", slow_check)
+    sizes = product("e\u00e9", (32, 500), range(4))
+    slow = asyncio.gather(*(post(letter, count, 120) for letter, count, _ in sizes))
+    try:
+        await asyncio.sleep(0.05)
+        if write == "joined":  # each of them alone needs no thread
+            calls = [post("\u00e8", 2, 100), post("\u00ea", 2, 100), sign_up("ann")]
+        elif write == "many joined":
+            calls = [sign_up(f"ann{number}") for number in range(200)]
+        elif write == "long":
+            names = [f"user:{chr(0xE9) * 20}{number}" for number in range(30)]
+            claim = pb.ClaimRequest(claim_id="1", database="eu", names=names)
+            calls = [node.claim(claim, WAIT, "site")]
+        elif write == "columns":
+            many = [Wanted(f"user:zo\u00e9{n}", b"%d" % n, "", by="site") for n in range(200)]
+            calls = [node.register_columns(range(200), register(many), WAIT)]
+        else:
+            policy = encode_policy(Policy(reserved=("compiled-by-no-other-test",)))
+            fake.registry.decide(PutNamespace(b"team", "team", policy, 0))
+            calls = [node.register(wish("team:a"), WAIT, "site")]
+        await asyncio.gather(*calls)
+        assert not slow.done()
+    finally:
+        answered.set()
+        await slow
 
 
 async def test_a_settle_needs_no_thread_under_a_policy(
