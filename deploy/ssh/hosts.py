@@ -2,11 +2,12 @@
 
     python hosts.py hosts.toml list | create ID REGION | destroy ID
 
-See docs/guides/spare-machines.md. It stores nothing: a machine has a node if the unit namestore@ID
+See docs/guides/spare-machines.md. It keeps no state: a machine has a node if the unit namestore@ID
 is enabled there. `create` enables the unit last, and `destroy` disables it last, so both can be
 interrupted and repeated.
 
-Invariant: `create` changes no machine that has a node or data.
+Invariants: `create` changes no machine that has a node or data. A machine keeps the files that it
+was sent only while it has a node. An authority's key is never sent.
 """
 
 from __future__ import annotations
@@ -38,7 +39,12 @@ _LOOK_S, _CHANGE_S = 15.0, 180.0
 # The exit code of `_CREATE` if it has started no node, so that another machine can be tried.
 _UNSUITABLE = 75
 
-# The scripts run on a machine, as root. $1 is the id of the node.
+# The files that the command adds to those in the folder `files`.
+_ADDED = ("environment", "tls/node.pem", "tls/node.key", "tls/authority.pem")
+
+# The scripts run on a machine, as root. /etc/namestore/.sent lists the files that it was sent. While
+# a node is created or destroyed, that list is called .changing. `finish` ends such a change, also
+# one that was interrupted: without a node, it deletes the files.
 _COMMON = """
 set -eu
 exec 9>/run/namestore-hosts.lock
@@ -46,8 +52,23 @@ nodes() {
     ls /etc/systemd/system/multi-user.target.wants 2>/dev/null |
         sed -n 's/^namestore@\\(.*\\)\\.service$/\\1/p'
 }
+begin() {
+    umask 077 && mkdir -p /etc/namestore && cd /etc/namestore && touch .sent &&
+    { cat .sent && printf '%s\\0' "$@"; } >> .changing && rm .sent
+}
+finish() {
+    [ -e /etc/namestore/.changing ] || return 0
+    cd /etc/namestore
+    if [ -n "$(nodes)" ]; then
+        mv .changing .sent
+    else
+        xargs -0 rm -f -- < .changing
+        rm .changing
+    fi
+}
 """
 _LOOK = """
+if flock -n 9; then finish; fi
 echo $(nodes)
 [ -z "$(nodes)" ] || cat /etc/namestore/cluster.toml
 """
@@ -61,35 +82,40 @@ check() {
     )
 }
 """
-# Standard input is a tar archive of /etc/namestore.
+# The arguments are the node's id and the files. Standard input is a tar archive of these.
 _CREATE = f"""{_CHECK}
+node=$1 && shift
 flock 9
-if [ "$(nodes)" != "$1" ]; then
+if [ "$(nodes)" != "$node" ]; then
     if [ -n "$(nodes)$(ls /var/lib/namestore | grep -vx lost+found)" ]; then
         echo "it has a node, or data in /var/lib/namestore" >&2
         exit {_UNSUITABLE}
     fi
     (
-        umask 077 && mkdir -p /etc/namestore && tar -xf - -C /etc/namestore &&
+        begin "$@" && tar -xf - -C /etc/namestore &&
         chown -R root:namestore /etc/namestore && chmod -R u=rwX,g=rX,o= /etc/namestore &&
-        check "$1" && systemctl cat "namestore@$1" >/dev/null
-    ) && systemctl enable --quiet "namestore@$1" || [ -n "$(nodes)" ] ||
-        {{ rm -f /etc/namestore/tls/node.key; exit {_UNSUITABLE}; }}
+        check "$node" && systemctl cat "namestore@$node" >/dev/null
+    ) && systemctl enable --quiet "namestore@$node" || true
+    finish
+    [ -n "$(nodes)" ] || exit {_UNSUITABLE}
 fi
-systemctl start --no-block "namestore@$1"
+systemctl start --no-block "namestore@$node"
 """
-# $2 is 0 if the data is to be deleted. Kept data gets another name, so that no node starts on it.
+# The arguments are the node's id, 0 if its data is to be deleted, and the files that a node has if
+# it was installed by hand. Kept data gets another name, so that no node starts on it.
 _DESTROY = """
+node=$1 keep=$2 && shift 2
 flock 9
-[ "$(nodes)" = "$1" ] || exit 0
-systemctl stop "namestore@$1"
-if [ "$2" = 0 ]; then
-    rm -rf "/var/lib/namestore/$1"
-elif [ -e "/var/lib/namestore/$1" ]; then
-    mv "/var/lib/namestore/$1" "/var/lib/namestore/$1.destroyed-$(date -u +%Y%m%dT%H%M%SZ)"
+[ "$(nodes)" = "$node" ] || exit 0
+systemctl stop "namestore@$node"
+if [ "$keep" = 0 ]; then
+    rm -rf "/var/lib/namestore/$node"
+elif [ -e "/var/lib/namestore/$node" ]; then
+    mv "/var/lib/namestore/$node" "/var/lib/namestore/$node.destroyed-$(date -u +%Y%m%dT%H%M%SZ)"
 fi
-rm -f /etc/namestore/tls/node.key
-systemctl disable --quiet "namestore@$1"
+begin "$@" || exit
+systemctl disable --quiet "namestore@$node"
+finish
 """
 
 # As the monitor reads it: id, region, raft and grpc.
@@ -146,17 +172,34 @@ class Machines:
             own = {key: _address(machine.host, port) for key, port in self._ports.items()}
             if region in ("", machine.region) and taken.isdisjoint(own.values()):
                 own |= {"id": node_id, "region": machine.region}
-                archive = self._archive(machine, own, members)
-                if self._change(machine, _CREATE, node_id, given=archive):
+                names = self._file_names()
+                archive = self._archive(machine, own, members, names)
+                if self._change(machine, _CREATE, node_id, *names, given=archive):
                     return own
         where = f" in {region}" if region else ""
         raise NamestoreError(f"no spare machine{where} can be used; prepare one, and list it")
 
     def destroy(self, node_id: str, *, keep_disk: bool) -> None:
-        """Stops a node for good, on the machines that answer."""
+        """Stops a node for good and deletes its secrets, on the machines that answer."""
         for machine, host in self._look().items():
             if host is not None and host["id"] == node_id:
-                self._change(machine, _DESTROY, node_id, str(int(keep_disk)))
+                self._change(machine, _DESTROY, node_id, str(int(keep_disk)), *self._file_names())
+
+    def _file_names(self) -> list[str]:
+        """Returns the paths of a node's files in /etc/namestore. None is an authority's key."""
+        names = set(_ADDED)
+        for folder, _, found in os.walk(self._files, followlinks=True):
+            for path in (Path(folder, name) for name in found):
+                if self._has_key(path):
+                    sys.stderr.write(f"{path} has an authority's key, so no machine gets it\n")
+                else:
+                    names.add(str(path.relative_to(self._files)))
+        return sorted(names)
+
+    def _has_key(self, path: Path) -> bool:
+        """Whether a file is named like the key of an authority, or contains that of the nodes'."""
+        key = (self._authority / AUTHORITY_KEY_FILE).read_bytes().strip()
+        return path.name.startswith(AUTHORITY_KEY_FILE) or key in path.read_bytes()
 
     def _look(self) -> dict[Machine, Host | None]:
         """Returns the node of each machine that answers, or None, unless it is a foreign one."""
@@ -185,8 +228,10 @@ class Machines:
         sys.stderr.write(f"{machine.host}: {node_id} is not one node of {self._cluster}\n")
         return None
 
-    def _archive(self, machine: Machine, own: Host, members: Sequence[Host]) -> bytes:
-        """Returns the content of /etc/namestore for a new node."""
+    def _archive(
+        self, machine: Machine, own: Host, members: Sequence[Host], names: Sequence[str]
+    ) -> bytes:
+        """Returns these files of /etc/namestore for a new node."""
         others = [member for member in members if member["id"] != own["id"]][:VOTERS_MAX]
         nodes = "".join(map(_section, [*others, own])) + "replica = true\n"
         with tempfile.TemporaryDirectory() as temporary:
@@ -204,7 +249,10 @@ class Machines:
                 config.write(nodes)
             packed = io.BytesIO()
             with tarfile.open(fileobj=packed, mode="w") as archive:
-                archive.add(files, ".")
+                for name in names:
+                    if self._has_key(files / name):
+                        raise ConfigError(f"{name} contains the authority's key; remove it there")
+                    archive.add(files / name, name)
         return packed.getvalue()
 
     def _change(self, machine: Machine, script: str, *arguments: str, given: bytes = b"") -> bool:

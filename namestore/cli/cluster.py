@@ -5,6 +5,7 @@ They show the leader's view or, without a leader, the view of the most up-to-dat
 
 from __future__ import annotations
 
+import re
 import shlex
 import subprocess
 import sys
@@ -460,8 +461,8 @@ def open_cluster(session: Session, yes: bool) -> int:
     "--run",
     "restart",
     metavar="COMMAND",
-    help="How to restart a node, with {id} for its id, such as "
-    "'ssh {id}.example.org systemctl restart namestore@{id}'. Without it, the command "
+    help="How to restart a node, with {id} for its id and {host} for the host of its gRPC address, "
+    "such as 'ssh {host} systemctl restart namestore@{id}'. Without it, the command "
     "asks you to restart each node.",
 )
 @click.option(
@@ -491,7 +492,7 @@ def rolling_restart(session: Session, restart: str | None, wait_seconds: float) 
                 successor = store.cluster.transfer_leadership()
                 tell(f"{shown(successor)} is now the leader")
             restarted[node_id] = monotonic()
-            _restart(node_id, restart)
+            _restart(members[node_id], restart)
     text = f"restarted: {', '.join(map(shown, restarted))}"
     session.result(text, {"restarted": list(restarted)})
     return DONE
@@ -499,7 +500,7 @@ def rolling_restart(session: Session, restart: str | None, wait_seconds: float) 
 
 def _ready(
     store: NameStore, wait_seconds: float, restarted: dict[str, float]
-) -> tuple[NodeStatus, list[str]]:
+) -> tuple[NodeStatus, dict[str, MemberState]]:
     """Waits until the restarted nodes run again and any node can be stopped.
 
     Returns the leader's status, and the members without the replicas that do not answer.
@@ -519,18 +520,20 @@ def _ready(
             problem = problem or f"{shown(node_id)} does not answer"
         if leader is not None and not problem:
             members = leader.require_raft().members
-            return leader, [m.node_id for m in members if m.node_id in answering]
+            return leader, {m.node_id: m for m in members if m.node_id in answering}
         if monotonic() >= deadline:
             raise Unavailable(f"{problem}, after {wait_seconds:g} s; no other node was stopped")
         progress.say(f"waiting: {problem}")
         sleep(_LOOK_EVERY_SECONDS)
 
 
-def _restart(node_id: str, restart: str | None) -> None:
+def _restart(member: MemberState, restart: str | None) -> None:
+    node_id = member.node_id
     if restart is None:
         tell(f"restart {shown(node_id)} now")
         return
-    line = restart.replace("{id}", shlex.quote(node_id))
+    values = {"id": node_id, "host": member.grpc_address.rpartition(":")[0].strip("[]")}
+    line = re.sub(r"\{(id|host)\}", lambda found: shlex.quote(values[found[1]]), restart)
     tell(f"restarting {shown(node_id)}: {line}")
     # Its output goes to standard error (2), because standard output is for results.
     if code := subprocess.run(["/bin/sh", "-c", line], stdout=2, check=False).returncode:

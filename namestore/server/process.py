@@ -179,6 +179,9 @@ class ServerProcess:
             asyncio.create_task(node.run_background()),
             asyncio.create_task(self._limits.memory.run(lambda: engine.meta.name_count)),
         ]
+        if self._certificate is not None:
+            addresses = filter(None, (own.grpc, own.http))
+            tasks.append(asyncio.create_task(self._certificate.enforce_authorities(addresses)))
         if self._side_task is not None:
             tasks.append(asyncio.create_task(self._run_side_task(self._side_task, node)))
         if config.backup is not None:

@@ -139,6 +139,8 @@ def test_all_voters_are_replaced_and_then_a_node_repairs_itself_and_a_new_client
             kept = "data/n2.destroyed-*/identity"
             eventually(lambda: list(n2.home.glob(kept)), "n2 is destroyed", _WAIT_SECONDS)
         assert not used.log()
+        secrets = "find /etc/namestore -type f"
+        eventually(lambda: not n2.run(secrets).stdout, "n2 has no secrets", _WAIT_SECONDS)
 
         # Its cluster.toml lists only n1, n2 and n3.
         first.run(

@@ -51,6 +51,30 @@ def test_only_nodes_of_the_cluster_are_answered(tmp_path: Path, history: History
         finish(cluster, history)
 
 
+@pytest.mark.full
+def test_a_leader_whose_authority_is_removed_loses_its_peers(tmp_path: Path) -> None:
+    """The leader itself goes on trusting both authorities, as one in a thief's hands would."""
+    with running_cluster(tmp_path / "cluster", tls=True) as cluster:
+        leader, others = role_ids(cluster)
+        files, old = tls_files(cluster.path, leader), Authority(tmp_path / "old")
+        kept = files.authority.read_text()
+        files.authority.write_text(kept + old.certificate.read_text())
+        issued = old.issue(leader, cluster.config.name)
+        cluster.stop(leader)
+        issued.certificate.replace(files.certificate)
+        issued.key.replace(files.key)
+        cluster.start(leader)
+        cluster.wait_until_serving(timeout=SERVE_SECONDS)
+        with cluster.connect(timeout=SERVE_SECONDS) as names:
+            names.cluster.transfer_leadership(leader)
+        files.authority.write_text(kept)  # the leader cannot load it, and keeps what it has
+        cluster.wait_for_leader(other_than=leader, timeout=SERVE_SECONDS)
+        with cluster.connect(*others, timeout=SERVE_SECONDS) as names:
+            assert names.register("user:alice")
+        with cluster.connect(leader) as names:
+            assert names.lookup("user:alice", stale=True) is None
+
+
 @pytest.mark.parametrize("authority", ("", 'authority = "tls/authority.pem"'))
 def test_callers_need_a_token(tmp_path: Path, authority: str) -> None:
     """A cluster created with `tls=True` refuses callers without a token. `LocalCluster.connect`

@@ -418,6 +418,32 @@ def test_certificates_identify_callers(
             assert caller.lookup("user:alice") is None
 
 
+def test_a_caller_loses_its_connection_when_its_authority_is_removed(
+    authority: Authority, files: TlsConfig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(grpc_server, "_HANDSHAKE_MS_MAX", 300)
+    search = CertificateConfig("namestore://test/search", ("read",))
+    old, trusted = Authority(tmp_path / "old"), tmp_path / "trusted.pem"
+    trusted.write_bytes(authority.certificate.read_bytes() + old.certificate.read_bytes())
+    callers = CallersConfig(files.certificate, files.key, trusted, certificates=(search,))
+    kept, lost = ((each.certificate, each.key) for each in (authority.issue("search"), old.issue("search")))
+    with (
+        served_node(tmp_path / "node", callers) as node,
+        opened(node, authority, certificate=kept) as honest,
+        opened(node, authority, certificate=lost) as thief,
+    ):
+        assert honest.lookup("user:alice") is thief.lookup("user:alice") is None
+        trusted.write_bytes(authority.certificate.read_bytes())
+
+        def is_refused() -> bool:
+            with suppress(errors.Unavailable):
+                return bool(thief.lookup("user:alice", timeout=1))
+            return True
+
+        eventually(is_refused, "the connection ends")
+        assert honest.lookup("user:alice") is None
+
+
 def test_the_command_line_takes_credentials_from_options_or_variables(
     node: ServedNode, authority: Authority, tmp_path: Path
 ) -> None:

@@ -106,6 +106,27 @@ def test_a_new_authority_is_trusted_without_a_restart(
     stage.until(lambda: b.sees("n1"))
 
 
+def test_a_removed_authority_ends_the_connections_of_its_nodes(
+    stage: Stage, tmp_path: Path
+) -> None:
+    kept, removed = Authority(tmp_path / "kept"), Authority(tmp_path / "removed")
+    both = kept.certificate.read_text() + removed.certificate.read_text()
+    stations = []
+    for node_id, authority in (("n1", kept), ("n2", kept), ("n3", removed)):
+        (trusted := tmp_path / node_id).write_text(both)
+        files = replace(authority.issue(node_id), authority=trusted)
+        stations.append(stage.station(node_id, tls=files))
+    a, b, c = stations
+    for other in (b, c):
+        a.meet(other)
+        other.meet(a)
+    stage.until(lambda: a.sees("n2") and a.sees("n3") and b.sees("n1") and c.sees("n1"))
+    (tmp_path / "n1").write_text(kept.certificate.read_text())
+    stage.until(lambda: "n3" in a.transport.refusals and "n1" in c.transport.refusals)
+    assert a.transport.hellos_of("n3") == []
+    stage.until(lambda: a.sees("n2") and b.sees("n1"))
+
+
 def test_nodes_with_and_without_tls_do_not_connect(stage: Stage, authority: Authority) -> None:
     a, b = stage.station("n1", tls=authority.issue("n1")), stage.station("n2")
     a.meet(b)

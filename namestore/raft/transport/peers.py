@@ -260,7 +260,7 @@ class Dialer:
             refused = isinstance(error.__cause__, ConnectionRefusedError)
             self.failed(peer, str(error), now, refused=refused)
             return
-        tls = None if self._net.tls is None else TlsStream(self._net.tls.current().client, False)
+        tls = None if self._net.tls is None else TlsStream(self._net.tls.current(), False)
         connection = Connection(sock, tls, connecting=True)
         deadline = now + self._net.limits.connect_timeout_ms / 1000
         peer.link = self._make_link(connection, peer.node.id, peer.address, deadline)
@@ -447,7 +447,7 @@ class Acceptor:
             sock.close()
             self._quiet.warning("transport.stranger_left", host, reason=str(error))
             return
-        tls = None if self._net.tls is None else TlsStream(self._net.tls.current().server, True)
+        tls = None if self._net.tls is None else TlsStream(self._net.tls.current(), True)
         deadline = now + self._net.limits.greeting_timeout_ms / 1000
         self._strangers[self._make_link(Connection(sock, tls), None, host, deadline)] = None
 

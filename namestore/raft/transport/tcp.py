@@ -6,11 +6,12 @@ notices a link that is cut in one direction. Messages arrive at most once, and i
 connection.
 
 Invariant: the transport delivers messages only from live links, under the node id that the peer's
-greeting and, with TLS, its certificate have proven.
+greeting and, with TLS, its certificate have proven. A link outlives a removed authority by a second.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import random
 import threading
@@ -80,6 +81,8 @@ class ConnectionLog:
 _FRAMES_PER_POLL = 64
 # If two polls are this far apart, something has blocked this process, such as a disk or a debugger.
 _LATENESS_S = 0.5
+# The interval between looks at the certificate files.
+_RELOAD_S = 1.0
 
 _log = get_logger(__name__)
 
@@ -151,6 +154,7 @@ class TcpTransport(Transport):
             sockets=sockets or Sockets(),
             rng=rng or random.Random(),
         )
+        self._certificates, self._reload_at = network.tls, clock()
         log = RateLimitedLog(_log, clock)
         self._connection_log = ConnectionLog(_log, log)
         self._waker = network.sockets.waker()
@@ -370,7 +374,7 @@ class TcpTransport(Transport):
         """Runs everything that is due, and computes the next due time."""
         self._dialer.dial_due(now)
         self._listener.reopen(now)
-        moments = [self._dialer.due(), self._listener.due()]
+        moments = [self._dialer.due(), self._listener.due(), self._check_authorities(now)]
         for link in self._links:
             try:
                 link.check(now)
@@ -380,6 +384,21 @@ class TcpTransport(Transport):
                 moments.append(link.due())
             self._links.touch(link)
         self._due_at = min(moments)
+
+    def _check_authorities(self, now: float) -> float:
+        """Ends the links that trusted an authority which is gone. Returns when to look again.
+
+        Only a handshake can verify a certificate, so the honest peers connect anew, too.
+        """
+        if self._certificates is None:
+            return math.inf
+        if now >= self._reload_at:
+            self._reload_at = now + _RELOAD_S
+            trusted = self._certificates.current().authorities
+            for link in self._links:
+                if link.connection.tls and not link.connection.tls.authorities <= trusted:
+                    self._links.lost.setdefault(link, "an authority was removed")
+        return self._reload_at
 
     # -- links -------------------------------------------------------------------------------
 

@@ -4,12 +4,14 @@ Nodes use TLS 1.3 only, and both sides present a certificate from the cluster's 
 the URI `namestore://<cluster>/<node id>` in the certificate identifies a node: host names prove
 where a peer is, not who it is. This module uses no sockets: `TlsStream` converts bytes to bytes.
 
-Certificates can be replaced without a restart: new connections use the current files.
+Certificates can be replaced without a restart: new connections use the current files. Open ones end
+once an authority is removed that they trusted.
 """
 
 from __future__ import annotations
 
 import math
+import re
 import ssl
 import time
 from collections.abc import Callable, Sequence
@@ -27,6 +29,7 @@ T = TypeVar("T")
 _log = get_logger(__name__)
 
 _SCHEME = "namestore://"
+_CERTIFICATE = re.compile(rb"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----(.*?)-----END", re.DOTALL)
 READ_BYTES = 64 * 1024
 # Interval between attempts to use certificate files that could not be used.
 _RETRY_S = 60.0
@@ -93,10 +96,16 @@ class ReloadedFiles(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class TlsContexts:
-    """The SSL contexts for accepting and for dialing."""
+    """The SSL contexts for accepting and for dialing, and the `authorities_in` their file."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
+    authorities: frozenset[bytes]
+
+
+def authorities_in(pem: bytes) -> frozenset[bytes]:
+    """The certificates in a PEM file, in a form that does not depend on its layout."""
+    return frozenset(b"".join(found.split()) for found in _CERTIFICATE.findall(pem))
 
 
 def node_certificate(
@@ -117,11 +126,12 @@ def load_contexts(config: TlsConfig, cluster_name: str, node_id: str) -> TlsCont
             certificate is expired, not valid yet, from another authority, or names another node.
             The message says which file is wrong and what to do.
     """
-    for key in ("certificate", "key", "authority"):
-        _require_readable(f"tls.{key}", getattr(config, key))
+    keys = "certificate", "key", "authority"
+    *_, authority = [_read(f"tls.{key}", getattr(config, key)) for key in keys]
     contexts = TlsContexts(
         server=_context(config, ssl.PROTOCOL_TLS_SERVER),
         client=_context(config, ssl.PROTOCOL_TLS_CLIENT),
+        authorities=authorities_in(authority),
     )
     uris = _own_identity(config, contexts)
     expected = node_uri(cluster_name, node_id)
@@ -134,10 +144,9 @@ def load_contexts(config: TlsConfig, cluster_name: str, node_id: str) -> TlsCont
     return contexts
 
 
-def _require_readable(key: str, path: Path) -> None:
+def _read(key: str, path: Path) -> bytes:
     try:
-        with path.open("rb") as file:
-            file.read(1)
+        return path.read_bytes()
     except OSError as error:
         raise ConfigError(
             f"{key} {path}: {error.strerror}; give the path of a PEM file this process may read"
@@ -184,7 +193,7 @@ def _own_identity(config: TlsConfig, contexts: TlsContexts) -> list[str]:
     The standard library checks expiry, authority and purpose only during a handshake. Peers will
     perform the same checks.
     """
-    client, server = TlsStream(contexts.client, False), TlsStream(contexts.server, True)
+    client, server = TlsStream(contexts, False), TlsStream(contexts, True)
     try:
         client.receive(b"")
         for _ in range(4):
@@ -209,11 +218,14 @@ class TlsStream:
     Each call processes all of its input, so the buffers stay as small as the input.
 
     Attributes:
+        authorities: The authorities of which it accepts a certificate.
         ready: Whether the handshake is complete; `seal` requires it.
         ended: Whether the peer has ended its side of the stream.
     """
 
-    def __init__(self, context: ssl.SSLContext, server_side: bool) -> None:
+    def __init__(self, contexts: TlsContexts, server_side: bool) -> None:
+        context = contexts.server if server_side else contexts.client
+        self.authorities = contexts.authorities
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)

@@ -18,15 +18,14 @@ import ctypes
 import gc
 import os
 import resource
-import socket
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager
-from errno import EMFILE
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import unquote
 
+from namestore.server.access.ports import close_connections
 from namestore.server.service.wait import Wait
 
 # While memory is short, the node waits at most this long for all calls of a connection together,
@@ -52,7 +51,6 @@ _M_ARENA_MAX = -8  # mallopt(3)
 
 # Sizes in pages: address space, resident memory, and others (proc_pid_statm(5)).
 _STATM = Path("/proc/self/statm")
-_FILES = Path("/proc/self/fd")
 
 _T = TypeVar("_T")
 
@@ -150,8 +148,9 @@ class MemoryGuard:
     def _close(self, peers: Collection[str]) -> None:
         if not peers:
             return
+        wanted = {_address(unquote(peer).partition(":")[2]) for peer in peers}
         try:
-            _close_connections(peers)
+            close_connections(lambda _, peer: _address(peer) in wanted)
         except OSError:  # no file descriptor is free: try again soon
             return
         for wait, peer in self._waits.items():
@@ -168,26 +167,6 @@ def _ignore_error(task: asyncio.Future[Any]) -> None:
 
 def _memory_bytes(statm: int) -> int:
     return int(os.pread(statm, 100, 0).split()[1]) * resource.getpagesize()
-
-
-def _close_connections(peers: Collection[str]) -> None:
-    """Closes the connections of these callers. gRPC has no function for it.
-
-    Raises:
-        OSError: No file descriptor is free.
-    """
-    wanted = {_address(unquote(peer).partition(":")[2]) for peer in peers}
-    for file in filter(Path.is_socket, _FILES.iterdir()):
-        # Use a duplicate, so that no other connection can get the same number meanwhile.
-        try:
-            with socket.socket(fileno=os.dup(int(file.name))) as copy:
-                found = copy.getpeername()
-                if isinstance(found, tuple) and _address(f"{found[0]}:{found[1]}") in wanted:
-                    copy.shutdown(socket.SHUT_RDWR)
-        except OSError as error:
-            if error.errno == EMFILE:
-                raise
-            # The connection has just ended, or the socket has none.
 
 
 def _address(text: str) -> str:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import os
 import socket
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from pathlib import Path
 
 from namestore._config import NodeConfig, split_address
 from namestore.errors import ConfigError, Unavailable
@@ -56,6 +59,28 @@ def claim(address: str, claims: ExitStack, *, loopback: bool = False) -> list[so
     if not taken:
         raise OSError(errno.EADDRNOTAVAIL, f"this machine has no address for {host}")
     return taken
+
+
+def close_connections(is_meant: Callable[[int, str], bool]) -> None:
+    """Closes connections of this process. gRPC has no function for it.
+
+    Args:
+        is_meant: Receives the own port of each connection, and the peer's host:port.
+
+    Raises:
+        OSError: No file descriptor is free.
+    """
+    for file in filter(Path.is_socket, Path("/proc/self/fd").iterdir()):
+        # Use a duplicate, so that no other connection can get the same number meanwhile.
+        try:
+            with socket.socket(fileno=os.dup(int(file.name))) as copy:
+                own, peer = copy.getsockname(), copy.getpeername()
+                if isinstance(peer, tuple) and is_meant(own[1], f"{peer[0]}:{peer[1]}"):
+                    copy.shutdown(socket.SHUT_RDWR)
+        except OSError as error:
+            if error.errno == errno.EMFILE:
+                raise
+            # The connection has just ended, or the socket has none.
 
 
 def mark_running(cluster: str, node: NodeConfig) -> socket.socket:

@@ -2,24 +2,37 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from math import inf
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import grpc
 
-from namestore._config import CallersConfig, ClusterConfig
+from namestore._config import CallersConfig, ClusterConfig, split_address
+from namestore._logs import get_logger
 from namestore.errors import ConfigError
-from namestore.raft.transport.tls import ReloadedFiles, load_contexts
+from namestore.raft.transport.tls import ReloadedFiles, authorities_in, load_contexts
+from namestore.server.access.ports import close_connections
+
+_log = get_logger(__name__)
 
 _WARN_BEFORE_S = 30 * 24 * 3600
 _LOOK_EVERY_S = 10
+_RELOAD_S = 1.0
 # The field `validity`: two times, each with two or four digits for the year (RFC 5280, 4.1.2.5).
 _VALIDITY = re.compile(rb"(?:\x17\x0d\d{12}|\x18\x0f\d{14})Z(?:\x17\x0d(\d{12})|\x18\x0f(\d{14}))Z")
+
+
+class _Loaded(NamedTuple):
+    http: ssl.SSLContext
+    grpc: grpc.ServerCertificateConfiguration
+    authorities: frozenset[bytes]
 
 
 class CertificateFiles:
@@ -37,6 +50,8 @@ class CertificateFiles:
         self._paths = [config.certificate, config.key]
         if config.authority is not None:
             self._paths.append(config.authority)
+        # The authorities that open connections may have trusted.
+        self._trusted: set[bytes] = set()
         self._files = ReloadedFiles(self._paths, self._read)
 
     def credentials(self) -> grpc.ServerCredentials:
@@ -44,7 +59,7 @@ class CertificateFiles:
 
         With an authority, callers need a certificate from it.
         """
-        _, used = self._files.current()
+        used = self._files.current().grpc
 
         def changed() -> Any:
             """Returns the certificate for new connections, or None to keep it.
@@ -52,7 +67,7 @@ class CertificateFiles:
             Runs at each handshake.
             """
             nonlocal used
-            before, (_, used) = used, self._files.current()
+            before, used = used, self._files.current().grpc
             return None if used is before else used
 
         return grpc.dynamic_ssl_server_credentials(
@@ -61,13 +76,29 @@ class CertificateFiles:
 
     def context(self) -> ssl.SSLContext:
         """Returns the context for a new HTTP connection, whose caller may show a certificate."""
-        return self._files.current()[0]
+        return self._files.current().http
 
     def reload(self) -> None:
         """Checks now whether the files have changed."""
         self._files.current()
 
-    def _read(self) -> tuple[ssl.SSLContext, grpc.ServerCertificateConfiguration]:
+    async def enforce_authorities(self, addresses: Iterable[str]) -> None:
+        """Closes all connections to these addresses whenever an authority is removed.
+
+        Only a handshake can verify a certificate, so the honest callers connect anew, too. It runs
+        until it is cancelled.
+        """
+        ports = {split_address(address)[1] for address in addresses}
+        while self._config.authority is not None:
+            await asyncio.sleep(_RELOAD_S)
+            present = self._files.current().authorities
+            if removed := self._trusted - present:
+                with suppress(OSError):  # no file descriptor is free: try again soon
+                    close_connections(lambda port, _: port in ports)
+                    self._trusted -= removed
+                    _log.info("callers.disconnected", reason="an authority was removed")
+
+    def _read(self) -> _Loaded:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         try:
             # Without the callback, OpenSSL would ask for the password of an encrypted key.
@@ -79,7 +110,10 @@ class CertificateFiles:
         except (OSError, ValueError) as error:
             shown = ", ".join(map(str, self._paths))
             raise ConfigError(f"[callers] the files {shown} cannot be used: {error}") from error
-        return context, grpc.ssl_server_certificate_configuration([(key, certificate)], *authority)
+        authorities = authorities_in(b"".join(authority))
+        self._trusted |= authorities
+        for_grpc = grpc.ssl_server_certificate_configuration([(key, certificate)], *authority)
+        return _Loaded(context, for_grpc, authorities)
 
 
 def check_certificates(config: ClusterConfig, node_id: str) -> None:

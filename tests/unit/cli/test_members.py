@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from google.protobuf.descriptor import Descriptor
 
-from namestore.client.values import EndpointStatus, NodeRole, PeerState, status_from
+from namestore.client.values import EndpointStatus, MemberState, NodeRole, PeerState, status_from
 from namestore.errors import NamestoreError, Overloaded, Unauthenticated, Unreachable
 from namestore.v1 import cluster_pb2 as pb
 from tests.support.observed_store import ObservedStore, member_of, status_of
@@ -149,6 +149,20 @@ def test_rolling_restart_restarts_the_leader_last(
     assert (tmp_path / "restarted").read_text().split() == ["n2", "n3", "n1"]
     assert "n2 is now the leader" in result.stderr
     assert capfd.readouterr() == ("", "n2\nn3\nn1\n")
+
+
+def test_rolling_restart_finds_the_host_of_each_node(
+    run: Run, store: ObservedStore, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """After a replacement, the id of a node says nothing about its machine."""
+    hosts = {"n1": "spare1.example.org", "n2": "[::1]", "n3": "10.0.0.3"}
+    members = tuple(MemberState(id_, "raft:1", f"{host}:7101", True) for id_, host in hosts.items())
+    peers = (PeerState("n2", True, 5, 1200), PeerState("n3", True, 5, 1200))
+    leader = status_of("n1", NodeRole.LEADER, members=members, peers=peers, uptime=timedelta())
+    store.answers["status"] = lambda **_: [leader, *nodes()[1:]]
+    store.answers["transfer_leadership"] = lambda **_: "n2"
+    run("cluster", "rolling-restart", "--run", "echo {id}@{host}")
+    assert capfd.readouterr().err.split() == ["n2@::1", "n3@10.0.0.3", "n1@spare1.example.org"]
 
 
 @pytest.mark.parametrize(

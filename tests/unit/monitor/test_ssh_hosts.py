@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import runpy
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,11 @@ PROGRAMS = {
         export MACHINE="${0%/*}/$4" PATH="${0%/*}:$PATH"
         cd "$MACHINE" && eval "$(printf %s "$5" | sed -E "s,/(etc|var|run)/,$MACHINE&,g")"
     """,
-    "systemctl": f'[ "$1" != enable ] || touch "$MACHINE/{UNITS}/$3.service"',
+    "systemctl": f"""
+        [ "$1" != enable ] || touch "$MACHINE/{UNITS}/$3.service" || exit
+        [ "$1" != disable ] || rm "$MACHINE/{UNITS}/$3.service"
+        [ ! -e "$MACHINE/dies-after-$1" ] || kill -KILL $PPID
+    """,
     "runuser": 'env > "$MACHINE/environment"',
     "chown": "",
 }
@@ -52,10 +57,61 @@ def test_no_shell_interprets_the_environment_of_a_node(machines: Any, tmp_path: 
     assert {secret, "ONE=a b", "TWO=a b"} <= {*(tmp_path / "a/environment").read_text().split("\n")}
 
 
-def test_a_machine_that_cannot_enable_the_unit_is_skipped(machines: Any, tmp_path: Path) -> None:
+def files_on(machine: Path) -> set[str]:
+    folder = machine / "etc/namestore"
+    return {str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file()}
+
+
+def test_a_machine_that_cannot_enable_the_unit_is_skipped_and_keeps_no_file(
+    machines: Any, tmp_path: Path
+) -> None:
     (tmp_path / "a" / UNITS).rmdir()
     assert machines.create("n2-gen2", "", MEMBERS)["raft"] == "b:7201"
-    assert not (tmp_path / "a/etc/namestore/tls/node.key").exists()
+    assert files_on(tmp_path / "a") == set()
+
+
+@pytest.mark.parametrize("step", ("none", "enable", "stop", "disable"))
+def test_destroying_deletes_all_files_that_were_sent_and_no_others(
+    machines: Any, tmp_path: Path, step: str
+) -> None:
+    """The machine's shell dies after a step, and the monitor repeats its command."""
+    (tmp_path / "files/old 'key'").write_text("secret")
+    for command in (
+        lambda: machines.create("n2-gen2", "", MEMBERS),
+        lambda: machines.destroy("n2-gen2", keep_disk=True),
+    ):
+        (tmp_path / f"a/dies-after-{step}").touch()
+        with suppress(NamestoreError):
+            command()
+        (tmp_path / f"a/dies-after-{step}").unlink()
+        command()
+        if machines.hosts():
+            assert {"old 'key'", "tls/node.key"} < files_on(tmp_path / "a")
+            (tmp_path / "files/old 'key'").unlink()
+            (tmp_path / "a/etc/namestore/notes").touch()
+    assert files_on(tmp_path / "a") == {"notes"}
+
+
+def test_a_node_that_is_disabled_by_hand_keeps_its_files(machines: Any, tmp_path: Path) -> None:
+    machines.create("n2-gen2", "", MEMBERS)
+    (tmp_path / "a" / UNITS / "namestore@n2-gen2.service").unlink()
+    assert machines.hosts() == []
+    assert "tls/node.key" in files_on(tmp_path / "a")
+
+
+def test_no_machine_gets_the_key_of_an_authority(machines: Any, tmp_path: Path) -> None:
+    key = (tmp_path / "authority/authority.key").read_text()
+    (tmp_path / "files/tls").symlink_to(tmp_path / "authority")
+    (tmp_path / "files/both.pem").write_text(f"a certificate\n{key}")
+    make_authority(tmp_path / "files/clients")
+    machines.create("n2-gen2", "", MEMBERS)
+    folder = tmp_path / "a/etc/namestore"
+    keys = {name for name in files_on(tmp_path / "a") if "PRIVATE" in (folder / name).read_text()}
+    assert keys == {"tls/node.key"}
+    with (tmp_path / "authority/authority.pem").open("a") as certificate:
+        certificate.write(key)
+    with pytest.raises(NamestoreError, match="contains the authority's key"):
+        machines.create("n3-gen2", "", MEMBERS)
 
 
 def test_list_fails_if_no_machine_answers(machines: Any, tmp_path: Path) -> None:
