@@ -932,6 +932,9 @@ class ClaimCalls:
         old_name: str | None = None,
         follows: Iterable[str] = (),
         from_database: str = "",
+        override: bool = False,
+        skip_hold_back: bool = False,
+        redirect: bool = True,
         timeout: Seconds | None = None,
     ) -> NameRecord | None:
         """Claims the names of a row; see `namestore.ClaimCalls.claim`."""
@@ -943,6 +946,9 @@ class ClaimCalls:
             old_name=_checked_text(old_name or "", "old_name", InvalidName),
             follows=[_checked_text(each, "follows") for each in several(follows, "follows")],
             from_database=_checked_text(from_database, "from_database"),
+            override=bool(override),
+            skip_hold_back=bool(skip_hold_back),
+            skip_redirect=not redirect,
         )
         response = await self._names._call(request, self._names._seconds(timeout))
         if not response.claimed:

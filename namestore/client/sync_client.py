@@ -1097,6 +1097,9 @@ class ClaimCalls:
         old_name: str | None = None,
         follows: Iterable[str] = (),
         from_database: str = "",
+        override: bool = False,
+        skip_hold_back: bool = False,
+        redirect: bool = True,
         timeout: Seconds | None = None,
     ) -> NameRecord | None:
         """Makes the new and the old name of a row pending, until `settle`.
@@ -1111,6 +1114,13 @@ class ClaimCalls:
             follows: Up to 1000 claims whose ids the transaction sees in the table of claims.
             from_database: For a move: the database that has the original of the row. `names` must
                 be just `old_name`. The name counts as taken if `database` may have a copy already.
+            override: For staff, as in `NameStore.register`. The row can then also take a name that
+                another owner has given up in a claim of `follows`.
+            skip_hold_back: For staff: `old_name` ends without a hold-back and without a redirect.
+                It needs the right `override`.
+            redirect: False: `old_name` ends as in a deletion, so that neither a redirect nor its
+                history leads to the new name. It needs no right. The registry keeps all three
+                options with the claim, so every `settle` and every sweep applies them.
             timeout: See `NameStore`.
 
         Returns:
@@ -1135,6 +1145,9 @@ class ClaimCalls:
             old_name=old_name,
             follows=several(follows, "follows"),
             from_database=from_database,
+            override=override,
+            skip_hold_back=skip_hold_back,
+            redirect=redirect,
             timeout=timeout,
         )
 

@@ -348,6 +348,9 @@ class Claim(Command, frozen=True, tag=20):
         by: The caller that sent the request; empty if unknown.
         from_database: For a move, the database that has the original of the row; otherwise empty.
         reach: Decides which existing records the claim may mark.
+        override: For the candidates, as in `Wanted`.
+        skip_hold_back: For the old name, as in `Rename`.
+        skip_redirect: Whether the old name ends without a link to the new one.
     """
 
     claim_id: ClaimLabel
@@ -361,6 +364,9 @@ class Claim(Command, frozen=True, tag=20):
     by: str = ""
     from_database: str = ""
     reach: Reach = ALL_RIGHTS
+    override: bool = False
+    skip_hold_back: bool = False
+    skip_redirect: bool = False
 
     def __post_init__(self) -> None:
         """Raises `ValueError` if there is no name."""

@@ -225,6 +225,7 @@ def end(
     by: str = "",
     *,
     skip_hold_back: bool = False,
+    last_owner: str | None = None,
 ) -> None:
     """Ends a holding, and holds the name back or redirects it if the policy says so.
 
@@ -236,7 +237,38 @@ def end(
         to_revision: For a rename, the `create_revision` of the new holding.
         by: The caller that requested the change; empty if unknown or if the reservation expired.
         skip_hold_back: Whether to leave neither a hold-back nor a redirect.
+        last_owner: The owner for whom the name is held back. None: that of the record.
     """
+    _remove(txn, record, kind, to_name, by, skip_hold_back=skip_hold_back)
+    if skip_hold_back:
+        _unindex_keys(txn, record.name, record.keys)
+    elif txn.namespace_count or record.keys or record.held_back_until_ms:
+        owner = record.owner if last_owner is None else last_owner
+        _hold_back(txn, record, owner, to_name, to_revision)
+
+
+def undo(txn: Transaction, record: Record, left: HeldBack | None, by: str) -> None:
+    """Ends a pending name whose claims have rolled back, and restores what it had interrupted."""
+    _remove(txn, record, EventKind.RELEASED, "", by, skip_hold_back=False)
+    owner: str | None = record.owner
+    if left is not None and left.until_ms > txn.time_ms:  # after an exception, another owner's
+        _index_keys(txn, record.name, tuple(key for key in left.keys if key not in record.keys))
+        own_keys = tuple(sorted({*left.keys, *record.keys}))
+        record, owner = replace(record, keys=own_keys, written=left.written), left.owner
+    _hold_back(txn, record, owner, "", 0)  # not for the policy's period, because it is pending
+    _restore_redirect(txn, record.name, left)
+
+
+def _remove(
+    txn: Transaction,
+    record: Record,
+    kind: EventKind,
+    to_name: str,
+    by: str,
+    *,
+    skip_hold_back: bool,
+) -> None:
+    """Removes a record with an event. Its unique keys stay in their index."""
     txn.put(keys.name_key(record.name), None)
     txn.count_names(namespace_of(record.name), -1)
     remember_holding(txn, record)
@@ -246,10 +278,6 @@ def end(
     else:
         revision = txn.add_event(kind, encode(record), to_name, by, override=skip_hold_back)
         _keep_holding(txn, record, kind, revision, by, skip_hold_back)
-    if skip_hold_back:
-        _unindex_keys(txn, record.name, record.keys)
-    elif txn.namespace_count or record.keys or record.held_back_until_ms:
-        _hold_back(txn, record, to_name, to_revision)
 
 
 def index(
@@ -308,7 +336,9 @@ def _keep_holding(
 # -- hold-backs ---------------------------------------------------------------------------------
 
 
-def _hold_back(txn: Transaction, record: Record, to_name: str, to_revision: int) -> None:
+def _hold_back(
+    txn: Transaction, record: Record, owner: str | None, to_name: str, to_revision: int
+) -> None:
     policy, name = txn.namespace_of(record.name).in_force, record.name
     held_ms, period_ms = txn.time_ms - record.create_time_ms, 0
     if not (record.expire_time_ms or record.pending):  # only confirmed names are held back
@@ -316,13 +346,13 @@ def _hold_back(txn: Transaction, record: Record, to_name: str, to_revision: int)
     if not policy.redirect_after_rename:
         to_name, to_revision = "", 0
     until_ms = min(max(txn.time_ms + period_ms, record.held_back_until_ms), FOREVER_MS)
-    left = HeldBack(record.owner, 0, record.create_revision, (), to_name, to_revision)
+    left = HeldBack(owner, 0, record.create_revision, (), to_name, to_revision)
     if until_ms <= txn.time_ms:
         _unindex_keys(txn, name, record.keys)
         _keep_redirect(txn, name, left)
         return
     reconciled = is_reconciled(txn, record)
-    most = None if reconciled else policy.held_back_per_owner_max
+    most = None if reconciled or owner is None else policy.held_back_per_owner_max
     left = replace(
         left,
         until_ms=until_ms,
@@ -333,8 +363,8 @@ def _hold_back(txn: Transaction, record: Record, to_name: str, to_revision: int)
         reconciled=reconciled,
     )
     _put_held_back(txn, name, left)
-    if most is not None:
-        _limit_hold_backs(txn, name, record.owner, most)
+    if most is not None and owner is not None:
+        _limit_hold_backs(txn, name, owner, most)
 
 
 def is_reconciled(txn: Transaction, record: Record) -> bool:
@@ -362,7 +392,7 @@ def end_hold_back(txn: Transaction, name: str, left: HeldBack) -> None:
     _keep_redirect(txn, name, left)
 
 
-def restore_redirect(txn: Transaction, name: str, left: HeldBack | None) -> None:
+def _restore_redirect(txn: Transaction, name: str, left: HeldBack | None) -> None:
     """Restores the redirect that a name had before a claim that rolled back."""
     if left is None or not left.redirect:
         return

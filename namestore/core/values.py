@@ -227,6 +227,9 @@ class Mark(Value, frozen=True):
         from_database: For a move, the database that has the original of the row; otherwise empty.
         counts_for_owner: Whether the mark is included in the count of its owner's names. It then
             stands for a row that takes a name which is still counted for the row before it.
+        override: Whether the row takes the name as an exception from the policy.
+        skip_hold_back: Whether the row gives the name up without hold-back and redirect.
+        skip_redirect: Whether it gives the name up without a link to `to_name`.
     """
 
     claim_id: str
@@ -241,6 +244,9 @@ class Mark(Value, frozen=True):
     committed: bool = False
     from_database: str = ""
     counts_for_owner: bool = False
+    override: bool = False
+    skip_hold_back: bool = False
+    skip_redirect: bool = False
 
 
 class Pending(Value, frozen=True):

@@ -400,6 +400,9 @@ def claim_command(request: pb.ClaimRequest) -> Claim:
         old_name,
         tuple(_checked_label(claim_id, "follows") for claim_id in request.follows),
         from_database=source,
+        override=request.override,
+        skip_hold_back=request.skip_hold_back,
+        skip_redirect=request.skip_redirect,
     )
 
 

@@ -996,7 +996,9 @@ class UpdateRequest(_message.Message):
     """A fence, as in ReleaseRequest."""
     database: _builtins.str
     """For reconciling: the database that has the row. Needs the right `claim` for it. Empty: unknown.
-    Absent: unchanged.
+    Absent: unchanged. If the update takes a database from the record, the name stays closed for 30
+    days however its holding ends, as after `reconciling` in ReleaseRequest. So it does if the update
+    also gives the name to a `new_owner`, which needs the right `list`.
     """
     moving_from: _builtins.str
     """Only with `database`: another database that may still have the row. Empty: there is none."""
@@ -1229,6 +1231,9 @@ class ClaimRequest(_message.Message):
     OLD_NAME_FIELD_NUMBER: _builtins.int
     FOLLOWS_FIELD_NUMBER: _builtins.int
     FROM_DATABASE_FIELD_NUMBER: _builtins.int
+    OVERRIDE_FIELD_NUMBER: _builtins.int
+    SKIP_HOLD_BACK_FIELD_NUMBER: _builtins.int
+    SKIP_REDIRECT_FIELD_NUMBER: _builtins.int
     claim_id: _builtins.str
     """A new random id, such as a UUID: 1 to 64 of A-Z, a-z, 0-9, ".", "_" and "-". Insert it into the
     table of claims before this call.
@@ -1248,6 +1253,15 @@ class ClaimRequest(_message.Message):
     """For a move: the database that has the original of this row. `names` must be just `old_name`.
     The name counts as taken if `database` may have a copy already.
     """
+    override: _builtins.bool
+    """For `names`, as in RegisterRequest. The row can then also take a name that another owner has given
+    up in a claim of `follows`. The registry keeps this option and the next two with the claim, so
+    Settle applies them, whoever sends it.
+    """
+    skip_hold_back: _builtins.bool
+    """For `old_name`, as in RenameRequest."""
+    skip_redirect: _builtins.bool
+    """`old_name` ends as in a deletion: neither a redirect nor its history leads to the new name."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Up to 100 candidates. The row takes the first that can be granted. Empty: a deletion. The row
@@ -1270,10 +1284,13 @@ class ClaimRequest(_message.Message):
         old_name: _builtins.str = ...,
         follows: _abc.Iterable[_builtins.str] | None = ...,
         from_database: _builtins.str = ...,
+        override: _builtins.bool = ...,
+        skip_hold_back: _builtins.bool = ...,
+        skip_redirect: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim_id", b"claim_id", "database", b"database", "follows", b"follows", "from_database", b"from_database", "names", b"names", "old_name", b"old_name", "owner", b"owner"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim_id", b"claim_id", "database", b"database", "follows", b"follows", "from_database", b"from_database", "names", b"names", "old_name", b"old_name", "override", b"override", "owner", b"owner", "skip_hold_back", b"skip_hold_back", "skip_redirect", b"skip_redirect"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -138,6 +138,22 @@ def test_a_claim_takes_a_reservation_only_with_the_rights_to_change_it(
     write_row(eu, "eu", name, names=[name])
 
 
+def test_a_sweep_without_the_right_override_applies_the_options_of_a_claim(
+    callers: dict[str, NameStore], name: str
+) -> None:
+    eu = callers["eu"]
+    write_row(eu, "eu", name, names=[name])
+    options: Any = {"old_name": name, "override": True, "skip_hold_back": True, "redirect": False}
+    with pytest.raises(PermissionDenied, match="override"):
+        eu.claims.claim("by-eu", "eu", name, names=["user:support"], **options)
+    callers["staff"].claims.claim("by-staff", "eu", name, names=["user:support"], **options)
+    eu.claims.settle("eu", committed=["by-staff"])
+    (old,), (new,) = (eu.history(each).holdings for each in (name, "user:support"))
+    assert (old.skipped_hold_back, old.end_caller) == (True, "staff-token")
+    assert (new.override, new.by) == (True, "staff-token")
+    write_row(eu, "eu", name, names=[f"{name}x"], old_name="user:support", redirect=False)
+
+
 async def test_a_claim_that_races_the_release_of_a_reserved_word_does_not_get_it_back(
     access: dict[str, Any],
 ) -> None:

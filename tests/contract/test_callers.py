@@ -426,7 +426,9 @@ def test_a_caller_loses_its_connection_when_its_authority_is_removed(
     old, trusted = Authority(tmp_path / "old"), tmp_path / "trusted.pem"
     trusted.write_bytes(authority.certificate.read_bytes() + old.certificate.read_bytes())
     callers = CallersConfig(files.certificate, files.key, trusted, certificates=(search,))
-    kept, lost = ((each.certificate, each.key) for each in (authority.issue("search"), old.issue("search")))
+    kept, lost = (
+        (each.certificate, each.key) for each in (authority.issue("search"), old.issue("search"))
+    )
     with (
         served_node(tmp_path / "node", callers) as node,
         opened(node, authority, certificate=kept) as honest,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice, permutations
 from pathlib import Path
 from uuid import uuid4
@@ -438,3 +439,62 @@ def test_only_the_holder_of_a_name_passes_the_rules_for_new_names(names: NameSto
             names.claims.claim(str(number), "eu", "bob", names=[name], old_name=name)
     assert names.register("nick:admin", "bob", override=True)
     assert names.claims.claim("c1", "eu", "bob", names=["nick:Admin"], old_name="nick:admin")
+
+
+# -- options ------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("option", ("override", "skip_hold_back"))
+@pytest.mark.parametrize("order", list(permutations(("deletion", "rename"))))
+def test_an_account_takes_the_name_of_one_that_its_transaction_deletes(
+    names: NameStore, option: str, order: tuple[str, ...]
+) -> None:
+    names.register("user:bob", "bob")
+    skips, override = option == "skip_hold_back", option == "override"
+    rename = partial(names.claims.claim, names=["user:ann"], old_name="user:bob", override=override)
+    names.claims.claim("deletion", "eu", "ann", old_name="user:ann", skip_hold_back=skips)
+    with pytest.raises(NameTaken):  # the deletion may roll back
+        rename("too-early", "eu", "bob")
+    rename("rename", "eu", "bob", follows=["deletion"])
+    for claim_id in order:
+        names.claims.settle("eu", committed=[claim_id])
+    assert (held(names), record(names, "user:ann").payload) == ({"user:ann": "bob"}, b"")
+    assert [each.override for each in names.history("user:ann").holdings] == [False, override]
+
+
+def test_a_name_that_passes_through_two_owners_is_held_back_for_the_second(
+    names: NameStore,
+) -> None:
+    names.claims.claim("1", "eu", "ann", old_name="user:ann")
+    names.claims.claim("2", "eu", "bob", names=["user:ann"], follows=["1"], override=True)
+    names.claims.claim("3", "eu", "bob", old_name="user:ann")
+    names.claims.settle("eu", committed=["1", "2", "3"])
+    assert [bool(names.check("user:ann", owner)) for owner in ("ann", "bob")] == [False, True]
+
+
+@pytest.mark.parametrize("is_erased", (False, True))
+def test_an_override_that_rolls_back_leaves_the_hold_back_to_its_owner(
+    names: NameStore, is_erased: bool
+) -> None:
+    """Only the former spelling looks like lan."""
+    names.rename("user:ann", "user:Ian", "ann")
+    names.release("user:Ian", "ann")
+    if is_erased:
+        names.erase("ann")
+    names.claims.claim("1", "eu", "bob", names=["user:ian"], override=True)
+    names.claims.settle("eu", rolled_back=["1"])
+    for name in ("user:ian", "user:lan"):
+        assert names.check(name, "bob").refusal is Refusal.HELD_BACK
+    assert bool(names.check("user:ian", "ann")) is not is_erased
+
+
+def test_a_rename_without_a_redirect_leaves_no_link_and_passes_no_limit(names: NameStore) -> None:
+    names.register("user:second", "ann")
+    names.claims.claim("1", "eu", "ann", names=["user:gone"], old_name="user:ann", redirect=False)
+    with pytest.raises(NameTaken):
+        names.claims.claim("2", "eu", "ann", names=["user:ann"], follows=["1"])
+    names.claims.settle("eu", committed=["1"])
+    assert names.resolve("user:ann").redirect is None
+    (old,), (new,) = (names.history(each).holdings for each in ("user:ann", "user:gone"))
+    assert not (old.renamed_to or new.renamed_from)
+    assert names.check("user:ann", "bob").refusal is Refusal.HELD_BACK

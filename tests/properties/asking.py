@@ -57,7 +57,8 @@ def asked(request: Wanted | Command) -> object:
             names = tuple(each.written or each.name for each in request.candidates)
             old_name = request.old_written or request.old_name
             databases = request.database, request.from_database
-            return "claim", databases, request.owner, names, old_name, request.follows
+            options = request.override, request.skip_hold_back, request.skip_redirect
+            return "claim", databases, request.owner, names, old_name, request.follows, options
         case PutNamespace():
             return replace(request, by="")
         case Erase():

@@ -619,27 +619,34 @@ class RegistryModel:
         if there is not None and not self._is_vacated(there, command):
             return self._say("TAKEN", there)
         leaving = old.name if old else ""
-        found = self._waits(name, owner) or self._any_twin(command, name, self._keys(name), leaving)
+        found = None if command.override else self._waits(name, owner)
+        found = found or self._any_twin(command, name, self._keys(name), leaving)
         ends = takewhile(lambda mark: mark.rows < 0, self._marks(name)[::-1])
         if found or old or {(end.claim.owner, end.to_name) for end in ends} == {(owner, "")}:
             return found or False
+        if command.override:
+            return True
         return self._full(name, -1 if there else 0) or self._too_many(name, owner, 0) or True
 
     def _any_twin(self, command: Claim, name: str, keys: Keys, leaving: str = "") -> Answer | None:
+        if command.override:
+            return self._in_group(name, keys, leaving)
         return self._newest_twin(name, command.owner, keys, leaving) or self._held_twin(
             name, keys, leaving, command
         )
 
-    def _possible_rows(self, there: Holding, command: Claim) -> list[tuple[str, str]]:
-        worst = [
+    def _worst(self, there: Holding, command: Claim) -> list[Mark]:
+        return [
             m
             for m in self._marks(there.name)
             if m.rows >= 0
             or m.committed
             or (m.claim.claim_id in command.follows and m.claim.database == command.database)
         ]
+
+    def _possible_rows(self, there: Holding, command: Claim) -> list[tuple[str, str]]:
         was_held = there.name not in self.pending or self.pending[there.name].was_held
-        return _rows(there, was_held, worst)
+        return _rows(there, was_held, self._worst(there, command))
 
     def _is_vacated(self, there: Holding, command: Claim) -> bool:
         marks = self._marks(there.name)
@@ -653,7 +660,8 @@ class RegistryModel:
         before = self.interrupted[there.name]
         waits = redirects or period_ms > 0 or bool(before and before.until_ms > self.time_ms)
         is_kept_for_another = waits and marks[-1].claim.owner != command.owner
-        return not has_row and not is_kept_for_another
+        skips = [mark.claim.skip_hold_back for mark in self._worst(there, command)[-1:]]
+        return not has_row and (command.override or any(skips) or not is_kept_for_another)
 
     def _grant_claim(
         self, command: Claim, new: Candidate | None, old: Holding | None, *, adds: bool = False
@@ -675,6 +683,8 @@ class RegistryModel:
         claim = mark.claim
         if name in self.held:
             self._mark(name, mark._replace(counts=adds))
+            if claim.override:
+                self.excepted.add(name)
             self._give_keys(name, self._new_keys(name))
             holding = self.held[name]
             return _placed(_taken_by(holding, mark), self._possible_rows(holding, claim))
@@ -694,7 +704,7 @@ class RegistryModel:
             claim.database,
             claim.from_database,
         )
-        return self._begin(holding, "REGISTERED", claim, override=False)
+        return self._begin(holding, "REGISTERED", claim, claim.override)
 
     def _marks(self, name: str) -> list[Mark]:
         return self.pending[name].marks if name in self.pending else []
@@ -749,7 +759,8 @@ class RegistryModel:
             self.standing(name)
             return
         if not marks and not was_held:
-            self._end(holding, "RELEASED")
+            waited = left if left and left.until_ms > self.time_ms else holding
+            self._end(holding, "RELEASED", held_for=waited)
             if left is not None and left.redirect:
                 self.left[name] = self.left.get(name, left._replace(until_ms=0))._replace(
                     revision=left.revision,
@@ -763,19 +774,23 @@ class RegistryModel:
         rows_now = _rows(holding, was_held, marks)
         if not rows_now:
             last, self.by = marks[-1], marks[-1].claim.by
-            if last.to_name and last.claim.owner == holding.owner:
-                self._end(holding, "RENAMED_AWAY", last.to_name, last.to_revision)
+            options: Any = {"skip": last.claim.skip_hold_back}
+            options["held_for"] = taken[-1].claim if taken else holding
+            if last.to_name and last.claim.owner == holding.owner and not last.claim.skip_redirect:
+                self._end(holding, "RENAMED_AWAY", last.to_name, last.to_revision, **options)
             else:
-                self._end(holding, "RELEASED")
+                self._end(holding, "RELEASED", **options)
             return
         self._give_keys(name, self.keys_of[name])
         new = _placed(_taken_by(holding, taken[-1]) if taken else holding, rows_now)
+        override = any(mark.claim.override for mark in taken if mark.claim.owner == new.owner)
         if new.owner != holding.owner:
             self.by = taken[-1].claim.by
             self._note_past(holding, self.by)
-            self.overridden.discard(name)
+            (self.overridden.add if override else self.overridden.discard)(name)
             self.since[name], self.given_by[name] = self.time_ms, self.by
-        self._replace(new, "CONFIRMED" if new.owner == holding.owner else "HANDED_OVER")
+        kind = "CONFIRMED" if new.owner == holding.owner else "HANDED_OVER"
+        self._replace(new, kind, override=override)
 
     # -- policies --------------------------------------------------------------------------------
 
@@ -1067,6 +1082,7 @@ class RegistryModel:
         to_revision: int = 0,
         *,
         skip: bool = False,
+        held_for: Holding | Left | Claim | None = None,
     ) -> None:
         name = holding.name
         del self.held[name]
@@ -1080,9 +1096,10 @@ class RegistryModel:
             self._note_past(holding, "" if kind == "EXPIRED" else self.by, skip=skip)
         self._tell(kind, name, to_name, holding, override=skip)
         if not skip:
-            self._leave(holding, to_name, to_revision or self.revision + 1)
+            owner = (held_for or holding).owner
+            self._leave(holding, owner, to_name, to_revision or self.revision + 1)
 
-    def _leave(self, holding: Holding, to_name: str, to_revision: int) -> None:
+    def _leave(self, holding: Holding, owner: str | None, to_name: str, to_revision: int) -> None:
         name, policy = holding.name, self.space(holding.name).in_force
         held_ms, before = self.time_ms - holding.time_ms, self.interrupted[name]
         period_ms = (
@@ -1093,13 +1110,13 @@ class RegistryModel:
             until_ms, held_ms = max(until_ms, before.until_ms), max(held_ms, before.held_ms)
         redirect = to_name if policy.redirect_after_rename else ""
         reconciled = bool(before and before.reconciled and before.until_ms > self.time_ms)
-        most = None if reconciled else policy.held_back_per_owner_max
+        most = None if reconciled or owner is None else policy.held_back_per_owner_max
         if until_ms <= self.time_ms:
             until_ms, most = 0, None
         if until_ms or redirect:
             to_revision = to_revision if redirect else 0
             self.left[name] = Left(
-                holding.owner,
+                owner,
                 until_ms,
                 holding.revision,
                 redirect,
@@ -1111,7 +1128,7 @@ class RegistryModel:
         counted = [
             other
             for other, left in self.left.items()
-            if left.counts and left.owner == holding.owner and left.until_ms > self.time_ms
+            if left.counts and left.owner == owner and left.until_ms > self.time_ms
             if other.partition(":")[0] == name.partition(":")[0]
         ]
         counted.sort(key=lambda other: -self.left[other].held_ms)

@@ -255,9 +255,9 @@ def _copy(target: Target, databases: tuple[str, str]) -> Make:
     return make
 
 
-def _limited(make: Make, reach: Reach) -> Make:
-    """The same change or claim, from a caller with these rights."""
-    return lambda request_id, model: replace(make(request_id, model), reach=reach)
+def _with(make: Make, **fields: Any) -> Make:
+    """The same command with other fields, such as the rights of its caller."""
+    return lambda request_id, model: replace(make(request_id, model), **fields)
 
 
 def _excepted(target: Target, name: str | None = None) -> Make:
@@ -357,6 +357,8 @@ _changes = st.one_of(
     st.builds(_owned, st.sampled_from((Release, Confirm)), _targets),
     st.builds(_update, _targets, st.just(b"new"), st.none()),
     st.builds(_rename, _targets, _names, st.booleans()),
+)
+_claims = st.one_of(
     st.builds(_claim, st.none(), st.lists(_names, min_size=1, max_size=2), _owners, _mostly),
     st.builds(_claim, _targets, st.lists(_names, max_size=2), _owners, _mostly, _databases),
     st.builds(_copy, _targets, st.sampled_from((("us", "eu"), ("us", "")))),
@@ -392,7 +394,9 @@ _makes: st.SearchStrategy[Make] = st.one_of(
     ),
     st.builds(_settle, _outcomes, st.sampled_from(("eu", "us", "us"))),
     st.builds(_settle, _outcomes, st.just("eu"), st.builds(Reach, _prefixes, _prefixes)),
-    st.builds(_limited, _changes, _reaches),
+    st.builds(_with, _changes | _claims, reach=_reaches),
+    st.builds(_with, _claims, override=_mostly, skip_hold_back=_rarely, skip_redirect=_rarely),
+    st.builds(_with, _claims, skip_hold_back=st.booleans(), skip_redirect=st.booleans()),
     st.builds(_excepted, _targets, st.none() | _names),
     _spaces.map(_abandon),
     _mostly.map(_expire),

@@ -440,6 +440,7 @@ class Wishes:
         )
         if rng.random() < 0.2:
             request.names[:], request.old_name, request.from_database = [old_name], old_name, other
+        request.skip_redirect = rng.random() < 0.2
         self._claims.append(request.claim_id)
         return Wish(methods.METHODS[pb.ClaimRequest], request)
 
@@ -483,7 +484,8 @@ class Wishes:
     def _staff(self) -> Wish:
         """Makes an exception, lists the names of an owner, or erases one."""
         rng = self._rng
-        kind = rng.choice(["register", "register", "release", "rename", "list", "list", "erase"])
+        kinds = "register", "register", "release", "rename", "claim", "list", "list", "erase"
+        kind = rng.choice(kinds)
         request: Any
         if kind == "register":
             request = self._wanted(self._name(), 0.2)
@@ -495,6 +497,9 @@ class Wishes:
             request.skip_hold_back, request.reconciling = True, False
         elif kind == "rename":
             request = self._rename().request
+            request.override, request.skip_hold_back = rng.random() < 0.7, rng.random() < 0.5
+        elif kind == "claim":
+            request = self._claim().request
             request.override, request.skip_hold_back = rng.random() < 0.7, rng.random() < 0.5
         elif kind == "list":
             request = pb.ListRequest(

@@ -370,8 +370,8 @@ class ReadsExpired(Planted):
 _hold_back = lifecycle._hold_back
 
 
-def _used(step: Any, record: Any, to_name: str, to_revision: int) -> None:
-    _hold_back(step, replace(record, expire_time_ms=0), to_name, to_revision)
+def _used(step: Any, record: Any, *others: Any) -> None:
+    _hold_back(step, replace(record, expire_time_ms=0), *others)
 
 
 class ReservationsBurn(Planted):

@@ -560,7 +560,8 @@ def wishes(request: Any) -> dict[bytes, object]:
         case pb.ClaimRequest():
             names, follows = tuple(request.names), tuple(request.follows)
             databases = request.database, request.from_database
-            content = "claim", databases, request.owner, names, request.old_name, follows
+            options = request.override, request.skip_hold_back, request.skip_redirect
+            content = "claim", databases, request.owner, names, request.old_name, follows, options
             return {claim_request_id(request.claim_id): content}
         case pb.RegisterRequest():
             wish: object = ("register", _wanted(request))

@@ -281,6 +281,14 @@ _SET_MOVE = Rule(("claim",), _databases("moving_from"), spans_owners=True)
 _HAND_OVER = Rule(("list",), _reconciled_hand_over, are_names=True, spans_owners=True)
 _MOVE = Rule(("claim",), _databases("from_database"))
 _GIVE_UP = Rule(("change",), lambda request: [*filter(None, [request.old_name])], are_names=True)
+_OVERRIDE_CLAIM = Rule(
+    ("override",),
+    lambda request: [
+        *(request.names if request.override else ()),
+        *(_GIVE_UP.names(request) if request.skip_hold_back else ()),
+    ],
+    are_names=True,
+)
 # For a caller that is bound to an owner, and lists only the names of that owner.
 _LIST_OWN = Rule(("list", "read", "register", "change"), _prefix, is_folded=True)
 _OPERATE = Rule(("operate",), is_logged=True)
@@ -338,7 +346,7 @@ RULES = {
         are_names=True,
         spans_owners=True,
         needs_reach=True,
-        also=(_CLAIM, _MOVE, _GIVE_UP),
+        also=(_CLAIM, _MOVE, _GIVE_UP, _OVERRIDE_CLAIM),
     ),
     "settle": Rule(("claim",), _database, spans_owners=True, needs_reach=True),
     "list_claims": _CLAIM,

@@ -14,6 +14,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import cycle
 from typing import NamedTuple
 
@@ -363,7 +364,8 @@ def _check_claim(book: Rulebook, command: Claim, revision: int) -> Checked:
     old_name = command.old_name and canonical_name(book, command.old_name)
     candidates, refusals = [], []
     for candidate in command.candidates:
-        judged = _judge(book, candidate.name, candidate.written)
+        judge = partial(_judge, book, candidate.name, candidate.written, override=command.override)
+        judged = judge()
         # Unlike a rename, a claim is also granted if its old name does not exist. The name can end
         # after this check, so the state machine looks again.
         must_be_held = (
@@ -372,7 +374,7 @@ def _check_claim(book: Rulebook, command: Claim, revision: int) -> Checked:
             and rules.is_held_by(old_name, command.owner)
         )
         if must_be_held:
-            judged = _judge(book, candidate.name, candidate.written, exists=True)
+            judged = judge(exists=True)
         if isinstance(judged, Refusal):
             candidates.append(replace(candidate, is_allowed=False))
             refusals.append(judged)

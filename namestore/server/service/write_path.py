@@ -209,7 +209,9 @@ class WritePath:
             _log.exception("write.failed")
             group.answer(repeat(OutcomeUnknown("internal error; see the log of the node")))
 
-    async def _write_all(self, commands: Sequence[Command], deadline: float, is_small: bool) -> Results:
+    async def _write_all(
+        self, commands: Sequence[Command], deadline: float, is_small: bool
+    ) -> Results:
         """Returns the results for the names of all commands, in order. An error is a result."""
         whole = [_Part.whole(command, is_small) for command in commands]
         await self._decide_or_fail(whole, deadline)
@@ -382,7 +384,9 @@ class _Group:
         self._registers: dict[asyncio.Future[Results], Register] = {}
         self._others: dict[asyncio.Future[Results], Command] = {}
 
-    def add(self, command: Command, names: list[str], deadline: float, results: asyncio.Future[Results]) -> None:
+    def add(
+        self, command: Command, names: list[str], deadline: float, results: asyncio.Future[Results]
+    ) -> None:
         """Adds a caller's command."""
         self.deadline = min(self.deadline, deadline)
         self.weight += weight(command)

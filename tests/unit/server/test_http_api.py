@@ -132,6 +132,7 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
     "PUT /v1/claims/{claim_id}": (
         ("c1", {**ANN, **EU, "names": ["user:c"], "oldName": "user:a"}, 200, {"claimed": True}),
         ("c2", {**ANN, **EU, "names": ["user:b"]}, 409, TAKEN),
+        ("c5", {**EU, "names": ["user:e"], "override": True, "skipRedirect": True}, 200, {}),
         ("c3", {**ANN, **EU}, 400, {"field": "names"}),
         ("c%204", {**ANN, **EU, "names": ["user:c"]}, 400, {"field": "claim_id"}),
     ),

@@ -230,6 +230,8 @@ _EXCEPTIONS = (
     ("release", pb.ReleaseRequest(name="user:a", skip_hold_back=True)),
     ("rename", pb.RenameRequest(from_name="post:a", to_name="user:a", override=True)),
     ("rename", pb.RenameRequest(from_name="user:a", to_name="post:a", skip_hold_back=True)),
+    ("claim", pb.ClaimRequest(names=["post:a", "user:a"], override=True)),
+    ("claim", pb.ClaimRequest(old_name="user:a", skip_hold_back=True)),
     ("put_namespace", namespaces_pb2.PutNamespaceRequest(namespace=_SPACE, keep_look_alikes=True)),
 )
 
@@ -282,7 +284,7 @@ def test_every_flag_of_a_write_has_a_test_of_its_right() -> None:
     for method in filter(lambda each: each.records_caller, BY_NAME.values()):
         message: Any = method.request_type.DESCRIPTOR
         flags = {field.name for field in message.fields if field.type == field.TYPE_BOOL}
-        for flag in flags - {"short_answer", "dry_run", "repair", "default_ttl"}:
+        for flag in flags - {"short_answer", "dry_run", "repair", "default_ttl", "skip_redirect"}:
             assert (message.name, flag) in tested
 
 
