@@ -42,9 +42,9 @@ _UNSUITABLE = 75
 # The files that the command adds to those in the folder `files`.
 _ADDED = ("environment", "tls/node.pem", "tls/node.key", "tls/authority.pem")
 
-# The scripts run on a machine, as root. /etc/namestore/.sent lists the files that it was sent. While
-# a node is created or destroyed, that list is called .changing. `finish` ends such a change, also
-# one that was interrupted: without a node, it deletes the files.
+# The scripts run on a machine, as root. /etc/namestore/.sent lists the files that it was sent.
+# While a node is created or destroyed, that list is called .changing. `finish` ends such a change,
+# also one that was interrupted: without a node, it deletes the files.
 _COMMON = """
 set -eu
 exec 9>/run/namestore-hosts.lock

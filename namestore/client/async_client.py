@@ -341,6 +341,7 @@ class NameStore:
         name: str,
         owner: str = "",
         *,
+        override: bool = False,
         stale: bool = False,
         max_staleness: Seconds | None = None,
         min_revision: int | None = None,
@@ -351,6 +352,7 @@ class NameStore:
             await self.check_many(
                 [name],
                 owner,
+                override=override,
                 stale=stale,
                 max_staleness=max_staleness,
                 min_revision=min_revision,
@@ -363,6 +365,7 @@ class NameStore:
         names: Iterable[str],
         owner: str = "",
         *,
+        override: bool = False,
         stale: bool = False,
         max_staleness: Seconds | None = None,
         min_revision: int | None = None,
@@ -376,7 +379,9 @@ class NameStore:
         asked = [name for name in wanted if name not in results]
         for start in range(0, len(asked), BATCH_REQUESTS_MAX):
             part = asked[start : start + BATCH_REQUESTS_MAX]
-            request = registry.CheckRequest(names=part, owner=owner, **freshness)
+            request = registry.CheckRequest(
+                names=part, owner=owner, override=bool(override), **freshness
+            )
             response = await self._call(request, max(deadline - channel.loop.time(), 0.001))
             results.update(zip(part, map(check_result_from, part, response.results), strict=True))
         return [results[name] for name in wanted]

@@ -304,6 +304,7 @@ class NameStore:
         name: str,
         owner: str = "",
         *,
+        override: bool = False,
         stale: bool = False,
         max_staleness: Seconds | None = None,
         min_revision: int | None = None,
@@ -318,6 +319,7 @@ class NameStore:
             name: As for `register`.
             owner: The owner who would register it. This matters for names that are held back, and
                 for limits. Empty: an owner who never had a name.
+            override: For staff: answer for a registration with `override`. It needs that right.
             stale: See `lookup`. A form that checks while its user types should set it.
             max_staleness: See `lookup`.
             min_revision: See `lookup`.
@@ -327,6 +329,7 @@ class NameStore:
             self._names.check,
             name,
             owner,
+            override=override,
             stale=stale,
             max_staleness=max_staleness,
             min_revision=min_revision,
@@ -338,6 +341,7 @@ class NameStore:
         names: Iterable[str],
         owner: str = "",
         *,
+        override: bool = False,
         stale: bool = False,
         max_staleness: Seconds | None = None,
         min_revision: int | None = None,
@@ -352,6 +356,7 @@ class NameStore:
             self._names.check_many,
             several(names),
             owner,
+            override=override,
             stale=stale,
             max_staleness=max_staleness,
             min_revision=min_revision,

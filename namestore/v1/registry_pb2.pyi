@@ -649,6 +649,7 @@ class CheckRequest(_message.Message):
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     MIN_REVISION_FIELD_NUMBER: _builtins.int
     MAX_STALENESS_FIELD_NUMBER: _builtins.int
+    OVERRIDE_FIELD_NUMBER: _builtins.int
     owner: _builtins.str
     """The owner who would register them, which matters for HELD_BACK and OWNER_LIMIT. Empty: an owner
     who never had a name.
@@ -656,6 +657,8 @@ class CheckRequest(_message.Message):
     consistency: Global___Consistency.ValueType
     min_revision: _builtins.int
     """See LookupRequest."""
+    override: _builtins.bool
+    """Answers for a registration with `override`, and needs that right for each name."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 1000. An invalid name is an answer, not an error."""
@@ -670,10 +673,11 @@ class CheckRequest(_message.Message):
         consistency: Global___Consistency.ValueType = ...,
         min_revision: _builtins.int | None = ...,
         max_staleness: _duration_pb2.Duration | None = ...,
+        override: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "max_staleness", b"max_staleness", "min_revision", b"min_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "consistency", b"consistency", "max_staleness", b"max_staleness", "min_revision", b"min_revision", "names", b"names", "owner", b"owner"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision", "consistency", b"consistency", "max_staleness", b"max_staleness", "min_revision", b"min_revision", "names", b"names", "override", b"override", "owner", b"owner"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__min_revision: _TypeAlias = _typing.Literal["min_revision"]  # noqa: Y015
     _WhichOneofArgType__min_revision: _TypeAlias = _typing.Literal["_min_revision", b"_min_revision"]  # noqa: Y015

@@ -496,5 +496,5 @@ def test_a_rename_without_a_redirect_leaves_no_link_and_passes_no_limit(names: N
     names.claims.settle("eu", committed=["1"])
     assert names.resolve("user:ann").redirect is None
     (old,), (new,) = (names.history(each).holdings for each in ("user:ann", "user:gone"))
-    assert not (old.renamed_to or new.renamed_from)
+    assert not any((old.renamed_to, new.renamed_from))
     assert names.check("user:ann", "bob").refusal is Refusal.HELD_BACK

@@ -39,6 +39,7 @@ def test_an_override_passes_reserved_words_look_alikes_hold_backs_and_limits(
         ("user:seventh", "e", Refusal.NAMESPACE_FULL),
     ):
         assert names.register(name, owner).refusal is refusal
+        assert names.check(name, owner, override=True)
         assert names.register(name, owner, override=True).record.owner == owner
         assert names.history(name).holdings[-1].override
     assert not names.history("user:Ian").holdings[-1].override
@@ -56,6 +57,7 @@ def test_an_override_never_passes_a_holder_or_an_invalid_name(names: NameStore) 
         ("user:a", Refusal.INVALID_BY_POLICY),
     ):
         assert names.register(name, "bob", override=True).refusal is refusal
+        assert names.check(name, "bob", override=True).refusal is refusal
         assert names.rename("user:bob", name, "bob", override=True).refusal is refusal
 
 

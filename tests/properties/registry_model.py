@@ -569,9 +569,9 @@ class RegistryModel:
             return self._say("POLICY_CHANGED")
         if command.claim_id in self.claims:
             return self._say("REQUEST_ID_REUSED")
-        for each in (each for each in allowed if each.must_be_held):
-            if getattr(self.standing(each.name), "owner", None) != command.owner:
-                return self._say("POLICY_CHANGED")
+        needed = (self.standing(each.name) for each in allowed if each.must_be_held)
+        if any(each is None or each.owner != command.owner for each in needed):
+            return self._say("POLICY_CHANGED")
         old = self.standing(command.old_name)
         if old is not None:
             owners = [old.owner, *(mark.claim.owner for mark in self._marks(old.name))]

@@ -1141,6 +1141,9 @@ export interface operations {
                     oldName?: string | null;
                     follows?: string[] | null;
                     fromDatabase?: string | null;
+                    override?: boolean | null;
+                    skipHoldBack?: boolean | null;
+                    skipRedirect?: boolean | null;
                 };
             };
         };
@@ -1319,6 +1322,7 @@ export interface operations {
                     consistency?: ("LINEARIZABLE" | "STALE") | null;
                     minRevision?: number | string | null;
                     maxStaleness?: string | null;
+                    override?: boolean | null;
                 };
             };
         };
@@ -1351,6 +1355,7 @@ export interface operations {
                 consistency?: "linearizable" | "stale";
                 min_revision?: string;
                 max_staleness?: string;
+                override?: boolean;
                 name: string;
                 count?: number;
                 /** @description Seconds that the call may take. */

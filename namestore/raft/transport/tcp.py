@@ -6,7 +6,8 @@ notices a link that is cut in one direction. Messages arrive at most once, and i
 connection.
 
 Invariant: the transport delivers messages only from live links, under the node id that the peer's
-greeting and, with TLS, its certificate have proven. A link outlives a removed authority by a second.
+greeting and, with TLS, its certificate have proven. A link ends about a second after its authority
+is removed.
 """
 
 from __future__ import annotations

@@ -281,12 +281,12 @@ _SET_MOVE = Rule(("claim",), _databases("moving_from"), spans_owners=True)
 _HAND_OVER = Rule(("list",), _reconciled_hand_over, are_names=True, spans_owners=True)
 _MOVE = Rule(("claim",), _databases("from_database"))
 _GIVE_UP = Rule(("change",), lambda request: [*filter(None, [request.old_name])], are_names=True)
-_OVERRIDE_CLAIM = Rule(
+_OVERRIDE_NAMES = Rule(
+    ("override",), lambda request: request.names if request.override else (), are_names=True
+)
+_SKIP_HOLD_BACK = Rule(
     ("override",),
-    lambda request: [
-        *(request.names if request.override else ()),
-        *(_GIVE_UP.names(request) if request.skip_hold_back else ()),
-    ],
+    lambda request: _GIVE_UP.names(request) if request.skip_hold_back else (),
     are_names=True,
 )
 # For a caller that is bound to an owner, and lists only the names of that owner.
@@ -312,6 +312,7 @@ RULES = {
         lambda request: request.names,
         are_names=True,
         owners=_owner_if_given,
+        also=(_OVERRIDE_NAMES,),
     ),
     "lookup": Rule(_LOOK_UP, _name, are_names=True),
     "lookup_many": Rule(_LOOK_UP, lambda request: request.names, are_names=True),
@@ -346,7 +347,7 @@ RULES = {
         are_names=True,
         spans_owners=True,
         needs_reach=True,
-        also=(_CLAIM, _MOVE, _GIVE_UP, _OVERRIDE_CLAIM),
+        also=(_CLAIM, _MOVE, _GIVE_UP, _OVERRIDE_NAMES, _SKIP_HOLD_BACK),
     ),
     "settle": Rule(("claim",), _database, spans_owners=True, needs_reach=True),
     "list_claims": _CLAIM,

@@ -86,6 +86,7 @@ class Previews:
                 _check,
                 names=names,
                 owner=request.owner or _NEW_OWNER,
+                override=request.override,
                 time_ms=int(self._wall_clock() * 1000),
             )
             return await self._reads.read(
@@ -115,13 +116,17 @@ class Previews:
             yield label
 
 
-def _check(view: StateView, *, names: Sequence[str], owner: str, time_ms: int) -> pb.CheckResponse:
+def _check(
+    view: StateView, *, names: Sequence[str], owner: str, override: bool, time_ms: int
+) -> pb.CheckResponse:
     """Checks each name by itself. Invariant: no owner is copied to the response."""
     book = policy_check.rulebook(view, names)
     response = pb.CheckResponse(revision=view.meta.revision)
     for name in names:
         try:
-            request = pb.RegisterRequest(name=name, owner=owner, request_id=_NEW_REQUEST)
+            request = pb.RegisterRequest(
+                name=name, owner=owner, request_id=_NEW_REQUEST, override=override
+            )
             command = register_command(request)
         except InvalidName as error:
             details = details_in(error.metadata)
