@@ -18,6 +18,7 @@ from namestore.localcluster import LocalCluster
 from namestore.localcluster.files import tls_files
 from namestore.policy import PRESETS
 from namestore.reconcile import reconcile
+from namestore.server.service.admission import WAIT_S_MAX
 from tests.support.cluster import SERVE_SECONDS, logs_of_failures
 
 pytestmark = pytest.mark.cluster
@@ -62,10 +63,10 @@ def name() -> str:
     return f"user:u{uuid4().hex[:12]}"
 
 
-def write_row(names: NameStore, database: str, owner: str, **claim: Any) -> None:
+def write_row(caller: NameStore, database: str, owner: str, **claim: Any) -> None:
     claim_id = uuid4().hex
-    names.claims.claim(claim_id, database, owner, **claim)
-    names.claims.settle(database, committed=[claim_id])
+    caller.claims.claim(claim_id, database, owner, **claim)
+    caller.claims.settle(database, committed=[claim_id])
 
 
 # Each name is also its owner.
@@ -188,14 +189,15 @@ async def test_sign_ups_overtake_the_slow_checks_of_another_namespace(
 
         async with aio.NameStore(**access, token="eu") as site:
             await asyncio.gather(site.lookup("user:x"), forum.check("forum:x"))
-            checks = [asyncio.create_task(forum.check_many(batch)) for _ in range(8)]
-            await asyncio.wait(checks, return_when=asyncio.FIRST_COMPLETED)  # the others wait now
+            checks = [asyncio.create_task(forum.check_many(batch, timeout=600)) for _ in range(2)]
+            await asyncio.sleep(2 * WAIT_S_MAX)  # then the node refuses further batches
             writes = asyncio.create_task(flood())
             try:
-                for _ in range(3):
-                    await site.claims.claim(uuid4().hex, "eu", names=[f"user:{uuid4().hex[:9]}x"])
+                for name in ("user:first", "user:second", "user:third"):
+                    assert await site.check(name)
+                    await site.claims.claim(uuid4().hex, "eu", names=[name])
                 await site.register_many(f"user:{letter * 25}{number}" for number in range(20))
-                assert not all(each.done() for each in checks)
+                assert not any(each.done() for each in checks)
             finally:
                 for task in (writes, *checks):
                     task.cancel()

@@ -230,8 +230,8 @@ _EXCEPTIONS = (
     ("release", pb.ReleaseRequest(name="user:a", skip_hold_back=True)),
     ("rename", pb.RenameRequest(from_name="post:a", to_name="user:a", override=True)),
     ("rename", pb.RenameRequest(from_name="user:a", to_name="post:a", skip_hold_back=True)),
-    ("claim", pb.ClaimRequest(names=["post:a", "user:a"], override=True)),
-    ("check", pb.CheckRequest(names=["post:a", "user:a"], override=True)),
+    ("claim", pb.ClaimRequest(names=["user:a"], override=True)),
+    ("check", pb.CheckRequest(names=["user:a"], override=True)),
     ("claim", pb.ClaimRequest(old_name="user:a", skip_hold_back=True)),
     ("put_namespace", namespaces_pb2.PutNamespaceRequest(namespace=_SPACE, keep_look_alikes=True)),
 )

@@ -325,7 +325,8 @@ async def test_a_small_write_never_waits_for_the_slow_checks_of_another_caller(
 
     monkeypatch.setattr(policy_check, "check", slow_check)
     sizes = product("e\u00e9", (32, 500), range(4))
-    slow = asyncio.gather(*(post(letter, count, 120) for letter, count, _ in sizes))
+    posts = (post(letter, count, 120) for letter, count, _ in sizes)
+    slow = asyncio.gather(*posts, return_exceptions=True)  # a busy node refuses some batches
     try:
         await asyncio.sleep(0.05)
         if write == "joined":  # each of them alone needs no thread
