@@ -117,8 +117,9 @@ class Node:
         self._certificate_warnings = certificate_warnings
         self._certificate_expiry = certificate_expiry
         callbacks = CallbackQueue()
-        self.reads = ReadPath(engine, Admission(config.limits, clock), callbacks, clock)
-        limits = Admission(config.limits, clock), partial(Admission, config.limits, clock)
+        new_admission = partial(Admission, config.limits, clock)
+        self.reads = ReadPath(engine, new_admission, callbacks, clock)
+        limits = new_admission(), new_admission
         self.writes = WritePath(engine, *limits, self.reads, callbacks, clock)
         self._repairs = WritePath(engine, *limits, self.reads, callbacks, clock, repairs=True)
         refuse = self._raft.refuse_proposals if self._raft else lambda _: None

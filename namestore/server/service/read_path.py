@@ -75,7 +75,8 @@ class ReadPath:
 
     Args:
         engine: The engine to read.
-        admission: Limits reads. They are counted separately from writes and do not displace them.
+        new_admission: Creates a limit for reads, which are counted separately from writes. Slow
+            reads have their own limit, so that they do not displace the quick ones either.
         callbacks: The callback queue of the event loop.
         clock: Returns monotonic seconds.
 
@@ -86,12 +87,12 @@ class ReadPath:
     def __init__(
         self,
         engine: Engine,
-        admission: Admission,
+        new_admission: Callable[[], Admission],
         callbacks: CallbackQueue,
         clock: Callable[[], float],
     ) -> None:
         self._engine = engine
-        self._admission = admission
+        self._quick_reads, self._slow_reads = new_admission(), new_admission()
         self._clock = clock
         self.barriers = ReadBarriers(engine, callbacks, clock)
         self._pages = 0
@@ -138,7 +139,7 @@ class ReadPath:
             InvalidRequest: The cluster has not reached `min_revision`.
         """
         deadline = self._clock() + timeout
-        with self._admitted(len(names)):
+        with self._admitted(names):
             limit_s = freshness.max_staleness_s
             is_fresh = self._remote is not None and bool(names)  # see `RemoteState.read`
             if not is_fresh and limit_s < inf and self.barriers.staleness_s >= limit_s:
@@ -244,17 +245,19 @@ class ReadPath:
         )
 
     @contextmanager
-    def _admitted(self, names: int) -> Iterator[None]:
-        """Returns a context for a read of this many names. 0: a page."""
+    def _admitted(self, names: Sequence[str]) -> Iterator[None]:
+        """Returns a context for a read of these names. Empty: a page."""
         if not names and self._pages >= _PAGES_MAX:
             raise Overloaded(f"{_PAGES_MAX} reads are waiting at this node; back off and retry")
-        ticket = self._admission.admit(names or 1, 0)
+        is_slow = not names or self.needs_thread(names)
+        admission = self._slow_reads if is_slow else self._quick_reads
+        ticket = admission.admit(len(names) or 1, 0)
         self._pages += not names
         try:
             yield
         finally:
             self._pages -= not names
-            self._admission.release(ticket)
+            admission.release(ticket)
 
     @contextmanager
     def _view(self, only: Sequence[str]) -> Iterator[StateView]:
