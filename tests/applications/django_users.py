@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from io import StringIO
 from uuid import UUID
 
@@ -11,10 +11,10 @@ from django.db import transaction
 from django.db.models.signals import post_delete, post_save
 from django.test import override_settings
 
-from namestore.contrib.django import move
+from namestore.contrib.django import move, name_options
 from tests.applications import django_site
-from tests.applications.django_site.models import User
-from tests.applications.scenarios import BUSY_SECONDS, TIMEOUT_SECONDS, Settings
+from tests.applications.django_site.models import Person, User
+from tests.applications.scenarios import BUSY_SECONDS, TIMEOUT_SECONDS, Settings, Step
 
 
 class Users:
@@ -50,3 +50,19 @@ class Users:
 
     def rows(self) -> dict[UUID, str]:
         return dict(User.objects.values_list("uid", "username"))
+
+
+class People(Users):
+    """The application of `test_account_faults.py`."""
+
+    def write(self, steps: Sequence[Step], after_write: Callable[[], None]) -> None:
+        with transaction.atomic():
+            for user, values, options in steps:
+                row = Person.objects.filter(id=user).first() or Person(id=user)
+                vars(row).update(values or {})
+                with name_options(**options):
+                    (row.save if values else row.delete)()
+                after_write()
+
+    def rows(self) -> dict[UUID, str]:
+        return dict(Person.objects.filter(is_active=True).values_list("id", "username"))

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import product
+from itertools import count, product
 from multiprocessing.connection import Connection, wait
 from typing import Any, NamedTuple, Protocol
 from uuid import UUID, uuid4
@@ -24,6 +24,7 @@ from uuid import UUID, uuid4
 import pytest
 
 from namestore import NameStore, claims
+from namestore.client import sync_client
 from namestore.client.async_client import ClaimCalls
 from namestore.errors import OutcomeUnknown, RegistryUnavailable
 from tests.applications.databases import Databases
@@ -58,6 +59,14 @@ class Application(Protocol):
     def sweep(self) -> None: ...
 
     def rows(self) -> dict[UUID, str]: ...
+
+
+class Step(NamedTuple):
+    """A write with its `name_options`. Without values, it deletes the user."""
+
+    user: UUID
+    values: dict[str, Any] | None
+    options: dict[str, bool]
 
 
 class Scenario(NamedTuple):
@@ -156,6 +165,23 @@ class World:
         for name in filter(None, (old, new)):
             is_free = name not in self._rows(prefix).values()
             assert self._sign_up("home", uuid4(), name) == is_free
+
+    def write(self, prefix: str, steps: list[Step], killed_at: int | None = None) -> bool:
+        """Lets a worker call the application's `write`, and kills it at its nth step.
+
+        Then it sweeps, and compares the registry with the rows. Returns True if it was killed.
+        """
+        arguments = (self._starts["home"], steps, killed_at)
+        worker = self._context.Process(target=_write, args=arguments)
+        worker.start()
+        try:
+            worker.join(TIMEOUT_SECONDS)
+            assert worker.exitcode in (0, -signal.SIGKILL)
+        finally:
+            worker.kill()
+            worker.join()
+        self._sweep_once(prefix)
+        return bool(worker.exitcode)
 
     def _run_move(self, scenario: Scenario, prefix: str, user: UUID) -> None:
         """Moves a row from "home" to "other". Then deletes one of its rows after the other."""
@@ -306,6 +332,34 @@ def _sign_up(user: UUID, name: str | None) -> bool:
 
 class _RollBack(Exception):
     pass
+
+
+def _write(start: Any, steps: list[Step], killed_at: int | None) -> None:
+    """A step ends with each statement on the table of claims, each call, write and commit."""
+    _start(*start)
+    passed = count()
+
+    def reach(*_: Any) -> None:
+        if next(passed) == killed_at:
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    def around(original: Any) -> Any:
+        def watched(*args: Any, **options: Any) -> Any:
+            try:
+                return original(*args, **options)
+            finally:
+                reach()
+
+        return watched
+
+    for owner, attributes in (
+        (claims.Table, ("insert", "delete_one", "committed", "delete")),
+        (sync_client.ClaimCalls, ("claim", "settle")),
+    ):
+        for attribute in attributes:
+            setattr(owner, attribute, around(getattr(owner, attribute)))
+    application: Any = _application
+    application.write(steps, reach)
 
 
 def _work(start: Any, scenario: Scenario, user: UUID, goal: _Goal, pipe: Connection) -> None:

@@ -26,6 +26,16 @@ assert not modelform_factory(User, fields=["username", "is_active"])(
     {"username": "AnonymousUser", "is_active": True}
 ).is_valid()
 """
+RESETS = """
+sign_up() { python manage.py createsuperuser --noinput --username carol --email carol@example.org; }
+python manage.py flush --noinput
+echo eu | python manage.py namestore_reset
+sign_up
+rm db.sqlite3
+python manage.py namestore_reset --noinput
+python manage.py migrate
+sign_up
+"""
 
 
 def test_the_recipes_for_django_work(tmp_path: Path, endpoints: str) -> None:
@@ -48,5 +58,13 @@ def test_the_recipes_for_django_work(tmp_path: Path, endpoints: str) -> None:
     """
     shell(tmp_path, "".join(blocks(SET_UP, "sh")) + commands, endpoints)
     with NameStore(endpoints, timeout=60) as names:
-        assert [each.name for each in names.list()] == ["email:new@example.org", "user:ann"]
-        assert names.resolve("user:jane.doe").redirect is None
+        held = [each.name.partition(":")[2] for each in names.list()]
+        assert held == ["new@example.org", "admin", "ann", "carol", "robert"]
+        former = [names.resolve(f"user:{each}") for each in ("jane.doe", "bob.miller", "carol2")]
+        assert [each.redirect and each.redirect.name for each in former] == [
+            None,
+            None,
+            "user:carol",
+        ]
+        shell(tmp_path, RESETS, endpoints)
+        assert [each.name for each in names.list()] == ["email:carol@example.org", "user:carol"]

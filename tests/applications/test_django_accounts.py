@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
+from asgiref.sync import sync_to_async
 from django.db import IntegrityError, connections
 from django.db.models import F
 from django.db.models.functions import Now
@@ -14,7 +17,8 @@ from django.db.transaction import atomic, set_rollback
 from django.forms import modelform_factory
 
 from namestore import PRESETS, Refusal
-from namestore.contrib.django import bypass, get_by_name, move
+from namestore.claims._options import current_options
+from namestore.contrib.django import bypass, get_by_name, move, name_options
 from namestore.errors import ConfigError, InvalidRequest, NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
@@ -150,3 +154,71 @@ def test_two_columns_neither_share_a_name_nor_take_that_of_another_row(names: Me
     assert refusal(row, username="bob") is Refusal.TAKEN
     assert refusal(row, username="bob", alias="carol") is Refusal.TAKEN
     assert held(names) == ["user:alice", "user:bob", "user:carol"]
+
+
+def test_an_override_passes_the_policy_in_saves_and_forms_but_never_a_row(
+    names: MemoryStore,
+) -> None:
+    assert errors(None, username="root") == {"username": "reserved_word"}
+    with name_options(override=True):
+        assert errors(None, username="root") == {}
+        Person.objects.using("other").create(username="root")
+        assert errors(None, username="root") == {"username": "taken"}
+        assert refusal(Person.objects.create(username="jane"), username="root") is Refusal.TAKEN
+    assert [each.override for each in names.history("user:root").holdings] == [True]
+
+
+def test_options_decide_how_the_old_name_ends_even_if_the_commit_comes_later(
+    names: MemoryStore,
+) -> None:
+    jane, bob = (Person.objects.create(username=each) for each in ("jane", "bob"))
+    with atomic(), name_options(redirect=False):
+        change(jane, username="janet")
+        with name_options(skip_hold_back=True):
+            bob.delete()
+    assert names.resolve("user:jane").redirect is None
+    refusals = [names.check(each).refusal for each in ("user:jane", "user:bob")]
+    assert refusals == [Refusal.HELD_BACK, None]
+    assert names.history("user:bob").holdings[-1].skipped_hold_back
+
+
+@pytest.mark.parametrize("database_url", ("sqlite",), indirect=True)
+def test_options_end_with_their_block_and_stay_in_their_thread_or_task(names: MemoryStore) -> None:
+    async def overrides() -> bool:
+        return current_options().override
+
+    async def main() -> None:
+        before = asyncio.create_task(overrides())
+        with name_options(override=True), name_options(redirect=False):
+            await Person.objects.acreate(username="root")
+            await sync_to_async(connections.close_all)()
+            assert not await before
+            with ThreadPoolExecutor() as threads:
+                assert not threads.submit(current_options).result().override
+            outliving = asyncio.create_task(overrides())
+        assert not await outliving
+
+    asyncio.run(main())
+    assert held(names) == ["user:root"]
+    with pytest.raises(InvalidRequest, match="give True or False"), name_options(override="no"):
+        pass
+
+
+def test_a_reset_frees_only_the_names_of_its_database_that_have_no_row(
+    names: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for alias, username in (("default", "gone"), ("default", "kept"), ("other", "other")):
+        Person.objects.using(alias).create(username=username)
+    names.register("user:imported", "someone")
+    with bypass():
+        Person.objects.filter(username="gone").delete()
+    with atomic():
+        Person.objects.create(username="undone")
+        set_rollback(True)
+    monkeypatch.setattr("builtins.input", lambda _: "yes")
+    assert "  'user:gone'\nexit 1: cancelled" in command("namestore_reset")
+    assert "user:gone" in names
+    monkeypatch.setattr("builtins.input", lambda _: "eu")
+    assert command("namestore_reset").endswith("Freed 1 name of eu.\n")
+    assert held(names) == ["user:imported", "user:kept", "user:other"]
+    Person.objects.create(username="gone")

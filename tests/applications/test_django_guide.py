@@ -221,7 +221,13 @@ def test_sign_ups_and_the_admin_use_the_registry(
     """
     shell(project, commands, endpoints)
     held = [record.name for record in names.list() if not record.pending]
-    assert held == ["post:hello-world-2", "user:admin", "user:alice", "user:paypal"]
+    assert held == [
+        "post:hello-world-2",
+        "user:admin",
+        "user:alice",
+        "user:paypal",
+        "user:the-boss",
+    ]
 
 
 def test_the_tests_of_the_project_never_reach_the_real_registry(

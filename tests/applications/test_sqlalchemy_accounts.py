@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from datetime import datetime
 from enum import Enum
@@ -11,10 +12,11 @@ from uuid import UUID, uuid4
 import pytest
 import sqlalchemy as sa
 from sqlalchemy import orm
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from namestore import PRESETS, Refusal
-from namestore.contrib.sqlalchemy import Database, attach, unique_name, unique_slug
+from namestore.contrib.sqlalchemy import Database, attach, name_options, unique_name, unique_slug
 from namestore.errors import ConfigError, InvalidRequest, NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
@@ -172,6 +174,37 @@ def test_a_name_moves_between_the_columns_of_a_row(
     assert refusal(session, row, username="bob") is Refusal.TAKEN
     save(session, row, username=username, alias=alias)
     assert set(held(names)) == {f"user:{each}" for each in (username, alias) if each}
+
+
+def test_options_apply_to_the_flushes_in_their_block(session: Session, names: MemoryStore) -> None:
+    jane = save(session, Person(username="jane"))
+    with name_options(redirect=False):
+        jane.username = "janet"
+    with pytest.raises(InvalidRequest, match="flush or commit inside the block"):
+        session.flush()
+    session.rollback()
+    with name_options(redirect=False, override=True):
+        jane.username = "root"
+        session.flush()
+    session.commit()
+    assert (held(names), names.resolve("user:jane").redirect) == (["user:root"], None)
+    save(session, jane, is_active=False)
+    assert held(names) == []
+
+
+def test_options_reach_the_flush_of_an_async_session(names: MemoryStore, tmp_path: Any) -> None:
+    async def main() -> None:
+        engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/a.db", poolclass=sa.NullPool)
+        attach(engine, names.aio, database="eu")
+        async with engine.begin() as connection:
+            await connection.run_sync(Base.metadata.create_all)
+        async with AsyncSession(engine) as session:
+            with name_options(override=True):
+                session.add(Person(username="root"))
+                await session.commit()
+
+    asyncio.run(main())
+    assert held(names) == ["user:root"]
 
 
 @pytest.mark.parametrize(

@@ -5,9 +5,10 @@ The fields are in `fields`, and their exceptions in `namestore.errors`.
 
 from __future__ import annotations
 
+from namestore.claims import name_options
 from namestore.contrib.django.connections import client
 from namestore.contrib.django.lookups import database_of, get_by_name
 from namestore.contrib.django.moves import move
 from namestore.contrib.django.writes import bypass
 
-__all__ = ["bypass", "client", "database_of", "get_by_name", "move"]
+__all__ = ["bypass", "client", "database_of", "get_by_name", "move", "name_options"]

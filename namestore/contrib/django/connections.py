@@ -26,6 +26,7 @@ from django.dispatch import receiver
 
 from namestore import _test_registries
 from namestore.claims import Claims, Swept, check_database, check_schema, check_table, check_vendor
+from namestore.claims._options import current_options
 from namestore.client.sync_client import NameStore
 from namestore.client.values import CheckResult, Refusal, batches
 from namestore.core.names import NAMESPACE
@@ -297,11 +298,12 @@ class Database:
         Neither does the owner's own reservation, which a claim can take.
         """
         self._drop_claims_of_earlier_tests()
-        results = self._names.check_many(names, owner)
+        override = current_options().override
+        results = self._names.check_many(names, owner, override=override)
         answer = results[0]
         is_held = answer.refusal in (Refusal.TAKEN, Refusal.CONFUSABLE, Refusal.EXCLUDED)
         if is_held and answer.in_way and self._claims.unblock(self, answer.in_way):
-            results = self._names.check_many(names, owner)
+            results = self._names.check_many(names, owner, override=override)
         if results[0].refusal is Refusal.TAKEN and owner:
             with suppress(PermissionDenied):  # without `read`, only the claim can tell
                 record = self._names.lookup(names[0])

@@ -19,7 +19,7 @@ from sqlalchemy import event, orm
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from namestore import aio
-from namestore.claims import Claims, Swept, check_schema, check_vendor
+from namestore.claims import Claims, Swept, check_schema, check_vendor, name_options
 from namestore.claims._lookups import Finder
 from namestore.client.sync_client import NameStore
 from namestore.contrib.sqlalchemy._columns import Field, unique_name, unique_slug
@@ -35,7 +35,7 @@ if TYPE_CHECKING:  # it needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
 
 
-__all__ = ["AsyncDatabase", "Database", "attach", "unique_name", "unique_slug"]
+__all__ = ["AsyncDatabase", "Database", "attach", "name_options", "unique_name", "unique_slug"]
 
 T = TypeVar("T")
 
