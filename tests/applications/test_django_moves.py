@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from uuid import uuid4
 
@@ -19,6 +20,8 @@ from namestore.testing import MemoryStore
 from tests.applications import django_site
 from tests.applications.databases import Databases
 from tests.applications.django_site.models import Member, Note, Post, User
+
+LOCK_AT_ONCE = "SELECT id FROM django_site_user FOR UPDATE NOWAIT"
 
 
 @pytest.fixture(autouse=True)
@@ -80,7 +83,7 @@ def test_rows_that_belong_to_it_need_a_function_that_copies_them(names: MemorySt
     Note.objects.create(author=user, title="Kept")
     post = Post.objects.create(author=user, title="Dropped")
     before = places(names)
-    with pytest.raises(NotSupportedError, match="depend on this"):
+    with pytest.raises(InvalidRequest, match=r"note \(1 row\), django_site_post \(1 row\) depend"):
         move(user, to="other")
     with pytest.raises(NotSupportedError, match="means another row"):
         move(post, to="other")
@@ -90,8 +93,11 @@ def test_rows_that_belong_to_it_need_a_function_that_copies_them(names: MemorySt
         move(user, to="default")
     with atomic(), pytest.raises(RuntimeError, match="durable"):
         move(user, to="other")
+    with pytest.raises(InvalidRequest, match=r"of django_site_post \(1 row\) depend"):
+        move(user, to="other", copy=copy_with_notes)
     assert places(names) == before
-    assert move(user, to="other", copy=copy_with_notes).note_set.get().slug == "kept"
+    moved = move(user, to="other", copy=copy_with_notes, drop=["django_site_post"])
+    assert moved.note_set.get().slug == "kept"
     assert places(names) == {"user:alice": "us", "kept": "us"}
 
 
@@ -170,6 +176,32 @@ def test_a_copy_by_hand_is_refused_and_one_in_sql_can_get_its_name_back(names: M
         User.objects.create(username="alice")
     call_command("namestore_reconcile", "--fix", verbosity=0)
     assert places(names) == {"user:alice": "us"}
+
+
+def test_a_move_locks_the_original_while_it_copies() -> None:
+    def copy(user: User) -> None:
+        rival = connections["other"].copy()
+        lock = "DELETE FROM django_site_user" if rival.vendor == "sqlite" else LOCK_AT_ONCE
+        with pytest.raises(OperationalError), closing(rival):
+            rival.cursor().execute(lock)
+        User.objects.create(uid=user.uid, username=user.username)
+
+    move(User.objects.using("other").get(), to="default", copy=copy)
+
+
+def test_rows_in_a_table_without_a_model_are_not_lost() -> None:
+    user = User.objects.using("other").get()
+    with connections["other"].cursor() as cursor:
+        cursor.execute(
+            "CREATE TABLE orders (buyer bigint, "
+            "FOREIGN KEY (buyer) REFERENCES django_site_user (id))"
+        )
+        cursor.execute("INSERT INTO orders VALUES (1), (1), (1)")
+    with pytest.raises(InvalidRequest, match=r"orders \(3 rows\)"):
+        move(user, to="default")
+    assert not User.objects.exists()
+    move(user, to="default", drop=["orders"])
+    assert (User.objects.count(), User.objects.using("other").count()) == (1, 0)
 
 
 def test_a_name_of_another_owner_does_not_move(names: MemoryStore) -> None:

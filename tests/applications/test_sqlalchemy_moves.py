@@ -107,12 +107,55 @@ def test_rows_that_belong_to_it_need_a_function_that_copies_them(
     eu, us = regions
     song = Song(slug="hit")
     uid = eu.add(Person(name="alice", songs=[song])).uid
-    with pytest.raises(InvalidRequest, match="rows of songs depend"):
+    with pytest.raises(InvalidRequest, match=r"rows of songs \(1 row\) depend"):
         eu.database.move(Person, uid, to=us.database)
     with pytest.raises(InvalidRequest, match="person_id means other rows"):
         eu.database.move(Song, song.id, to=us.database)
     eu.database.move(Person, uid, to=us.database, copy=copy_with_songs)
     assert places(namestore) == {"song:hit": "us", "user:alice": "us"}
+
+
+@pytest.mark.parametrize("rule", ("CASCADE", "NO ACTION", "RESTRICT", "SET NULL"))
+def test_rows_without_a_model_are_deleted_only_if_copied_or_given_up(
+    regions: list[Region], rule: str
+) -> None:
+    def run(engine: sa.Engine, *statements: str) -> Any:
+        with engine.begin() as connection:
+            *_, last = map(connection.exec_driver_sql, statements)
+            return last.all() if last.returns_rows else None
+
+    def copying(item: str) -> Any:
+        def copy(person: Person, session: Session) -> None:
+            copy_with_songs(person, session)
+            session.flush()
+            session.execute(sa.text(f"INSERT INTO orders SELECT 7, id, '{item}' FROM people"))  # noqa: S608
+
+        return copy
+
+    eu, us = regions
+    for region in regions:
+        run(
+            region.engine,
+            "CREATE TABLE orders (id integer PRIMARY KEY, buyer integer, item varchar(9), "
+            f"FOREIGN KEY (buyer) REFERENCES people (id) ON DELETE {rule})",
+            "CREATE TABLE notes (about integer, FOREIGN KEY (about) REFERENCES orders (id))",
+        )
+    uid = us.add(Person(name="alice")).uid
+    run(
+        us.engine,
+        "INSERT INTO orders VALUES (1, 1, 'ink'), (2, 2, 'tea')",
+        "INSERT INTO notes VALUES (1), (2), (2)",
+    )
+    stays = rule == "SET NULL"
+    lost = r"orders \(1 row\)" if stays else r"notes \(2 rows\), orders \(1 row\)"
+    for copy in (None, copy_with_songs, copying("jam")):
+        with pytest.raises(InvalidRequest, match=f"rows of {lost} depend"):
+            us.database.move(Person, uid, to=eu.database, copy=copy)
+    assert (eu.names(), us.names()) == ([], ["alice", "local"])
+    us.database.move(Person, uid, to=eu.database, copy=copying("tea"), drop=["notes"])
+    assert (eu.names(), us.names()) == (["alice"], ["local"])
+    assert run(us.engine, "SELECT item FROM orders ORDER BY id") == [("ink",)] + [("tea",)] * stays
+    assert run(us.engine, "SELECT count(*) FROM notes") == [(3 if stays else 1,)]
 
 
 def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
@@ -125,7 +168,9 @@ def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
         rival.exec_driver_sql("DELETE FROM people")
         with pytest.raises(sa.exc.OperationalError):
             eu.database.move(Person, uid, to=us.database)
-    eu.database.move(Person, uid, to=us.database)
+    with pytest.raises(InvalidRequest, match="rows of songs"):
+        eu.database.move(Person, uid, to=us.database)
+    eu.database.move(Person, uid, to=us.database, drop=["songs"])
     assert (eu.names(), places(namestore)) == ([], {"user:alice": "us"})
 
 

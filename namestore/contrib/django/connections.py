@@ -264,6 +264,12 @@ class Database:
             cursor.execute(re.sub(r":(\w+)", r"%(\1)s", sql), dict(parameters) or None)
             return [row[0] for row in cursor.fetchall()] if cursor.description else ()
 
+    def query(self, sql: str, parameters: Sequence[Any]) -> Sequence[Sequence[Any]]:
+        """See `claims._catalogue.Reader`."""
+        with self._connection.cursor() as cursor:
+            cursor.execute(sql, list(parameters))
+            return cursor.fetchall() if cursor.description else ()
+
     def atomic(self) -> AbstractContextManager[object]:
         """See `claims.Connection`."""
         return transaction.atomic(self._connection.alias)

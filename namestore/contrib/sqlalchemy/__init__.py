@@ -92,7 +92,15 @@ class Database:
         finder = partial(Finder, self._names)
         return get_by_name(session, finder, rows, name, field, scope, follow_renames)
 
-    def move(self, kind: type[T], owner: Any, *, to: Database, copy: Copy[T] | None = None) -> T:
+    def move(
+        self,
+        kind: type[T],
+        owner: Any,
+        *,
+        to: Database,
+        copy: Copy[T] | None = None,
+        drop: Collection[str] = (),
+    ) -> T:
         """Moves a row and its names to another database, in transactions of its own.
 
         It locks the row, commits a copy, and then deletes the original with `Session.delete`. No
@@ -106,21 +114,23 @@ class Database:
             copy: Gets the locked row and a `Session` of the target, and adds copies of the row and
                 of those that belong to it. None: only the row's columns are copied, and an
                 autoincrementing key gets a new value.
+            drop: The names of tables, such as ["sessions"]. Their rows that depend on this one need
+                no copy. They are deleted, or lose their reference if a deletion sets it to NULL.
 
         Returns:
             The row in the target database, detached.
 
         Raises:
             InvalidRequest: Both databases are the same, neither has the row, their rows share no
-                name, its owner is not unique, or `copy` omitted it. Or `copy` is needed, because
-                other rows depend on this one, or it refers to an autoincrementing number. Nothing
-                was changed.
+                name, its owner is not unique, or `copy` omitted it. Or rows that depend on it have
+                no copy, or it refers to an autoincrementing number and needs `copy`. Nothing was
+                changed.
             namestore.errors.NameRefused: As for a flush, or another tenant of `to` has a copy.
             namestore.errors.RegistryUnavailable: As for a flush.
 
         Retry: safe, and needed after an error or a crash. Until then, both may have the row.
         """
-        return move(self._engine, to._engine, kind, owner, copy)
+        return move(self._engine, to._engine, kind, owner, copy, drop)
 
     def reconcile(
         self,
@@ -179,11 +189,17 @@ class AsyncDatabase:
         return found
 
     async def move(
-        self, kind: type[T], owner: Any, *, to: AsyncDatabase, copy: Copy[T] | None = None
+        self,
+        kind: type[T],
+        owner: Any,
+        *,
+        to: AsyncDatabase,
+        copy: Copy[T] | None = None,
+        drop: Collection[str] = (),
     ) -> T:
         """See `Database.move`. `copy` is a plain function, as for `AsyncSession.run_sync`."""
         engines = self._engine.sync_engine, to._engine.sync_engine
-        return await greenlet_spawn(move, *engines, kind, owner, copy)
+        return await greenlet_spawn(move, *engines, kind, owner, copy, drop)
 
     async def reconcile(
         self,

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
+from itertools import count
+from typing import Any
 
 import sqlalchemy as sa
 
@@ -14,7 +17,7 @@ SCHEMA = "namestore_schema"
 
 
 class Connection:
-    """A `namestore.claims.Connection`."""
+    """A `namestore.claims.Connection`, and a `Reader`."""
 
     def __init__(self, connection: sa.Connection) -> None:
         is_mariadb = getattr(connection.dialect, "is_mariadb", False)
@@ -27,10 +30,18 @@ class Connection:
         return self._connection.in_transaction()
 
     def execute(self, sql: str, parameters: Mapping[str, str]) -> Sequence[str]:
+        return [row[0] for row in self._rows(sql, parameters)]
+
+    def query(self, sql: str, parameters: Sequence[Any]) -> Sequence[Sequence[Any]]:
+        places, literal = count(), {"%%": "%", ":": r"\:"}
+        sql = re.sub("%%|%s|:", lambda found: literal.get(found[0]) or f":p{next(places)}", sql)
+        return self._rows(sql, {f"p{place}": each for place, each in enumerate(parameters)})
+
+    def _rows(self, sql: str, parameters: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         # SQLAlchemy refuses a cached statement if the keys of the map have changed.
         options = {"schema_translate_map": None}
         result = self._connection.execute(sa.text(sql), parameters, execution_options=options)
-        return result.scalars().all() if result.returns_rows else ()
+        return result.all() if result.returns_rows else ()
 
     def atomic(self) -> AbstractContextManager[object]:
         connection = self._connection

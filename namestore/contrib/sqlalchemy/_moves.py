@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import Any, Generic, TypeVar
 
@@ -11,7 +11,16 @@ from sqlalchemy import orm
 
 from namestore.claims import _moves as moves
 from namestore.claims import lock_sqlite
-from namestore.contrib.sqlalchemy._columns import Field, fields_of, is_automatic, is_unique
+from namestore.claims._catalogue import TableName
+from namestore.claims._dependents import Deletion, Key
+from namestore.client.values import several
+from namestore.contrib.sqlalchemy._columns import (
+    Field,
+    fields_named,
+    fields_of,
+    is_automatic,
+    is_unique,
+)
 from namestore.contrib.sqlalchemy._connection import KEY, Connection
 from namestore.contrib.sqlalchemy._errors import InvalidRequest
 from namestore.contrib.sqlalchemy._flushes import begin, claim
@@ -21,7 +30,12 @@ Copy = Callable[[T, orm.Session], object]
 
 
 def move(
-    source: sa.Engine, target: sa.Engine, kind: type[T], owner: Any, copy: Copy[T] | None
+    source: sa.Engine,
+    target: sa.Engine,
+    kind: type[T],
+    owner: Any,
+    copy: Copy[T] | None,
+    drop: Collection[str],
 ) -> T:
     mapper: Any = sa.inspect(kind)
     own = next((each for each in fields_of(mapper) if is_unique(each.columns[1])), None)
@@ -31,7 +45,8 @@ def move(
             "function of the row that it belongs to"
         )
     here, there = _Place(source, kind, own, owner), _Place(target, kind, own, owner)
-    return moves.move(here, there, lambda row: (copy or _copy_columns)(row, there.session))
+    write = None if copy is None else lambda row: copy(row, there.session)
+    return moves.move(here, there, write, several(drop, "drop"))
 
 
 class _Place(Generic[T]):
@@ -41,6 +56,13 @@ class _Place(Generic[T]):
         self.database: str = engine.get_execution_options()[KEY].database
         self.session = orm.Session(engine, expire_on_commit=False)
         self._kind, self._own, self._owner = kind, own, owner
+
+    @property
+    def reader(self) -> Connection:
+        return Connection(self.session.connection())
+
+    def has_names(self, table: str) -> bool:
+        return bool(fields_named(sa.table(table)))
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -58,17 +80,54 @@ class _Place(Generic[T]):
 
     def names(self, row: T) -> set[tuple[str, str]]:
         connection = self.session.connection()
-        state: Any = sa.inspect(row)
-        states = [
-            state,
-            *(each for _, _, each, _ in state.mapper.cascade_iterator("delete", state)),
-        ]
         return {
             held
-            for each in states
+            for each in _cascade(row)
             for own in fields_of(each.mapper)
             if (held := own.holding(own.stored(connection, each.identity, lock=True)))
         }
+
+    def deletion(self, row: T) -> Deletion:
+        states = _cascade(row)
+        found = Deletion(own=self._keys(states[0]))
+        for state in states:
+            found.deleted += self._keys(state)
+            for link in (each for each in state.mapper.relationships if not each.viewonly):
+                if link.secondary is not None:
+                    found.deleted += self._links(state, link)
+                elif link.direction is orm.ONETOMANY and not link.cascade.delete:
+                    found.detached += self._detached(state, link)
+        return found
+
+    def _keys(self, state: Any) -> list[Key]:
+        """Returns the primary key of an object in each of its tables."""
+        mapper = state.mapper
+        return [
+            self._key(state, [(each, each) for each in table.primary_key or mapper.primary_key])
+            for table in mapper.tables
+        ]
+
+    def _links(self, state: Any, link: Any) -> list[Key]:
+        """Returns an object's rows in the table between the two sides of a relationship."""
+        return [self._key(state, link.synchronize_pairs)] if link.synchronize_pairs else []
+
+    def _detached(self, state: Any, link: Any) -> list[Key]:
+        """Returns the rows whose reference the session would set to NULL, if they allow that."""
+        is_nullable = all(column.nullable for _, column in link.synchronize_pairs)
+        return self._links(state, link) if is_nullable and link.passive_deletes != "all" else []
+
+    def _key(self, state: Any, pairs: Any) -> Key:
+        """Each pair has a column of the object, and a column of the wanted rows with its value."""
+        connection, table, values = self.session.connection(), pairs[0][1].table, []
+        for own, _ in pairs:
+            value = getattr(state.obj(), state.mapper.get_property_by_column(own).key)
+            convert = own.type.dialect_impl(connection.dialect).bind_processor(connection.dialect)
+            values.append(convert(value) if convert else value)
+        name = TableName(connection.schema_for_object(table) or "", table.name)
+        return Key(name, tuple(other.name for _, other in pairs), tuple(values))
+
+    def insert(self, row: T) -> None:
+        _copy_columns(row, self.session)
 
     def claim(self, row: T, owner: str, name: str, old: str | None) -> None:
         connection = self.session.connection()
@@ -79,19 +138,16 @@ class _Place(Generic[T]):
         self.session.delete(row)
 
 
+def _cascade(row: Any) -> list[Any]:
+    """Returns the state of an object, and those of the objects that are deleted with it."""
+    state = sa.inspect(row)
+    return [state, *(each for _, _, each, _ in state.mapper.cascade_iterator("delete", state))]
+
+
 def _copy_columns(row: Any, session: orm.Session) -> None:
-    """Adds a copy of a row, unless that would lose other rows, or refer to the wrong ones."""
-    state, advice = sa.inspect(row), "pass copy, a function that writes them to the other database"
-    mapper, title = state.mapper, type(row).__name__
-    for table in mapper.local_table.metadata.tables.values():
-        for key in table.foreign_key_constraints:
-            if key.referred_table in mapper.tables and not _inherits(mapper, key.columns):
-                refers = (
-                    each.parent == getattr(row, mapper.get_property_by_column(each.column).key)
-                    for each in key.elements
-                )
-                if state.session.connection().scalar(sa.select(sa.exists().where(*refers))):
-                    raise InvalidRequest(f"rows of {table.name} depend on this {title}; {advice}")
+    """Adds a copy of a row, unless that would refer to the wrong rows."""
+    mapper, title = sa.inspect(row).mapper, type(row).__name__
+    advice = "pass copy, a function that writes them to the other database"
     made = mapper.class_manager.new_instance()
     claimed = {key for own in fields_of(mapper) for key in own.guarded.values()}
     for key, column in mapper.columns.items():
