@@ -21,6 +21,7 @@ USERS = {"AUTH_USER_MODEL": "packages.User", "SECRET_KEY": "not secret"}
 # For each application: the modules that it needs, and Django's settings. None: SQLAlchemy.
 APPLICATIONS: dict[str, tuple[str, dict[str, Any] | None]] = {
     "bakery": ("model_bakery", {"apps": []}),
+    "cachalot": ("cachalot", {"apps": ["cachalot"]}),
     "clone": ("model_clone", {"apps": []}),
     "continuum": ("sqlalchemy_continuum", None),
     "djoser": ("djoser", {"apps": ["rest_framework", "djoser"], **USERS}),
