@@ -37,6 +37,7 @@ def test_up_starts_only_stopped_nodes(cluster: LocalCluster) -> None:
     assert cluster.bring_up(10) == ALL
     survivor = cluster.process("n1").pid
     cluster.process("n2").signal(signal.SIGKILL)
+    assert cluster.process("n2").wait_gone(10)
     cluster.kill("n3")
     assert cluster.bring_up(10) == ["n2", "n3"]
     assert cluster.process("n1").pid == survivor
