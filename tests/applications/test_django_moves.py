@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
+from threading import Timer
 from uuid import uuid4
 
 import pytest
+import sqlalchemy as sa
 from django.core.management import call_command
 from django.db import NotSupportedError, OperationalError, connections
 from django.db.transaction import atomic
@@ -18,10 +19,8 @@ from namestore.errors import InvalidRequest, NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications import django_site
-from tests.applications.databases import Databases
+from tests.applications.databases import SERVERS, Databases
 from tests.applications.django_site.models import Member, Note, Post, User
-
-LOCK_AT_ONCE = "SELECT id FROM django_site_user FOR UPDATE NOWAIT"
 
 
 @pytest.fixture(autouse=True)
@@ -178,15 +177,15 @@ def test_a_copy_by_hand_is_refused_and_one_in_sql_can_get_its_name_back(names: M
     assert places(names) == {"user:alice": "us"}
 
 
-def test_a_move_locks_the_original_while_it_copies() -> None:
-    def copy(user: User) -> None:
-        rival = connections["other"].copy()
-        lock = "DELETE FROM django_site_user" if rival.vendor == "sqlite" else LOCK_AT_ONCE
-        with pytest.raises(OperationalError), closing(rival):
-            rival.cursor().execute(lock)
-        User.objects.create(uid=user.uid, username=user.username)
-
-    move(User.objects.using("other").get(), to="default", copy=copy)
+@pytest.mark.parametrize("database_url", SERVERS, indirect=True)
+def test_a_move_copies_what_an_open_transaction_writes_to_the_original(database_url: str) -> None:
+    user = User.objects.using("other").get()
+    with sa.create_engine(database_url, poolclass=sa.NullPool).connect() as rival:
+        rival.exec_driver_sql("UPDATE django_site_user SET bio = 'newer'")
+        (commit := Timer(0.5, rival.commit)).start()
+        moved = move(user, to="default")
+        commit.join()
+    assert moved.bio == "newer"
 
 
 def test_rows_in_a_table_without_a_model_are_not_lost() -> None:
