@@ -151,8 +151,9 @@ class NodeServer:
     @property
     def unanswered(self) -> int:
         """Number of calls in progress, in the server and in the engine."""
-        paths = (self.node.writes, self.node.reads)
-        admitted = sum(sum(path._admission.waiting) for path in paths)
+        reads = self.node.reads
+        limits = (self.node.writes._admission, reads._quick_reads, reads._slow_reads)
+        admitted = sum(sum(each.waiting) for each in limits)
         return self.replica.waiting + len(self._under_way) + self.node._under_way + admitted
 
     def converse(self, path: str, out: Reply) -> Conversation:
