@@ -24,6 +24,7 @@ from namestore.cli import (
     name_files,
     names,
     namespaces,
+    protect,
     reconcile,
     verify,
 )
@@ -120,6 +121,9 @@ for _command in (
     name_files.import_command,
     name_files.export_command,
     reconcile.reconcile_command,
+    protect.protect_command,
+    protect.unprotect_command,
+    protect.agent_command,
     backup.backup_command,
     cluster.status_command,
     namespaces.namespace_command,

@@ -38,22 +38,27 @@ def connection_parameters(config: DatabaseConfig, *, allow_insecure: bool) -> di
         ConfigError: The URL is missing or invalid, or would not protect traffic on the network.
     """
     url, source = _read(config)
-    try:
-        if not _URL.fullmatch(url):
-            raise ValueError
-        parameters = conninfo_to_dict(url)
-    except (psycopg.Error, ValueError):
-        raise ConfigError(
-            f"{source} does not have the form postgresql://user:password@host:5432/database; in "
-            "the password, write %40 for @, %2F for / and %25 for %"
-        ) from None
+    parameters = url_parameters(url, source)
     if not allow_insecure and not _is_protected(parameters):
         raise ConfigError(
             f"{source} names a database on another machine, but does not verify its certificate; "
             "add ?sslmode=verify-full&sslrootcert=FILE, or set allow_insecure_network = true under "
             "[cluster] if the network itself is private"
         )
-    return _DEFAULTS | parameters
+    return parameters
+
+
+def url_parameters(url: str, source: str) -> dict[str, Any]:
+    """Returns the arguments for `psycopg.connect`. Raises a `ConfigError` that names `source`."""
+    try:
+        if not _URL.fullmatch(url):
+            raise ValueError
+        return _DEFAULTS | conninfo_to_dict(url)
+    except (psycopg.Error, ValueError):
+        raise ConfigError(
+            f"{source} does not have the form postgresql://user:password@host:5432/database; in "
+            "the password, write %40 for @, %2F for / and %25 for %"
+        ) from None
 
 
 def _read(config: DatabaseConfig) -> tuple[str, str]:

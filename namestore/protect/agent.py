@@ -1,0 +1,274 @@
+"""The service that the triggers of one database call; see docs/guides/protect-agents.md.
+
+It stores nothing, so it can die at any time, and several can run.
+
+Invariant: a connection that has not logged in costs bounded time and memory, and at most one small
+query for all of them each `_REFRESH_SECONDS`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from http import HTTPStatus
+
+import psycopg
+
+from namestore._config import split_address
+from namestore.aio import NameStore
+from namestore.errors import ConfigError
+from namestore.protect.calls import CALL_SECONDS_MAX, Answer, Call
+from namestore.protect.settler import Database, Settler
+from namestore.protect.wire import STRANGER, Caller, Tls, Turned, Verifier
+
+# The description of each metric, by its name and label. Those that end in _total are counters.
+METRICS = {
+    "namestore_agent_calls_total{result}": "Calls of the triggers: `granted`, `refused`, `again` "
+    "if another call must follow, `unavailable`, or `abandoned` by the database.",
+    "namestore_agent_call_seconds_total": "The time that these calls took.",
+    "namestore_agent_refused_connections_total": "Connections that were turned away or closed, "
+    "such as those of a clone.",
+    "namestore_agent_settled_claims_total{outcome}": "Claims that this agent settled as "
+    "`committed` or `rolled_back`.",
+    "namestore_agent_unsettled_claims": "Claims that wait for the end of their transactions.",
+    "namestore_agent_last_sweep_timestamp_seconds": "When the last sweep succeeded; 0 until the "
+    "first time.",
+    "namestore_agent_gaps": "Reasons why rows and registry may differ, such as a disabled trigger.",
+}
+
+STRANGERS_MAX = 256
+_STRANGER_SECONDS = 5.0
+_REFRESH_SECONDS = 0.1
+_BUFFER_BYTES = 16 * 1024
+
+_log = logging.getLogger("namestore.agent")
+
+_Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+
+
+class Agent:
+    """Answers the triggers of the database at `url`, and settles their claims.
+
+    Raises:
+        ConfigError: The URL is invalid.
+    """
+
+    def __init__(self, names: NameStore, url: str, tls: Tls | None, sweep_seconds: float) -> None:
+        self._names, self._tls = names, tls
+        self._database = Database(url)
+        self._settler = Settler(names, self._database, sweep_seconds)
+        self._verifier: tuple[str, Verifier] | None = None  # with its password
+        self._refresh: asyncio.Task[None] | None = None  # the next one, which has not begun to read
+        self._refresh_turn = asyncio.Lock()
+        self._strangers: dict[asyncio.StreamWriter, str] = {}  # with their hosts, oldest first
+        self._connections: set[asyncio.Task[None]] = set()
+        self._is_stopping = False
+        self._calls = Counter(
+            dict.fromkeys(("granted", "refused", "again", "unavailable", "abandoned"), 0)
+        )
+        self._call_seconds = 0.0
+        self._refused_connections = 0
+        self._quiet_until = 0.0
+
+    async def run(self, listen: str, http: str | None, stop: asyncio.Event) -> None:
+        """Serves until `stop` is set. Raises `ConfigError` if it cannot listen."""
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self._database.close)
+            if http:
+                stack.callback((await self._listen(http, self._serve_page)).close)
+            door = await self._listen(listen, self._serve_call)
+            _log.info("listening at %s", listen)
+            async with asyncio.TaskGroup() as group:
+                settling = group.create_task(self._settler.keep_settling())
+                sweeping = group.create_task(self._settler.keep_sweeping())
+                await stop.wait()
+                self._is_stopping = True
+                door.close()
+                if self._connections:
+                    await asyncio.wait(self._connections, timeout=CALL_SECONDS_MAX)
+                await asyncio.sleep(0.2)  # the transactions of the last calls usually end now
+                settling.cancel()
+                sweeping.cancel()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._settler.settle(), CALL_SECONDS_MAX)
+        _log.info("stopped; claims left to the next sweep: %d", self._settler.unsettled)
+
+    # -- connections -------------------------------------------------------------------------------
+
+    async def _listen(self, address: str, handler: _Handler) -> asyncio.Server:
+        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            try:
+                with suppress(OSError, EOFError):  # also timeouts, and errors of TLS
+                    await handler(reader, writer)
+            finally:
+                writer.transport.abort()  # closing would wait for a caller that does not read
+
+        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            task = asyncio.create_task(serve(reader, writer))
+            self._connections.add(task)
+            task.add_done_callback(self._connections.remove)
+
+        try:
+            return await asyncio.start_server(accept, *split_address(address), limit=_BUFFER_BYTES)
+        except OSError as error:
+            raise ConfigError(f"the agent cannot listen at {address}: {error.strerror}") from error
+
+    @asynccontextmanager
+    async def _as_stranger(self, writer: asyncio.StreamWriter) -> AsyncIterator[None]:
+        """Limits the time in the block, and the number of connections in it."""
+        if len(self._strangers) >= STRANGERS_MAX:
+            ((busiest, _),) = Counter(self._strangers.values()).most_common(1)
+            oldest = next(each for each, host in self._strangers.items() if host == busiest)
+            del self._strangers[oldest]
+            oldest.transport.abort()
+            self._turned_away(oldest, "too many connections have not logged in")
+        self._strangers[writer] = _host(writer)
+        try:
+            async with asyncio.timeout(_STRANGER_SECONDS):
+                yield
+        finally:
+            self._strangers.pop(writer, None)
+
+    def _turned_away(self, writer: asyncio.StreamWriter, why: str) -> None:
+        self._refused_connections += 1
+        if time.monotonic() >= self._quiet_until:
+            self._quiet_until = time.monotonic() + 10
+            _log.warning("turned %s away: %s", _host(writer), why)
+
+    async def _verifier_of(self, user: bytes) -> Verifier | None:
+        """The password changes when the database restarts or fails over, so it may read it anew."""
+        if self._known(user) is None:
+            self._refresh = self._refresh or asyncio.create_task(self._read_settings())
+            await asyncio.shield(self._refresh)
+        return self._known(user)
+
+    def _known(self, user: bytes) -> Verifier | None:
+        settings = self._database.settings
+        if settings is None:
+            return None
+        if self._verifier is None or self._verifier[0] != settings.password:
+            self._verifier = settings.password, Verifier(settings.password)
+        return self._verifier[1] if self._verifier[1].user == user else None
+
+    async def _read_settings(self) -> None:
+        async with self._refresh_turn:
+            await asyncio.sleep(_REFRESH_SECONDS)
+            self._refresh = None
+            with suppress(ConfigError, psycopg.Error):  # sweeps report these
+                async with self._database.transaction():
+                    pass
+
+    # -- calls -------------------------------------------------------------------------------------
+
+    async def _serve_call(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        caller = Caller(reader, writer)
+        try:
+            async with self._as_stranger(writer):
+                await caller.log_in(self._verifier_of, self._tls)
+            settings = self._database.settings
+            async with asyncio.timeout(CALL_SECONDS_MAX):
+                request = await caller.query()
+            if settings is None:
+                raise Turned(STRANGER)
+            try:
+                call = Call(self._names, settings, request)
+            except ValueError as error:
+                raise Turned(f"the request is malformed: {error}") from None
+        except Turned as turned:
+            caller.turn_away(str(turned))
+            self._turned_away(writer, str(turned))
+            return
+        answering = asyncio.create_task(self._answer(caller, call))
+        try:
+            async with asyncio.timeout(2 * CALL_SECONDS_MAX):
+                await caller.left()
+        finally:
+            answering.cancel()  # after a cancel in the database, it claims no further name
+            await asyncio.wait([answering])
+
+    async def _answer(self, caller: Caller, call: Call) -> None:
+        began, result = time.monotonic(), "abandoned"
+        try:
+            answer = await call.answer()
+            caller.answer(json.dumps(answer, ensure_ascii=False).encode())
+            result = _result(answer)
+        finally:
+            self._settler.watch(call.claim_ids)
+            if call.is_unsure:
+                self._settler.sweep_soon()
+            self._calls[result] += 1
+            self._call_seconds += time.monotonic() - began
+
+    # -- probes and metrics ------------------------------------------------------------------------
+
+    async def _serve_page(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async with self._as_stranger(writer):
+            try:
+                words = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split(" ", 2)
+            except asyncio.LimitOverrunError:
+                return
+            status, text = self._page(words[1] if words[0] == "GET" and words[1:] else "")
+            body = text.encode()
+            head = (
+                f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Length: {len(body)}\r\n"
+                "Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
+                "Connection: close\r\n\r\n"
+            )
+            writer.write(head.encode() + body)
+            writer.close()
+            await writer.wait_closed()
+
+    def _page(self, path: str) -> tuple[HTTPStatus, str]:
+        if path == "/metrics":
+            return HTTPStatus.OK, self._metrics()
+        unready = [
+            *["the agent is stopping"] * self._is_stopping,
+            *["the agent is not connected to its database"] * (not self._database.is_reachable),
+        ]
+        settler = self._settler
+        unswept = settler.failure or ("" if settler.swept_at else "no sweep has succeeded yet")
+        problems = {
+            "/livez": [],
+            "/readyz": unready,
+            "/healthz": [*unready, *settler.gaps, *filter(None, [unswept])],
+        }.get(path)
+        if problems is None:
+            return HTTPStatus.NOT_FOUND, "the paths are /livez, /readyz, /healthz and /metrics\n"
+        status = HTTPStatus.SERVICE_UNAVAILABLE if problems else HTTPStatus.OK
+        return status, "".join(f"{line}\n" for line in problems or ["ok"])
+
+    def _metrics(self) -> str:
+        settler = self._settler
+        values: tuple[Counter[str] | float, ...] = (
+            self._calls,
+            self._call_seconds,
+            self._refused_connections,
+            settler.settled,
+            settler.unsettled,
+            settler.swept_at,
+            len(settler.gaps),
+        )
+        lines = []
+        for (shown, meaning), value in zip(METRICS.items(), values, strict=True):
+            name, _, label = shown.removesuffix("}").partition("{")
+            kind = "counter" if name.endswith("_total") else "gauge"
+            lines += [f"# HELP {name} {meaning}", f"# TYPE {name} {kind}"]
+            if isinstance(value, Counter):
+                lines += [f'{name}{{{label}="{key}"}} {count}' for key, count in value.items()]
+            else:
+                lines.append(f"{name} {value}")
+        return "".join(f"{line}\n" for line in lines)
+
+
+def _result(answer: Answer) -> str:
+    kind = next(iter(answer))
+    return kind if answer[kind] else "granted"
+
+
+def _host(writer: asyncio.StreamWriter) -> str:
+    return str((writer.get_extra_info("peername") or ["an unknown host"])[0])

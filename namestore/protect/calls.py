@@ -1,0 +1,238 @@
+"""Answers one call of the triggers: it claims the changes that it can.
+
+A request has `changes`, as `note` in objects.sql has queued them, each with a new `id`. `kept` says
+for each id that the last answer asked to probe whether it is in the table. An answer is one of:
+
+    {"again": [change, …], "probe": [id, …]}   all other changes are granted
+    {"refused": {"code", "hint", "rule", "row"}}   the statement must fail
+    {"unavailable": text}   any of the changes may be granted
+
+Invariant: a change in `again` has no claim, and the changes of one row keep their order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from namestore.aio import NameStore
+from namestore.claims._rows import label_of
+from namestore.client.values import NotGranted, batches
+from namestore.core.limits import BATCH_REQUESTS_MAX
+from namestore.errors import (
+    ChangeUnderWay,
+    InvalidName,
+    InvalidRequest,
+    NamestoreError,
+    NameTaken,
+)
+from namestore.protect.schema import Settings
+from namestore.rpc.refusals import Refusal, sentence
+
+# The id of a trigger's claim: the database's identity, the transaction, and a random part.
+CLAIM_ID = re.compile(r"([0-9a-f]{12})\.([0-9]{1,18})\.[0-9a-f]{32}")
+# The triggers wait for 12 s.
+CALL_SECONDS_MAX = 10.0
+
+# After this time, a call starts no further claim, and leaves the rest to the next one.
+_STARTING_SECONDS = 2.0
+# For each call, so that sign-ups do not queue behind a COPY.
+_AT_ONCE = 256
+
+_UNIQUE_VIOLATION, _CHECK_VIOLATION, _NOT_NULL_VIOLATION = "23505", "23514", "23502"
+_OBJECT_IN_USE = "55006"
+
+Answer = dict[str, Any]
+
+
+def label_in(row: Sequence[str]) -> str:
+    """Returns the name, without its namespace, for a row's owner, name and perhaps scope."""
+    return label_of(row[1], row[2:])
+
+
+@dataclass(slots=True)
+class Change:
+    """A row takes a name, gives one up, or both.
+
+    Attributes:
+        rule: The number of the protected column.
+        prefix: That of the column's owners.
+        old, new: The row's owner, name and perhaps scope. Both have the same owner.
+        probed: The claims that were in its way, and that the triggers were asked to probe.
+        follows: Those of them that are in the table.
+        revision: Of the pending record that refused it last. None: none has.
+    """
+
+    id: str
+    rule: int
+    namespace: str
+    prefix: str
+    old: list[str] | None
+    new: list[str] | None
+    probed: list[str] = field(default_factory=list)
+    follows: list[str] = field(default_factory=list)
+    revision: int | None = None
+
+    @property
+    def row(self) -> list[str]:
+        """The values to show in an error."""
+        return self.new or self.old or []
+
+    def name(self, row: list[str] | None) -> str | None:
+        """Returns the name in `old` or `new`."""
+        return f"{self.namespace}:{label_in(row)}" if row else None
+
+
+class _Refused(Exception):
+    def __init__(self, change: Change, code: str, hint: str) -> None:
+        self.answer = {
+            "refused": {"code": code, "hint": hint, "rule": change.rule, "row": change.row}
+        }
+
+
+class Call:
+    """One request.
+
+    Attributes:
+        claim_ids: The ids that must be settled, whatever becomes of the call.
+        is_unsure: True if a claim got no answer, so that it may arrive after it was settled.
+
+    Raises:
+        ValueError: The request is malformed, or has an id of another database.
+    """
+
+    def __init__(self, names: NameStore, settings: Settings, request: bytes) -> None:
+        self._claims, self._settings = names.claims, settings
+        try:
+            asked = json.loads(request)
+            self._changes = [Change(**each) for each in asked["changes"]]
+            self._kept: dict[str, bool] = dict(asked["kept"])
+        except (KeyError, TypeError) as error:
+            raise ValueError(f"it has the wrong form: {error}") from None
+        if not all(map(self._is_own, (*self._kept, *(each.id for each in self._changes)))):
+            raise ValueError("it has an id of another database")
+        self.claim_ids: set[str] = set()
+        self.is_unsure = False
+        self._room = asyncio.Semaphore(_AT_ONCE)
+        self._start_until = 0.0
+        self._granted: defaultdict[str, list[str]] = defaultdict(list)  # the ids for each name
+        self._behind: set[tuple[int, str, str]] = set()  # rule, owner and name of what must wait
+        self._probe: set[str] = set()
+        self._refusals: dict[str, _Refused] = {}
+        self._may_help_to_repeat = False
+
+    async def answer(self) -> Answer:
+        """Claims the changes, and returns the answer."""
+        try:
+            async with asyncio.timeout(CALL_SECONDS_MAX):
+                await self._claim_all()
+        except* _Refused as refusals:
+            answer: Answer = refusals.exceptions[0].answer  # type: ignore[union-attr]  # no group
+        except* (NamestoreError, TimeoutError) as errors:
+            answer = {"unavailable": str(errors.exceptions[0]) or "the registry is too slow"}
+        else:
+            again = [each for each in self._changes if each.id not in self.claim_ids]
+            if again and not self._may_help_to_repeat:
+                return next(self._refusals[e.id] for e in again if e.id in self._refusals).answer
+            answer = {"again": [*map(asdict, again)], "probe": sorted(self._probe)}
+        return answer
+
+    async def _claim_all(self) -> None:
+        for part in batches([each for each, is_kept in self._kept.items() if not is_kept]):
+            await self._claims.settle(self._settings.database, rolled_back=part)
+        self._start_until = time.monotonic() + _STARTING_SECONDS
+        last: dict[str, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as group:
+            for change in self._changes:
+                change.follows += [each for each in change.probed if self._kept.get(each)]
+                names = [*filter(None, map(change.name, (change.old, change.new)))]
+                earlier = [last[name] for name in names if name in last]
+                task = group.create_task(self._claim_after(earlier, change, names))
+                last |= dict.fromkeys(names, task)
+
+    async def _claim_after(
+        self, earlier: list[asyncio.Task[None]], change: Change, names: list[str]
+    ) -> None:
+        """Waits for the earlier changes of its names. If one of its row failed, it must wait."""
+        if earlier:
+            await asyncio.wait(earlier)
+        holdings = {(change.rule, change.row[0], name) for name in names}
+        async with self._room:
+            is_first = change is self._changes[0]
+            is_in_time = is_first or time.monotonic() < self._start_until
+            if is_in_time and holdings.isdisjoint(self._behind):
+                await self._claim(change, names)
+        if change.id in self.claim_ids:
+            self._may_help_to_repeat = True
+            for name in names:
+                self._granted[name].append(change.id)
+        else:
+            self._behind |= holdings
+
+    async def _claim(self, change: Change, names: list[str]) -> None:
+        if not change.row[0]:
+            raise _Refused(change, _NOT_NULL_VIOLATION, "A row with a name needs an owner.")
+        follows = [*change.follows, *(each for name in names for each in self._granted[name])]
+        self.claim_ids.add(change.id)  # first, because the outcome may stay unknown
+        try:
+            await self._send(change, change.name(change.old), follows[-BATCH_REQUESTS_MAX:])
+        except NameTaken as error:
+            self.claim_ids.remove(change.id)
+            self._refusals[change.id] = _Refused(change, _UNIQUE_VIOLATION, error.result.message)
+            await self._look_behind(change, error.result)
+        except ChangeUnderWay as error:
+            raise _Refused(change, _OBJECT_IN_USE, sentence(error.message)) from None
+        except InvalidRequest as error:
+            finding = error.message.removeprefix(f"{error.metadata.get('field')}: ")
+            raise _Refused(change, _CHECK_VIOLATION, sentence(finding)) from None
+        except BaseException:
+            self.is_unsure = True
+            raise
+
+    async def _send(self, change: Change, old: str | None, follows: list[str]) -> None:
+        new = change.name(change.new)
+        if not (old or new):
+            return
+        try:
+            await self._claims.claim(
+                change.id,
+                self._settings.database,
+                change.prefix + change.row[0],
+                names=[new] if new else [],
+                old_name=old,
+                follows=follows,
+            )
+        except InvalidRequest as error:
+            # The registry cannot have an invalid name, or a name for an invalid owner.
+            is_name = isinstance(error, InvalidName)
+            if not old or error.metadata.get("field") != ("old_name" if is_name else "owner"):
+                raise
+            await self._send(change, None, follows)
+
+    async def _look_behind(self, change: Change, refused: NotGranted) -> None:
+        """Finds the claims of this database that may have caused a refusal."""
+        database, record = self._settings.database, refused.record
+        if refused.refusal is Refusal.OWNER_LIMIT:
+            revision = 0
+            claims = await self._claims.list(database, owner=change.prefix + change.row[0])
+        elif record and record.pending:
+            revision = record.mod_revision
+            claims = await self._claims.list(database, names=[record.name])
+        else:
+            return
+        own = [each.claim_id for each in claims if self._is_own(each.claim_id)]
+        unknown = set(own).difference(change.probed)
+        # Even without such a claim: it may have been settled since the refusal.
+        self._may_help_to_repeat |= bool(unknown) or revision != change.revision
+        self._probe |= unknown
+        change.probed, change.revision = own, revision
+
+    def _is_own(self, claim_id: str) -> bool:
+        found = CLAIM_ID.fullmatch(claim_id)
+        return found is not None and found[1] == self._settings.identity

@@ -1,0 +1,416 @@
+"""Installs and removes the triggers of a column, and the objects that they share.
+
+Invariants: each change is one transaction, and waits for a lock at most `_LOCK_SECONDS` at a time.
+Nothing here settles a claim, because the database may be a clone. Only agents do.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from importlib.resources import files
+from typing import NamedTuple, TypeVar
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from namestore._config import split_address
+from namestore.client.sync_client import NameStore
+from namestore.errors import ConfigError, NamestoreError, Unavailable
+from namestore.protect import columns, schema
+from namestore.protect.columns import Column, Connection, Rule, Table, quoted
+from namestore.protect.schema import SCHEMA, Settings
+from namestore.protect.wire import STRANGER
+
+_POSTGRESQL_MIN = 140000
+# Longer than the second after which PostgreSQL cancels an autovacuum that is in the way.
+_LOCK_SECONDS = 1.5
+_TRYING_SECONDS = 60.0
+_SETTLING_SECONDS = 15.0
+
+T = TypeVar("T")
+Say = Callable[[str], None]
+
+
+class Installed(NamedTuple):
+    """A protected column, with the number of its rule, and the prefix of its owners."""
+
+    column: Column
+    number: int
+    database: str
+    namespace: str
+    prefix: str
+
+
+@contextmanager
+def connected(url: str) -> Iterator[Connection]:
+    """Connects to a database. Translates its errors to `Unavailable` and `ConfigError`."""
+    try:
+        with psycopg.connect(**schema.connection_options(url)) as db:
+            yield db
+    except psycopg.OperationalError as error:
+        raise Unavailable(f"the database cannot be used: {' '.join(str(error).split())}") from error
+    except psycopg.Error as error:
+        raise ConfigError(f"the database refuses: {error.diag.message_primary or error}") from error
+
+
+@contextmanager
+def transaction(db: Connection, *, keep: bool = True) -> Iterator[bool]:
+    """Begins a transaction, and enters the schema. Yields False if there is none."""
+    with db.transaction(force_rollback=not keep):
+        db.execute(
+            f"{schema.BEGIN_SAFELY}; SET LOCAL lock_timeout = '{_LOCK_SECONDS}s'; "
+            # If this process is paused, its locks must end.
+            "SET LOCAL idle_in_transaction_session_timeout = '30s'"
+        )
+        if is_installed := schema.is_installed(*db.execute(schema.OWNERS).fetchall()[0]):
+            db.execute(schema.ENTER)
+        yield is_installed
+
+
+def connection_strings(addresses: str, *, tls: bool) -> list[str]:
+    """Returns how the database connects to the agents at `host:port,…`. Raises `ConfigError`."""
+    options = {"connect_timeout": "2", "tcp_user_timeout": "10000", "gssencmode": "disable"}
+    if tls:
+        # SCRAM verifies the agent. Files on the database's machine must not matter.
+        unused = dict.fromkeys(("sslrootcert", "sslcert"), "/nonexistent/namestore")
+        options |= {"sslmode": "require", "channel_binding": "require", **unused}
+    else:
+        options["sslmode"] = "disable"
+    pairs = (split_address(each.strip()) for each in addresses.split(","))
+    return [make_conninfo(host=host, port=port, **options) for host, port in pairs]
+
+
+def install(
+    db: Connection,
+    rule: Rule,
+    database: str,
+    agents: list[str],
+    say: Say,
+    *,
+    replaces: bool = False,
+    dry_run: bool = False,
+) -> Installed:
+    """Creates or restores the triggers of a column. From then on, every write of it is claimed.
+
+    Raises:
+        ConfigError: The column cannot be protected in this way. Nothing was changed.
+        Unavailable: Other transactions kept the table locked. Nothing was changed.
+    """
+
+    def attempt() -> Installed:
+        with transaction(db, keep=not dry_run) as is_installed:
+            _check_server(db)
+            before = _locked_settings(db) if is_installed else None
+            if before is not None:
+                _check_same_database(before, database, replaces=replaces)
+            _create_objects(db, database, agents, is_new=before is None)
+            if before is not None and before.is_copy:  # those are another server's transactions
+                db.execute("DELETE FROM changes")
+            column = columns.find(db, rule)
+            # Before any lock that writers wait for, because an agent that hangs takes seconds.
+            _try_agents(db, agents, before, say)
+            return _create_triggers(db, rule, column, database, dry_run=dry_run)
+
+    return _with_short_locks(attempt, rule.column, say)
+
+
+def mark_complete(db: Connection, installed: Installed, *, is_complete: bool) -> None:
+    """Records whether all existing rows have their names. Otherwise, agents report a gap."""
+    with transaction(db):
+        update = f"UPDATE {SCHEMA}.rules SET is_complete = %s WHERE id = %s"
+        db.execute(update, [is_complete, installed.number])
+
+
+def remove_triggers(db: Connection, column: str, say: Say) -> int | None:
+    """Removes the triggers of a column. Returns how many other columns are protected.
+
+    Returns None if the database has nothing of namestore.
+
+    Raises:
+        ConfigError: Others are protected, but not this one.
+        Unavailable: Other transactions kept the table locked. Nothing was changed.
+    """
+    wanted = columns.split(column)
+
+    def attempt() -> int | None:
+        with transaction(db) as is_installed:
+            if not is_installed:
+                return None
+            _locked_settings(db)
+            query = "SELECT rule, schema_name, table_name, columns[1] FROM places() ORDER BY rule"
+            places = db.execute(query).fetchall()
+            found = [each for each in places if (wanted[0] and each[1], *each[2:]) == wanted]
+            if places and len(found) != 1:
+                listed = ", ".join(".".join(each[1:]) for each in places)
+                raise ConfigError(
+                    f"{column} is not one of the protected columns; they are: {listed}"
+                )
+            for number, *_ in found:
+                _drop_triggers(db, number)
+                db.execute("DELETE FROM rules WHERE id = %s", [number])
+            return len(places) - len(found)
+
+    return _with_short_locks(attempt, column, say)
+
+
+def remove_objects(db: Connection, names: Callable[[], NameStore], say: Say) -> None:
+    """Drops the schema, once no column is protected and no claim needs its table.
+
+    Raises:
+        Unavailable: Claims are not settled, or the registry does not answer. Repeating is safe.
+    """
+    until = time.monotonic() + _SETTLING_SECONDS
+    while why := _with_short_locks(lambda: _drop_objects(db, names), SCHEMA, say):
+        if time.monotonic() > until:
+            raise Unavailable(
+                f"the triggers are removed, but the schema {SCHEMA} stays, because {why}; start an "
+                f"agent, and repeat this command. In a clone, run: DROP SCHEMA {SCHEMA} CASCADE"
+            )
+        time.sleep(0.2)
+
+
+def _with_short_locks(attempt: Callable[[], T], what: str, say: Say) -> T:
+    """Writers queue behind a request for a lock, so it gives up soon, and lets them pass."""
+    until = time.monotonic() + _TRYING_SECONDS
+    while True:
+        try:
+            return attempt()
+        except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected):
+            if time.monotonic() > until:
+                raise Unavailable(
+                    f"other transactions kept {what} locked for a minute, so it is unchanged; "
+                    "pg_stat_activity shows them"
+                ) from None
+            say(f"waiting for the transactions that use {what}")
+            time.sleep(2 * _LOCK_SECONDS)
+
+
+# -- the shared objects ---------------------------------------------------------------------------
+
+
+def _check_server(db: Connection) -> None:
+    if db.info.server_version < _POSTGRESQL_MIN:
+        raise ConfigError("protect needs PostgreSQL 14 or newer; upgrade the database")
+    encoding, publication = db.execute(
+        "SELECT getdatabaseencoding(), (SELECT min(pubname) FROM pg_publication WHERE puballtables)"
+    ).fetchall()[0]
+    if encoding != "UTF8":
+        raise ConfigError(f"the database has the encoding {encoding}; protect needs UTF8")
+    if publication:
+        raise ConfigError(
+            f"the publication {publication!r} is FOR ALL TABLES, so it would send namestore's "
+            "secret and claims to its subscribers; let it list its tables or schemas instead"
+        )
+
+
+def _locked_settings(db: Connection) -> Settings:
+    """Also waits for other runs of `protect` and `unprotect`."""
+    if db.execute("SELECT to_regclass('rules')").fetchall() == [(None,)]:
+        raise ConfigError(f"protect did not create the schema {SCHEMA}; rename or drop that schema")
+    db.execute("LOCK TABLE rules IN EXCLUSIVE MODE")
+    settings = Settings(*db.execute(schema.SETTINGS).fetchall()[0])
+    settings.check_version()
+    return settings
+
+
+def _check_same_database(before: Settings, database: str, *, replaces: bool) -> None:
+    if before.database != database:
+        raise ConfigError(
+            f"this database is protected as {before.database!r}, not {database!r}; give that name, "
+            "or unprotect all its columns first"
+        )
+    if before.is_copy and not replaces:
+        raise ConfigError(
+            f"this database is a copy of {database!r}; if it replaces the original, or has its own "
+            "registry, add --replaces. To use it without a registry, run unprotect"
+        )
+
+
+def _create_objects(db: Connection, database: str, agents: list[str], *, is_new: bool) -> None:
+    if is_new:
+        db.execute(f"CREATE SCHEMA {SCHEMA}; {schema.ENTER}")
+    try:
+        db.execute(f"CREATE EXTENSION IF NOT EXISTS dblink SCHEMA {SCHEMA}")
+    except (psycopg.errors.InsufficientPrivilege, psycopg.NotSupportedError) as error:
+        raise ConfigError(
+            f"the extension dblink is missing ({error.diag.message_primary}); as a superuser, run: "
+            "CREATE EXTENSION dblink"
+        ) from None
+    query = "SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'dblink'"
+    (dblink,) = db.execute(query).fetchall()[0]
+    db.execute(files(__package__).joinpath("objects.sql").read_text().replace("{dblink}", dblink))
+    _check_links(db)
+    _revoke_rights(db)
+    db.execute(
+        "INSERT INTO settings (version, database, identity, agents) "
+        "VALUES (%s, %s, identity(), %s) ON CONFLICT (is_only) "
+        "DO UPDATE SET identity = excluded.identity, agents = excluded.agents, "
+        "secret = CASE settings.identity WHEN excluded.identity THEN settings.secret "
+        "ELSE excluded.secret END",
+        [schema.VERSION, database, agents],
+    )
+
+
+def _check_links(db: Connection) -> None:
+    """The owner of dblink's schema may have replaced it while the objects were created."""
+    for (function,) in db.execute(
+        """
+        SELECT used.refobjid::regprocedure::text
+        FROM pg_proc JOIN pg_depend used ON used.classid = pg_proc.tableoid AND used.objid = oid
+        WHERE pronamespace = %s::regnamespace AND used.refclassid = pg_proc.tableoid
+        AND NOT EXISTS (
+            SELECT FROM pg_depend JOIN pg_extension ON refobjid = pg_extension.oid
+            WHERE classid = used.refclassid AND objid = used.refobjid AND extname = 'dblink')
+        """,
+        [SCHEMA],
+    ):
+        raise ConfigError(f"{function} does not belong to the extension dblink; drop it")
+
+
+def _revoke_rights(db: Connection) -> None:
+    """Default privileges may have granted some. Writers and new partitions need two functions."""
+    for (role,) in db.execute(
+        """
+        SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+        FROM pg_namespace n LEFT JOIN pg_class ON relnamespace = n.oid,
+            LATERAL (VALUES (nspacl), (relacl)) AS lists (list), aclexplode(list)
+        WHERE nspname = %s AND grantee <> nspowner
+        """,
+        [SCHEMA],
+    ).fetchall():
+        db.execute(f"REVOKE ALL ON SCHEMA {SCHEMA} FROM {role} CASCADE")
+        db.execute(f"REVOKE ALL ON ALL TABLES IN SCHEMA {SCHEMA} FROM {role} CASCADE")
+    db.execute("GRANT EXECUTE ON FUNCTION note, claim TO PUBLIC")
+
+
+def _try_agents(db: Connection, agents: list[str], before: Settings | None, say: Say) -> None:
+    """Says which agents the database reaches. Refuses to switch to agents that it does not."""
+    is_known = before is not None and not before.is_copy  # agents cannot see a new secret yet
+    request, answering = json.dumps({"changes": [], "kept": {}}), 0
+    for agent in agents:
+        (answer,) = db.execute("SELECT ask(%s, %s)", [agent, request]).fetchall()[0]
+        why = " ".join(answer.get("unreachable", "").split())
+        address = "{host}:{port}".format_map(conninfo_to_dict(agent))
+        if why and (is_known or STRANGER not in why):
+            say(f"the database cannot use the agent at {address}: {why}")
+        else:
+            say(f"the database reaches the agent at {address}")
+            answering += 1
+    if not answering and before and is_known and before.agents != agents:
+        raise ConfigError(
+            "--agent and --agent-tls apply to all columns of the database, and none of the new "
+            "agents answers; start one first, or give the same options as before"
+        )
+    if not answering:
+        say("the triggers refuse each change of a name until an agent answers; start one")
+
+
+def _drop_objects(db: Connection, names: Callable[[], NameStore]) -> str:
+    """Returns why it cannot drop them yet, or the empty text."""
+    with transaction(db) as is_installed:
+        if not is_installed:
+            return ""
+        settings = _locked_settings(db)
+        if db.execute("SELECT FROM rules").fetchall():
+            raise ConfigError("another column was protected just now, so the schema stays")
+        if not settings.is_copy:  # the ids in a copy are those of its original
+            try:
+                claims = names().claims.list(settings.database)
+            except NamestoreError as error:
+                raise Unavailable(
+                    f"the triggers are removed, but the schema {SCHEMA} stays, because the "
+                    f"registry does not say whether claims need it: {error.message}. Repeat this "
+                    f"command. In a clone, run: DROP SCHEMA {SCHEMA} CASCADE"
+                ) from error
+            is_open = any(each.claim_id.startswith(f"{settings.identity}.") for each in claims)
+            if is_open or db.execute("SELECT FROM namestore_claims LIMIT 1").fetchall():
+                return "some claims are not settled"
+        # Without CASCADE, which would also drop what others have built on these objects.
+        db.execute("DROP TABLE namestore_claims, settings, rules, changes")
+        (functions, has_dblink) = db.execute(
+            "SELECT string_agg(oid::regprocedure::text, ', ') FILTER (WHERE proname !~ '^dblink'), "
+            "bool_or(proname = 'dblink') FROM pg_proc WHERE pronamespace = %s::regnamespace",
+            [SCHEMA],
+        ).fetchall()[0]
+        db.execute(f"DROP FUNCTION {functions}")
+        if has_dblink:
+            db.execute("DROP EXTENSION dblink")
+        db.execute(f"DROP SCHEMA {SCHEMA}")
+    return ""
+
+
+# -- the triggers ---------------------------------------------------------------------------------
+
+
+def _create_triggers(
+    db: Connection, rule: Rule, column: Column, database: str, *, dry_run: bool
+) -> Installed:
+    table = column.table
+    (number,) = db.execute("SELECT coalesce(max(id), 0) + 1 FROM rules").fetchall()[0]
+    prefix, sealed = rule.owner_prefix, None
+    if before := db.execute(
+        "SELECT id, CASE WHEN seal = seal(id, rules.tab) THEN definition END, "
+        "owner_prefix, namespace, columns, condition "
+        "FROM rules JOIN places() ON rule = id WHERE rules.tab = %s::oid AND columns[1] = %s",
+        [table.oid, column.names[0]],
+    ).fetchone():
+        number, sealed, prefix = before[:3]
+        _check_same_rule(rule, column, *before[2:])
+    if prefix is None:
+        prefix = "" if column.has_uuid_owner else f"{database}.{table.name}."
+    installed = Installed(column, number, database, rule.namespace, prefix)
+
+    def statements() -> str:
+        tree = columns.checked_tree(db, table)
+        return ";\n".join(column.triggers(number, tree, database, rule.namespace, prefix))
+
+    if dry_run or statements() == sealed:
+        return installed
+    # It waits for the open writers. So each row is either claimed, or is read afterwards.
+    db.execute(f"LOCK TABLE {table} IN SHARE ROW EXCLUSIVE MODE")
+    definition = statements()
+    _drop_triggers(db, number)
+    db.execute(definition)
+    db.execute("DELETE FROM rules WHERE id = %s", [number])
+    db.execute(
+        "INSERT INTO rules VALUES (%s, %s::oid, %s, %s, %s, %s, %s, %s, seal(%s, %s), false)",
+        [
+            *(number, table.oid, [table.schema, table.name, column.names[0]], rule.namespace),
+            *(prefix, len(column.names) > 2, rule.where, definition, number, table.oid),
+        ],
+    )
+    return installed
+
+
+def _check_same_rule(
+    rule: Rule, column: Column, prefix: str, namespace: str, names: Sequence[str], where: str | None
+) -> None:
+    """Another namespace, owner or scope would leave all names of the column behind."""
+    known = names[1:] or column.names[1:]  # unknown if the trigger that lists them is gone
+    is_same_prefix = rule.owner_prefix in (None, prefix)
+    if not is_same_prefix or (namespace, known) != (rule.namespace, column.names[1:]):
+        scope = "".join(f" --scope-column {each}" for each in known[1:])
+        raise ConfigError(
+            f"{rule.column} is protected with --namespace {namespace} --owner-column {known[0]} "
+            f"--owner-prefix {prefix!r}{scope}; give the same options, or run unprotect first"
+        )
+    if where and not rule.where:
+        raise ConfigError(
+            f"{rule.column} is protected with --where {where!r}; give it again, or give --where "
+            "true so that all rows have a name"
+        )
+
+
+def _drop_triggers(db: Connection, number: int) -> None:
+    """Also those of partitions that were detached since."""
+    for trigger, *table in db.execute(
+        "SELECT tgname, c.oid, nspname, relname FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid "
+        "JOIN pg_namespace n ON n.oid = relnamespace WHERE starts_with(tgname, %(start)s) "
+        "AND tgparentid = 0 AND (tgfoid IN ('claim'::regproc, 'refuse_truncate'::regproc) "
+        "OR tgrelid IN (SELECT tree(tab) FROM rules WHERE id = %(number)s))",
+        {"start": f"namestore_{number}_", "number": number},
+    ).fetchall():
+        db.execute(f"DROP TRIGGER {quoted(trigger)} ON {Table(*table)}")

@@ -1,0 +1,74 @@
+"""How the installer and the agent enter the schema that `objects.sql` fills.
+
+Invariant: neither runs a function of another role. The owner of a database can set its search path,
+and can create a schema with this name. So each transaction begins with `BEGIN_SAFELY`, and uses the
+schema only after `is_installed`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from namestore.database.url import url_parameters
+from namestore.errors import ConfigError
+
+SCHEMA = "namestore_protect"
+# Of objects.sql, and of the requests and answers in calls.py.
+VERSION = 1
+
+BEGIN_SAFELY = (
+    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL search_path = pg_catalog, pg_temp"
+)
+# The row for `is_installed`.
+OWNERS = (
+    "SELECT current_user, "
+    f"(SELECT pg_get_userbyid(nspowner) FROM pg_namespace WHERE nspname = '{SCHEMA}')"
+)
+ENTER = f"SET LOCAL search_path = pg_catalog, {SCHEMA}, pg_temp"
+# The row for `Settings`, after `ENTER`.
+SETTINGS = (
+    "SELECT version, database, identity, identity <> identity(), agents, password() FROM settings"
+)
+
+
+class Settings(NamedTuple):
+    """What `protect` has stored in a database.
+
+    Attributes:
+        database: Its name in the registry.
+        identity: The beginning of its claims' ids.
+        is_copy: True if the database was restored from a dump since.
+        agents: The connection string of each agent.
+        password: The one with which this server logs in at agents now.
+    """
+
+    version: int
+    database: str
+    identity: str
+    is_copy: bool
+    agents: list[str]
+    password: str
+
+    def check_version(self) -> None:
+        """Raises `ConfigError` if another release of namestore has installed the objects."""
+        if self.version != VERSION:
+            raise ConfigError(
+                f"the objects in the schema {SCHEMA} have version {self.version}, but this release "
+                f"of namestore needs version {VERSION}; use the release that installed them"
+            )
+
+
+def is_installed(role: str, owner: str | None) -> bool:
+    """Returns True if the schema exists. Raises `ConfigError` if it belongs to another role."""
+    if owner not in (None, role):
+        raise ConfigError(
+            f"the schema {SCHEMA} belongs to the role {owner!r}, not to {role!r}; connect as the "
+            "role that ran protect first, or drop the schema if protect did not create it"
+        )
+    return owner is not None
+
+
+def connection_options(url: str) -> dict[str, Any]:
+    """Returns the arguments of `psycopg.connect`. Raises `ConfigError` for an invalid URL."""
+    # Without prepared statements, the connection can lead through a pool.
+    return url_parameters(url, "URL") | {"autocommit": True, "prepare_threshold": None}

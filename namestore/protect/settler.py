@@ -1,0 +1,277 @@
+"""The agent's work on its own connection to the database: settling, sweeping, and finding gaps.
+
+Invariants: a claim is rolled back only if its transaction had ended before its id was found
+missing, and only by the database whose identity it has. An id is deleted only once it is settled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, suppress
+from itertools import chain, islice
+from typing import Any
+
+import psycopg
+
+from namestore.aio import NameStore
+from namestore.core.limits import BATCH_REQUESTS_MAX
+from namestore.errors import ConfigError, NamestoreError
+from namestore.protect import schema
+from namestore.protect.calls import CLAIM_ID
+from namestore.protect.schema import Settings
+
+# How often the agent asks which transactions have ended, while it knows of some.
+_TICK_SECONDS = 0.05
+# How soon it sweeps after a failure.
+_RETRY_SECONDS = 2.0
+# In place of a transaction's number, for the ids that need not wait for one.
+_ENDED = 0
+
+_log = logging.getLogger("namestore.agent")
+
+_Connection = psycopg.AsyncConnection[Any]
+
+
+class Database:
+    """The connection. It connects again after an error.
+
+    Attributes:
+        settings: As the last transaction found them. None: the agent must not serve the database.
+        is_reachable: False until the first transaction, and after one that lost the connection.
+    """
+
+    def __init__(self, url: str) -> None:
+        self._options = schema.connection_options(url)
+        self._connection: _Connection | None = None
+        self._turn = asyncio.Lock()
+        self.settings: Settings | None = None
+        self.is_reachable = False
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[tuple[_Connection, Settings]]:
+        """Begins a transaction in the schema.
+
+        Raises:
+            ConfigError: The database has no protected column, or is not to be served.
+            psycopg.Error: As for any statement.
+        """
+        async with self._turn:
+            try:
+                connection = await self._begin()
+                self.is_reachable = True
+                self.settings = await self._enter(connection)
+                yield connection, self.settings
+                await connection.execute("COMMIT")
+            except BaseException as error:
+                if isinstance(error, ConfigError):
+                    self.settings = None
+                    await connection.execute("ROLLBACK")
+                else:
+                    self.is_reachable = self._connection is not None and not self._connection.closed
+                    await self.close()
+                raise
+
+    async def close(self) -> None:
+        """Closes the connection."""
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            await connection.close()
+
+    async def _begin(self) -> _Connection:
+        begin = f"BEGIN; {schema.BEGIN_SAFELY}; SET LOCAL statement_timeout = '30s'"
+        if self._connection is not None:
+            with suppress(psycopg.OperationalError):  # the server may have restarted since
+                await self._connection.execute(begin)
+                return self._connection
+            await self.close()
+        self._connection = await psycopg.AsyncConnection.connect(**self._options)
+        await self._connection.execute(begin)
+        return self._connection
+
+    async def _enter(self, connection: _Connection) -> Settings:
+        if not schema.is_installed(*(await _rows(connection, schema.OWNERS))[0]):
+            raise ConfigError("no column is protected; run namestore-cli protect")
+        await connection.execute(schema.ENTER)
+        ((*stored, is_standby),) = await _rows(
+            connection, f"SELECT *, pg_is_in_recovery() FROM ({schema.SETTINGS}) AS stored"
+        )
+        settings = Settings(*stored)
+        settings.check_version()
+        if is_standby:
+            raise ConfigError("the URL leads to a standby; give that of the primary")
+        if settings.is_copy:
+            raise ConfigError(
+                f"this database is a copy of {settings.database!r}; if it replaces that one, "
+                "repeat namestore-cli protect with --replaces"
+            )
+        return settings
+
+
+class Settler:
+    """Settles the claims of one database.
+
+    Attributes:
+        gaps: The reasons why rows and registry may differ, as of the last sweep.
+        failure: Why the last sweep, or settling since then, failed. Empty: neither did.
+        swept_at: When the last sweep succeeded, in seconds since 1970.
+        settled: The numbers of claims that were `committed` and `rolled_back`.
+    """
+
+    def __init__(self, names: NameStore, database: Database, sweep_seconds: float) -> None:
+        self._claims, self._database, self._sweep_seconds = names.claims, database, sweep_seconds
+        self._open: defaultdict[int, set[str]] = defaultdict(set)  # the ids of each transaction
+        self._has_work = asyncio.Event()
+        self._sweep_at = 0.0
+        self.gaps: list[str] = []
+        self.failure = ""
+        self.swept_at = 0.0
+        self.settled = Counter({"committed": 0, "rolled_back": 0})
+
+    @property
+    def unsettled(self) -> int:
+        """The number of claims that wait for their transactions, or for their turn."""
+        return sum(map(len, self._open.values()))
+
+    def watch(self, claim_ids: Iterable[str], *, have_ended: bool = False) -> None:
+        """Settles claims when their transactions have ended."""
+        for claim_id in claim_ids:
+            self._open[_ENDED if have_ended else _transaction_of(claim_id)].add(claim_id)
+            self._has_work.set()
+
+    def sweep_soon(self) -> None:
+        """Brings the next sweep forward, for claims that may arrive after their call has ended."""
+        self._sweep_at = min(self._sweep_at, time.monotonic() + _RETRY_SECONDS)
+
+    async def keep_settling(self) -> None:
+        """Runs until it is cancelled."""
+        while await self._has_work.wait():
+            await asyncio.sleep(_TICK_SECONDS)
+            await self.settle()
+            if not self._open:
+                self._has_work.clear()
+
+    async def keep_sweeping(self) -> None:
+        """Runs until it is cancelled."""
+        while True:
+            self._sweep_at = time.monotonic() + self._sweep_seconds
+            try:
+                await self._sweep()
+            except (NamestoreError, psycopg.Error) as error:
+                self._failed(error)
+            while (left := self._sweep_at - time.monotonic()) > 0:  # noqa: ASYNC110  # it can move
+                await asyncio.sleep(min(left, _RETRY_SECONDS))
+
+    async def settle(self) -> None:
+        """Settles the claims whose transactions have ended. After an error, a sweep finds them."""
+        try:
+            while self._open and await self._settle_some() == BATCH_REQUESTS_MAX:
+                pass
+        except (NamestoreError, psycopg.Error) as error:
+            self._open.clear()
+            self._failed(error)
+
+    async def _settle_some(self) -> int:
+        async with self._database.transaction() as (connection, settings):
+            ended = await _values(
+                connection,
+                "SELECT xact FROM unnest(%s::bigint[]) AS xact WHERE xact = %s "
+                "OR pg_visible_in_snapshot(xact::text::xid8, pg_current_snapshot())",
+                list(self._open),
+                _ENDED,
+            )
+            # Small transactions first, so that sign-ups do not wait for a COPY.
+            groups = sorted((self._open[xact] for xact in ended), key=len)
+            part = set(islice(chain.from_iterable(groups), BATCH_REQUESTS_MAX))
+            if not part:
+                return 0
+            query = "SELECT id FROM namestore_claims WHERE id = ANY (%s)"
+            committed = await _values(connection, query, list(part))
+        own = f"{settings.identity}."
+        rolled_back = [each for each in part.difference(committed) if each.startswith(own)]
+        if committed or rolled_back:
+            settled = await self._claims.settle(
+                settings.database, committed=committed, rolled_back=rolled_back
+            )
+            undone = len(set(settled).intersection(rolled_back))
+            self.settled.update(committed=len(settled) - undone, rolled_back=undone)
+        if committed:
+            async with self._database.transaction() as (connection, _):
+                await connection.execute(
+                    f"DELETE FROM namestore_claims WHERE id IN ({query} FOR UPDATE SKIP LOCKED)",
+                    [committed],
+                )
+        for xact in ended:
+            self._open[xact] -= part
+            if not self._open[xact]:
+                del self._open[xact]
+        return len(part)
+
+    async def _sweep(self) -> None:
+        try:
+            async with self._database.transaction() as (connection, settings):
+                gaps = await _values(connection, "SELECT gaps()")
+                await connection.execute(
+                    "DELETE FROM changes WHERE ctid = ANY "
+                    "(ARRAY(SELECT ctid FROM changes LIMIT 1000000 FOR UPDATE SKIP LOCKED))"
+                )
+        except ConfigError as error:
+            self._report([error.message])
+            self.failure = ""
+            self.sweep_soon()
+            return
+        self._report(gaps)
+        listed = await self._claims.list(settings.database)
+        async with self._database.transaction() as (connection, settings):
+            committed = set(await _values(connection, "SELECT id FROM namestore_claims"))
+            (newest,) = await _values(connection, "SELECT pg_current_xact_id()::text::bigint")
+        self.watch(committed, have_ended=True)
+        foreign = []
+        for claim in listed:
+            # Ids of another form belong to the fields, which have their own table and sweep.
+            if claim.claim_id in committed or not (found := CLAIM_ID.fullmatch(claim.claim_id)):
+                continue
+            if found[1] != settings.identity:
+                foreign.append(claim.claim_id)
+            else:  # a transaction that has not begun was lost in a crash or a failover
+                self.watch([claim.claim_id], have_ended=int(found[2]) > newest)
+        if foreign:
+            raise ConfigError(
+                f"another database has claims under the name {settings.database!r}, such as "
+                f"{foreign[0]}; give each database its own name. If this database has replaced "
+                f"that one, run: namestore-cli claims settle {settings.database} {foreign[0]} "
+                "--rolled-back"
+            )
+        if self.failure:
+            _log.info("sweeping works again")
+        self.failure, self.swept_at = "", time.time()
+
+    def _report(self, gaps: list[str]) -> None:
+        for gap in gaps:
+            if gap not in self.gaps:
+                _log.error("gap: %s", gap)
+        if self.gaps and not gaps:
+            _log.info("there is no gap any more")
+        self.gaps = gaps
+
+    def _failed(self, error: Exception) -> None:
+        failure = " ".join(str(error).split())
+        if failure != self.failure:
+            _log.warning("names stay pending until a sweep succeeds: %s", failure)
+        self.failure = failure
+        self.sweep_soon()
+
+
+def _transaction_of(claim_id: str) -> int:
+    return int(claim_id.split(".")[1])
+
+
+async def _rows(connection: _Connection, query: str, *values: object) -> list[tuple[Any, ...]]:
+    return await (await connection.execute(query, values or None)).fetchall()
+
+
+async def _values(connection: _Connection, query: str, *values: object) -> list[Any]:
+    return [value for (value,) in await _rows(connection, query, *values)]

@@ -1,0 +1,230 @@
+"""Databases with protected columns, and their agents, set up with the real commands."""
+
+from __future__ import annotations
+
+import io
+import secrets
+import signal
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from contextlib import ExitStack, redirect_stderr, redirect_stdout
+from pathlib import Path
+from typing import Any, NamedTuple, Self
+
+import psycopg
+import pytest
+
+from namestore import NameStore
+from namestore.cli.main import cli
+from namestore.localcluster.process import HOST, free_ports
+from tests.support.eventually import eventually
+from tests.support.postgres import Postgres
+
+CLI = (sys.executable, "-c", "from namestore.cli.main import main; main()")
+TAKEN, INVALID, UNAVAILABLE = "23505", "23514", "58000"
+USERS = "(id serial PRIMARY KEY, name text, seen integer)"
+
+
+class Ran(NamedTuple):
+    """A command's exit code, and its output followed by its messages."""
+
+    code: int
+    text: str
+
+
+def run_cli(*words: object) -> Ran:
+    """Runs namestore-cli in this process."""
+    output, messages = io.StringIO(), io.StringIO()
+    with redirect_stdout(output), redirect_stderr(messages), pytest.raises(SystemExit) as ended:
+        cli.main([*map(str, words)])
+    return Ran(int(ended.value.code or 0), output.getvalue() + messages.getvalue())
+
+
+def refusal(connection: psycopg.Connection[Any], statement: str) -> psycopg.errors.Diagnostic:
+    """Runs a statement that must fail."""
+    with pytest.raises(psycopg.Error) as raised:
+        connection.execute(statement)
+    return raised.value.diag
+
+
+class Agent:
+    """The process of an agent. It keeps its addresses when it starts again."""
+
+    def __init__(self, endpoints: str, log: Path) -> None:
+        self.port, self._http_port = free_ports(2)
+        self.address, self.log, self._endpoints = f"{HOST}:{self.port}", log, endpoints
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def start(self, url: str, *options: object, sweep: float = 0.5) -> None:
+        """Starts it, and waits until it is ready."""
+        words = [*CLI, "--endpoints", self._endpoints, "agent", url, "--listen", self.address]
+        words += ["--http", f"{HOST}:{self._http_port}", "--sweep-every", sweep, *options]
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen([*map(str, words)], stdout=log, stderr=log)
+        eventually(lambda: self.get("/readyz")[0] == 200, "the agent is ready", 120)
+
+    def get(self, path: str) -> tuple[int, str]:
+        """Returns the status and the text of a page. The status is 0 if there is no answer."""
+        try:
+            with urllib.request.urlopen(
+                f"http://{HOST}:{self._http_port}{path}", timeout=30
+            ) as page:
+                return page.status, page.read().decode()
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code, error.read().decode()
+        except OSError:
+            return 0, ""
+
+    def metric(self, name: str) -> float:
+        """Returns the sum of a metric over the labels that `name` does not give."""
+        lines = self.get("/metrics")[1].splitlines()
+        return sum(float(each.split()[-1]) for each in lines if each.startswith(name))
+
+    def send(self, number: signal.Signals) -> None:
+        """Sends a signal."""
+        assert self.process is not None
+        self.process.send_signal(number)
+
+    def kill(self) -> None:
+        """Kills it, if it runs."""
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+
+
+class Site:
+    """A new database, laid out as in the guide: `app` owns it, and `installer` protects it.
+
+    Args:
+        like: Uses the roles and the name of that site, for a copy of it. Its database must exist,
+            unless both have the same server.
+    """
+
+    def __init__(
+        self,
+        server: Postgres,
+        endpoints: str,
+        directory: Path,
+        *,
+        agents: int = 1,
+        like: Site | None = None,
+    ) -> None:
+        self.server, self.endpoints, self._stack = server, endpoints, ExitStack()
+        self.name = like.name if like else f"db{secrets.token_hex(4)}"
+        self.database = f"{self.name}_copy" if like and like.server is server else self.name
+        self.app_role, self.installer = f"{self.name}_app", f"{self.name}_installer"
+        if like is None:
+            server.execute(f"CREATE ROLE {self.app_role} LOGIN PASSWORD 'secret'")
+            server.execute(
+                f"CREATE ROLE {self.installer} LOGIN PASSWORD 'secret' IN ROLE {self.app_role}"
+            )
+        if like is None or like.server is server:
+            server.execute(f"CREATE DATABASE {self.database} OWNER {self.app_role}")
+            server.execute(f"GRANT CREATE ON DATABASE {self.database} TO {self.installer}")
+        self.root = self.connect("postgres")
+        if like is None:
+            self.root.execute("CREATE EXTENSION dblink")
+        self.app = self.connect()
+        self.url = self.url_of(self.installer)
+        self.agents = [Agent(endpoints, directory / f"{self.name}-{n}.log") for n in range(agents)]
+        for agent in self.agents:
+            self._stack.callback(agent.kill)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def url_of(self, role: str) -> str:
+        """Returns the URL for a role."""
+        return f"postgresql://{role}:secret@{HOST}:{self.server.port}/{self.database}"
+
+    def connect(self, role: str = "") -> psycopg.Connection[Any]:
+        """Opens a connection in autocommit, by default as `app`. It is closed with the site."""
+        connection = psycopg.connect(self.url_of(role or self.app_role), autocommit=True)
+        self._stack.callback(connection.close)
+        return connection
+
+    def start_agents(self, *options: object, sweep: float = 0.5) -> None:
+        """Starts all agents."""
+        for agent in self.agents:
+            agent.start(self.url, *options, sweep=sweep)
+
+    def run(self, statement: str) -> list[Any]:
+        """Runs a statement as `app`, and returns the first column of its rows."""
+        cursor = self.app.execute(statement)
+        return [row[0] for row in cursor] if cursor.description else []
+
+    def fails(self, statement: str) -> str | None:
+        """Runs a statement that must fail, and returns its SQLSTATE."""
+        return refusal(self.app, statement).sqlstate
+
+    def protect_words(self, column: str, *options: str) -> list[str]:
+        """Returns the arguments of `protect`. The namespace is the table's name, unless given."""
+        namespace = column.split(".")[-2].lower()
+        agents = ",".join(each.address for each in self.agents)
+        usual = "--namespace", namespace, "--database", self.name, "--agent", agents
+        return ["--endpoints", self.endpoints, "protect", self.url, column, *usual, *options]
+
+    def try_protect(self, column: str, *options: str) -> Ran:
+        """Runs `protect`."""
+        return run_cli(*self.protect_words(column, *options))
+
+    def protect(self, column: str, *options: str) -> str:
+        """Runs `protect`, which must succeed. Returns its output."""
+        ran = self.try_protect(column, *options)
+        assert ran.code == 0, ran.text
+        return ran.text
+
+    def unprotect(self, column: str) -> Ran:
+        """Runs `unprotect`."""
+        return run_cli("--endpoints", self.endpoints, "unprotect", self.url, column)
+
+    def waits_for_lock(self) -> bool:
+        """Returns True while a session of this database waits for a lock."""
+        query = "SELECT FROM pg_stat_activity WHERE datname = %s AND wait_event_type = 'Lock'"
+        return bool(self.root.execute(query, [self.database]).fetchall())
+
+
+def new_table(*sites: Site, columns: str = USERS, options: tuple[str, ...] = ()) -> str:
+    """Creates a table in each site, and protects its column `name`. Returns its name.
+
+    That is also its namespace. In `columns`, `{t}` stands for it.
+    """
+    table = table_name()
+    for site in sites:
+        site.run(f"CREATE TABLE {table} {columns.format(t=table)}")
+        site.protect(f"{table}.name", *options)
+    return table
+
+
+def table_name() -> str:
+    """Returns a new name for a table and a namespace."""
+    return f"t{secrets.token_hex(4)}"
+
+
+def held(names: NameStore, namespace: str) -> dict[str, str]:
+    """Returns the owner of each label in a namespace, once none is pending."""
+
+    def settled() -> list[dict[str, str]]:
+        with names.export(f"{namespace}:") as export:
+            records = list(export)
+        owners = {each.display_name.partition(":")[2]: each.owner for each in records}
+        return [] if any(each.pending for each in records) else [owners]
+
+    return eventually(settled, f"no name in {namespace} is pending", 120)[0]
+
+
+def assert_agree(names: NameStore, table: str, *sites: Site, where: str = "true") -> None:
+    """Checks that no two rows have one name, and that the registry has just the rows' names."""
+    query = f"SELECT name, id FROM {table} WHERE name <> '' AND {where}"  # noqa: S608
+    rows = [
+        (name, f"{site.name}.{table}.{key}")
+        for site in sites
+        for name, key in site.root.execute(query)
+    ]
+    assert sorted(held(names, table).items()) == sorted(rows)
