@@ -124,17 +124,17 @@ class Cockroach:
 
 
 @contextmanager
-def pgbouncer(server: Postgres) -> Iterator[str]:
+def pgbouncer(server: Postgres, database: str = "postgres") -> Iterator[str]:
     """Runs PgBouncer, which gives each transaction any of three sessions. Yields its URL."""
     program = _installed("pgbouncer", "the package pgbouncer")
     directory, (port,) = own_directory(), free_ports(1)
     (directory / "pgbouncer.ini").write_text(
-        f"[databases]\npostgres = host={HOST} port={server.port} user=postgres\n"
+        f"[databases]\n{database} = host={HOST} port={server.port} user=postgres\n"
         f"[pgbouncer]\nlisten_addr = {HOST}\nlisten_port = {port}\nunix_socket_dir =\n"
         "auth_type = any\npool_mode = transaction\ndefault_pool_size = 3\nserver_round_robin = 1\n"
     )
     (directory / "pgbouncer.ini").chmod(0o644)  # for USER, whatever the umask
-    url = f"postgresql://postgres@{HOST}:{port}/postgres"
+    url = f"postgresql://postgres@{HOST}:{port}/{database}"
     with subprocess.Popen([program, "-q", "pgbouncer.ini"], cwd=directory, user=USER) as process:
         try:
             eventually(lambda: _answers(url), "PgBouncer answers")
