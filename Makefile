@@ -26,7 +26,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help env protos check-protos lint format check test test-full test-newest-django docs simulate simulate-coverage torture bench demo demo-regions clean
+.PHONY: help env protos check-protos lint format check test test-full test-newest-django docs simulate simulate-coverage torture bench demo demo-regions demo-protect clean
 .NOTPARALLEL:
 
 help: ## List all targets
@@ -99,6 +99,9 @@ demo: $(VENV)/.installed-server ## Demonstrate a cluster of three nodes, with ex
 
 demo-regions: $(VENV)/.installed-server ## Demonstrate three regions, and a monitor that replaces a host
 	@$(PYTHON) examples/demo_regions.py
+
+demo-protect: $(VENV)/.installed-postgres ## Demonstrate a unique index across two PostgreSQL databases
+	@$(PYTHON) examples/demo_protect.py
 
 clean: ## Remove everything that the other targets created
 	@[ ! -d .namestore ] || $(VENV)/bin/namestore-local-cluster down || true

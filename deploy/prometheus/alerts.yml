@@ -128,3 +128,28 @@ groups:
         annotations:
           summary: The monitor's command for hosts fails, or its hosts do not join
           description: For example, no spare machine is left. See the monitor's log.
+
+      # The job of each database's agents is named "agent-namestore-…".
+      - alert: NamestoreAgentsDown
+        expr: max by (job) (up{job=~"agent-namestore.*"}) == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: No agent of a protected database answers
+          description: No name can change in this database. Start an agent.
+
+      - alert: NamestoreAgentsDoNotSweep
+        expr: time() - max by (job) (namestore_agent_last_sweep_timestamp_seconds) > 300
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: No agent of a protected database has swept for 15 minutes
+          description: Names may stay pending. The agent's /healthz says why.
+
+      - alert: NamestoreProtectionGap
+        expr: max by (job) (namestore_agent_gaps) > 0
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: The rows of a protected column may differ from the registry
+          description: For example, a trigger was disabled. The agent's /healthz names the column. Repeat namestore-cli protect.

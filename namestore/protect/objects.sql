@@ -140,6 +140,7 @@ DECLARE
     me xid8 := pg_current_xact_id();
     last bigint;
     done bigint;
+    failure jsonb;
 BEGIN
     SELECT seq INTO last FROM (SELECT * FROM changes WHERE xact = me ORDER BY seq DESC LIMIT 1) newest
         WHERE change IS NOT NULL;
@@ -149,8 +150,19 @@ BEGIN
     done := coalesce(
         (SELECT seq FROM changes WHERE xact = me AND change IS NULL ORDER BY seq DESC LIMIT 1), 0);
     WHILE done < last LOOP
-        PERFORM claim_all(to_jsonb(ARRAY(
+        failure := claim_all(to_jsonb(ARRAY(
             SELECT change FROM changes WHERE xact = me AND seq > done ORDER BY seq LIMIT 1000)));
+        -- Raised here, so that the error's context has one line.
+        IF failure ? 'index' THEN
+            RAISE USING ERRCODE = failure ->> 'code', MESSAGE = failure ->> 'message',
+                DETAIL = failure ->> 'detail', HINT = failure ->> 'hint',
+                SCHEMA = failure ->> 'schema', TABLE = failure ->> 'table',
+                COLUMN = failure ->> 'column', CONSTRAINT = failure ->> 'index';
+        ELSIF failure IS NOT NULL THEN
+            -- Not class 08, which pools take for their own broken connection.
+            RAISE system_error USING DETAIL = failure ->> 'detail',
+                MESSAGE = 'no name was changed, because namestore is unavailable';
+        END IF;
         done := done + 1000;
     END LOOP;
     INSERT INTO changes VALUES (me, last + 1, NULL);
@@ -161,8 +173,9 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Claims a list of changes in rounds, or raises. calls.py describes requests and answers.
-CREATE OR REPLACE FUNCTION namestore_protect.claim_all(todo jsonb) RETURNS void LANGUAGE plpgsql AS $$
+-- Claims a list of changes in rounds. Returns NULL, or a failure that the caller must raise.
+-- calls.py describes requests and answers.
+CREATE OR REPLACE FUNCTION namestore_protect.claim_all(todo jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     own text;
     agents text[];
@@ -188,19 +201,20 @@ BEGIN
         answer := ask(agents[cardinality(failures) % cardinality(agents) + 1],
                       jsonb_build_object('changes', todo, 'kept', kept)::text);
         IF answer ? 'refused' THEN
-            PERFORM refuse(answer -> 'refused');
+            RETURN worded(answer -> 'refused');
         ELSIF answer ? 'again' THEN
             todo := answer -> 'again';
-            EXIT WHEN jsonb_array_length(todo) = 0;
+            IF jsonb_array_length(todo) = 0 THEN
+                RETURN NULL;
+            END IF;
         ELSE
             -- A single address gets a second try, because it may lead to several agents.
             failures := failures || coalesce(answer ->> 'unavailable', answer ->> 'unreachable');
             IF cardinality(failures) >= greatest(
                 cardinality(agents), CASE WHEN answer ? 'unreachable' THEN 2 END
             ) THEN
-                -- Not class 08, which pools take for their own broken connection.
-                RAISE system_error USING DETAIL = array_to_string(failures, ' | '),
-                    MESSAGE = 'no name was changed, because namestore is unavailable';
+                RETURN jsonb_build_object(
+                    'detail', (SELECT string_agg(DISTINCT why, '; ') FROM unnest(failures) AS why));
             END IF;
         END IF;
         -- Without its id, a claim that a lost call has made counts as rolled back.
@@ -250,7 +264,8 @@ EXCEPTION WHEN OTHERS OR query_canceled THEN
         RAISE;
     END IF;
     GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
-    RETURN jsonb_build_object('unreachable', coalesce(nullif(detail, ''), SQLERRM));
+    RETURN jsonb_build_object(
+        'unreachable', coalesce(nullif(split_part(detail, chr(10), 1), ''), SQLERRM));
 END $$;
 
 -- True if a claim has committed, or is this transaction's. It waits as a unique index does.
@@ -264,8 +279,8 @@ EXCEPTION
     WHEN no_data_found THEN RETURN false;
 END $$;
 
--- Raises a refusal in the words of a constraint. Applications recognise it by their index's name.
-CREATE OR REPLACE FUNCTION namestore_protect.refuse(refusal jsonb) RETURNS void LANGUAGE plpgsql AS $$
+-- Puts a refusal into the words of a constraint. Applications recognise it by their index's name.
+CREATE OR REPLACE FUNCTION namestore_protect.worded(refusal jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     code text := refusal ->> 'code';
     place record;
@@ -280,19 +295,19 @@ BEGIN
                 AND refobjid = indrelid AND refobjsubid = attnum))
         ORDER BY attnum <> ALL (indkey), indnkeyatts, relname LIMIT 1;
     index_name := coalesce(index_name, concat(place.table_name, '_', place.columns[1], '_key'));
-    RAISE USING ERRCODE = code, HINT = refusal ->> 'hint',
-        MESSAGE = CASE code
+    RETURN refusal || jsonb_build_object(
+        'message', CASE code
             WHEN '23505' THEN format('duplicate key value violates unique constraint "%s"', index_name)
             WHEN '23514' THEN format('new row for relation "%s" violates check constraint "%s"',
                                      place.table_name, index_name)
             ELSE format('the name in column "%s" of relation "%s" was not changed',
                         place.columns[1], place.table_name) END,
-        DETAIL = format('Key (%s)=(%s)%s.',
+        'detail', format('Key (%s)=(%s)%s.',
             concat_ws(', ', quote_ident(place.columns[3]), quote_ident(place.columns[1])),
             concat_ws(', ', refusal #>> ARRAY['row', '2'], refusal #>> ARRAY['row', '1']),
             CASE code WHEN '23505' THEN ' already exists' END),
-        SCHEMA = coalesce(place.schema_name, ''), TABLE = coalesce(place.table_name, ''),
-        COLUMN = coalesce(place.columns[1], ''), CONSTRAINT = index_name;
+        'schema', concat(place.schema_name), 'table', concat(place.table_name),
+        'column', concat(place.columns[1]), 'index', index_name);
 END $$;
 
 CREATE OR REPLACE FUNCTION namestore_protect.refuse_truncate() RETURNS trigger LANGUAGE plpgsql

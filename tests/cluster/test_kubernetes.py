@@ -120,7 +120,7 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubernetes]
 
 VALUES: dict[str, dict[str, Any]] = {
     "guide": {},
-    "custom": CUSTOM,
+    "custom": CUSTOM | {"agents": {"longest-name": {"secret": "agent", "tls": True}}},
     "restore": {"recovery": {"restore": "s3://my-bucket/names"}},
     "database": {
         "database": {"secret": "db"},

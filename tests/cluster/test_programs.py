@@ -43,6 +43,9 @@ def _left_behind(text: str) -> list[str]:
             ("make n1 the leader", "stale look-up", "make n2-gen2 a voter"),
             marks=pytest.mark.full,
         ),
+        pytest.param(
+            "demo_protect.py", ("duplicate key", "us has bob", "no rename"), marks=pytest.mark.full
+        ),
     ),
 )
 def test_the_demonstration_succeeds(program: str, steps: tuple[str, ...]) -> None:

@@ -17,6 +17,7 @@ import yaml
 
 from namestore import __version__
 from namestore._config import ClusterConfig, DatabaseConfig, check_node, load
+from namestore.cli.protect import agent_command
 from namestore.server.access.memory import BYTES_PER_NAME
 from namestore.server.main import main as server
 from tests.support.chart import CHART, CUSTOM, Objects, guide_values, helm, objects_of, rendered
@@ -116,6 +117,24 @@ def test_with_a_database_the_chart_runs_a_deployment_without_volumes(tmp_path: P
     config = config_of(objects, node_id, tmp_path)
     assert config.database == DatabaseConfig(tmp_path / "url", failover="lossless")
     assert (config.node(node_id).grpc, config.callers is None) == ("0.0.0.0:7101", False)
+
+
+def test_each_protected_database_gets_agents_behind_their_own_service() -> None:
+    objects = rendered(agents={"eu": {"secret": "a"}, "us": {"secret": "b", "replicas": 3}})
+    eu = objects["Deployment", "namestore-agent-eu"]
+    (container,) = pod_of(eu)["containers"]
+    options = agent_command.make_context("agent", list(container["args"])).params
+    assert [options["listen"], options["http"]] == [
+        f"0.0.0.0:{port['containerPort']}" for port in container["ports"]
+    ]
+    assert eu["spec"]["replicas"] == 2
+    labels = eu["spec"]["template"]["metadata"]["labels"].items()
+    selecting = [
+        name
+        for (kind, name), each in objects.items()
+        if kind == "Service" and each["spec"]["selector"].items() <= labels
+    ]
+    assert selecting == ["namestore-agent-eu"]
 
 
 def test_only_the_installation_creates_the_tables(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ import yaml
 from namestore._config import DATABASE_URL_VARIABLE, ClusterConfig, DatabaseConfig, load
 from namestore.monitor.metrics import METRICS as MONITOR_METRICS
 from namestore.server import EXIT_REMOVED, EXIT_STORAGE, EXIT_USAGE
+from namestore.protect.agent import METRICS as AGENT_METRICS
 from namestore.server.http.monitoring import METRICS
 from tests.support.programs import run_program
 
@@ -56,10 +57,11 @@ def test_systemd_does_not_restart_after_permanent_errors() -> None:
     )
 
 
-def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
-    text = (DEPLOY / "systemd/namestore@.service").read_text("utf-8")
-    copy = tmp_path / "namestore@.service"
-    copy.write_text(text.replace("/opt/namestore/bin/namestore-server", "/bin/true"), "utf-8")
+@pytest.mark.parametrize("name", ("namestore@.service", "namestore-agent@.service"))
+def test_systemd_accepts_the_unit(name: str, tmp_path: Path) -> None:
+    text = (DEPLOY / "systemd" / name).read_text("utf-8")
+    copy = tmp_path / name
+    copy.write_text(re.sub(r"/opt/namestore/bin/\S+", "/bin/true", text), "utf-8")
     # What it does not understand is only a warning.
     assert copy.name not in run("systemd-analyze", "verify", copy).stderr
 
@@ -127,7 +129,7 @@ def test_prometheus_understands_the_dashboard(tmp_path: Path) -> None:
 
 
 def test_metrics_in_alerts_and_dashboard_exist() -> None:
-    exposed = {shown.partition("{")[0] for shown in METRICS | MONITOR_METRICS}
+    exposed = {shown.partition("{")[0] for shown in METRICS | MONITOR_METRICS | AGENT_METRICS}
     for path in (ALERTS, ALERTS.with_name("alerts_test.yml"), DASHBOARD):
         used = set(re.findall(r"\bnamestore_\w+", path.read_text("utf-8")))
         assert len(used) > 5

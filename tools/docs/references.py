@@ -25,6 +25,7 @@ from namestore.cli.main import cli
 from namestore.client.sync_client import Items
 from namestore.localcluster.cli import cli as local_cluster
 from namestore.monitor.metrics import METRICS as MONITOR_METRICS
+from namestore.protect.agent import METRICS as AGENT_METRICS
 from namestore.server.http.monitoring import METRICS
 from namestore.server.main import main as server
 
@@ -137,8 +138,8 @@ def settings(file: str) -> Lines:
 
 
 def metrics() -> Lines:
-    """The metrics of a node, and those of the monitor."""
-    for name, meaning in (METRICS | MONITOR_METRICS).items():
+    """The metrics of a node, and those of the monitor and of an agent."""
+    for name, meaning in (METRICS | MONITOR_METRICS | AGENT_METRICS).items():
         yield from _definition([f"`{name}`"], meaning)
 
 

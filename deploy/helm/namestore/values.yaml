@@ -75,6 +75,20 @@ resources:
 # memory_bytes_max, from both.
 expectedNames: 10000000
 
+# -- agents ----------------------------------------------------------------------------------------
+
+# The agents of each protected database, by its name. See docs/guides/protect-agents.md.
+#
+# agents:
+#   eu:
+#     secret: agent-eu # with the keys url, password and token; they are also files in /etc/namestore
+#     tls: false # true: the secret also has agent.pem, with a certificate and its key
+#     replicas: 2
+#     serviceType: ClusterIP
+#     serviceAnnotations: {}
+#     resources: {requests: {cpu: 100m, memory: 256Mi}}
+agents: {}
+
 # -- image and certificates ------------------------------------------------------------------------
 
 # Build the image with deploy/Containerfile and push it to your registry.
