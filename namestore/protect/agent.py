@@ -24,6 +24,7 @@ from namestore.aio import NameStore
 from namestore.errors import ConfigError
 from namestore.protect.calls import CALL_SECONDS_MAX, Answer, Call
 from namestore.protect.settler import Database, Settler
+from namestore.protect.watchdog import keep_watched
 from namestore.protect.wire import STRANGER, Caller, Tls, Turned, Verifier
 
 # The description of each metric, by its name and label. Those that end in _total are counters.
@@ -86,8 +87,11 @@ class Agent:
             async with asyncio.TaskGroup() as group:
                 settling = group.create_task(self._settler.keep_settling())
                 sweeping = group.create_task(self._settler.keep_sweeping())
+                watched = group.create_task(keep_watched([each.fileno() for each in door.sockets]))
                 await stop.wait()
                 self._is_stopping = True
+                watched.cancel()  # it shares the sockets, which would stay open
+                await asyncio.wait([watched])
                 door.close()
                 if self._connections:
                     await asyncio.wait(self._connections, timeout=CALL_SECONDS_MAX)

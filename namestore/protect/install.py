@@ -72,7 +72,9 @@ def transaction(db: Connection, *, keep: bool = True) -> Iterator[bool]:
 
 def connection_strings(addresses: str, *, tls: bool) -> list[str]:
     """Returns how the database connects to the agents at `host:port,…`. Raises `ConfigError`."""
-    options = {"connect_timeout": "2", "tcp_user_timeout": "10000", "gssencmode": "disable"}
+    # From version 16, dblink ignores the first. TCP then notices a machine that is gone.
+    options = {"connect_timeout": "2", "tcp_user_timeout": "2000", "gssencmode": "disable"}
+    options |= {"keepalives_idle": "1", "keepalives_interval": "1"}
     if tls:
         # SCRAM verifies the agent. Files on the database's machine must not matter.
         unused = dict.fromkeys(("sslrootcert", "sslcert"), "/nonexistent/namestore")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import signal
+import socket
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -16,6 +17,7 @@ import pytest
 
 from namestore import NameStore
 from namestore.localcluster.cluster import LocalCluster
+from namestore.localcluster.process import HOST
 from tests.support.cluster import SERVE_SECONDS, running_cluster
 from tests.support.databases import pgbouncer
 from tests.support.eventually import eventually
@@ -103,7 +105,7 @@ def test_the_second_agent_takes_over(names: NameStore, new_site: NewSite) -> Non
     t, (first, second) = new_table(site), site.agents
     for how in (signal.SIGSTOP, signal.SIGKILL):
         first.send(how)
-        site.run(f"INSERT INTO {t} (name) VALUES ('{how.name}')")
+        site.run(f"SET statement_timeout = '25s'; INSERT INTO {t} (name) VALUES ('{how.name}')")
     undone = site.connect()
     undone.execute(f"BEGIN; INSERT INTO {t} (name) VALUES ('undone')")
     site.run(f"BEGIN; UPDATE {t} SET name = 'renamed' WHERE id = 1")
@@ -114,6 +116,18 @@ def test_the_second_agent_takes_over(names: NameStore, new_site: NewSite) -> Non
     site.run(f"UPDATE {t} SET seen = 1")
     first.kill()
     first.start(site.url)
+    assert_agree(names, t, site)
+
+
+def test_an_agent_whose_machine_is_gone_is_skipped(names: NameStore, new_site: NewSite) -> None:
+    site = new_site()
+    site.start_agents("--timeout", "60")
+    # With its queue full, a socket ignores new connections.
+    with socket.create_server((HOST, 0), backlog=0) as gone, socket.socket() as queued:
+        queued.connect(gone.getsockname())
+        agents = f"{HOST}:{gone.getsockname()[1]},{site.agents[0].address}"
+        t = new_table(site, options=("--agent", agents))
+        site.run(f"SET statement_timeout = '60s'; INSERT INTO {t} (name) VALUES ('a')")
     assert_agree(names, t, site)
 
 

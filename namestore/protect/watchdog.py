@@ -1,0 +1,69 @@
+"""A process beside the agent that ends the database's wait when the agent hangs.
+
+The kernel accepts connections even for a process that is stopped. From version 16, PostgreSQL then
+waits without a limit, because dblink ignores `connect_timeout`. So this process shares the agent's
+sockets. It runs as a script, and imports nothing of namestore.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import select
+import signal
+import socket
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+
+_BEAT_SECONDS = 0.25
+# After this silence, it closes new connections, so that the database tries the next agent.
+_TURN_AWAY_SECONDS = 2.0
+# After this one, it kills the agent. That ends the connections which the agent has accepted.
+_KILL_SECONDS = 30.0
+
+
+async def keep_watched(listeners: Sequence[int]) -> None:
+    """Runs the watchdog for the descriptors of listening sockets, until it is cancelled."""
+    command = sys.executable, "-I", "-S", __file__, str(os.getpid()), *map(str, listeners)
+    while True:  # again, if something has killed it
+        process = await asyncio.create_subprocess_exec(
+            *command, stdin=asyncio.subprocess.PIPE, pass_fds=listeners, start_new_session=True
+        )
+        try:
+            while process.stdin is not None and process.returncode is None:
+                process.stdin.write(b".")
+                await asyncio.sleep(_BEAT_SECONDS)
+        finally:
+            with suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()
+
+
+def _watch(agent: int, *descriptors: int) -> None:
+    """Returns when the agent has ended."""
+    listeners = [socket.socket(fileno=each) for each in descriptors]
+    for listener in listeners:
+        listener.setblocking(False)
+    heard = time.monotonic()
+    while True:
+        silence = time.monotonic() - heard
+        if select.select([sys.stdin], [], [], 0.05)[0]:
+            if not os.read(sys.stdin.fileno(), 4096):
+                return
+            heard = time.monotonic()
+        elif silence > _KILL_SECONDS:
+            os.kill(agent, signal.SIGKILL)  # first, because a full log may be why it hangs
+            for listener in listeners:
+                listener.close()
+            sys.exit(f"the agent did not run for {silence:.0f} s, so its watchdog has killed it")
+        elif silence > _TURN_AWAY_SECONDS:
+            for listener in listeners:
+                with suppress(OSError):  # no further connection waits
+                    while True:
+                        listener.accept()[0].close()
+
+
+if __name__ == "__main__":
+    _watch(*map(int, sys.argv[1:]))
