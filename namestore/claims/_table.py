@@ -21,6 +21,8 @@ from namestore.errors import ConfigError
 
 # Its only column is `id varchar(64) PRIMARY KEY`.
 TABLE = "namestore_claims"
+# The schema of `namestore.protect`, which has its own such table.
+PROTECT_SCHEMA = "namestore_protect"
 
 # Without the characters that have a meaning in quoted names, or for placeholders.
 _SCHEMA = re.compile(r"""[^"'`:%\\\0]{1,64}""")
@@ -89,7 +91,7 @@ class Table(ABC):
         Raises:
             ConfigError: The table is missing, or claims are not safe in this database.
         """
-        return hashlib.sha256(self._describe().encode()).hexdigest()[:12]
+        return _hashed(self._describe())
 
     def insert(self, claim_id: str) -> None:
         """Inserts an id."""
@@ -233,6 +235,15 @@ class _PostgreSQL(Table):
             if self.has(claim_id):  # a failed insert would be an error in the server's log
                 return Transaction.COMMITTED
         return super()._probe(claim_id, until)
+
+    def _without_id(self, claim_id: str) -> Transaction:
+        """Leaves the claims of this database's triggers to their agents, which have their ids."""
+        found = super()._without_id(claim_id)
+        if found is Transaction.ELSEWHERE:
+            of_triggers = self._describe().removesuffix(self._schema) + PROTECT_SCHEMA
+            if claim_id.startswith(f"{_hashed(of_triggers)}."):
+                return Transaction.OPEN
+        return found
 
     def _limit_waiting(self, until: float) -> None:
         wait_ms = max(1, round(1000 * (until - time.monotonic())))  # 0 would mean no limit
@@ -477,6 +488,10 @@ def lock_sqlite(connection: Connection) -> None:
     """
     if connection.vendor == "sqlite":
         _SQLite(connection).lock()
+
+
+def _hashed(description: str) -> str:
+    return hashlib.sha256(description.encode()).hexdigest()[:12]
 
 
 def _among(claim_ids: Sequence[str]) -> tuple[str, dict[str, str]]:

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from namestore.claims._table import PROTECT_SCHEMA
 from namestore.database.url import url_parameters
 from namestore.errors import ConfigError
 
-SCHEMA = "namestore_protect"
+SCHEMA = PROTECT_SCHEMA
 # Of objects.sql, and of the requests and answers in calls.py.
 VERSION = 1
 

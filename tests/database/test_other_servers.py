@@ -49,6 +49,8 @@ def test_all_of_this_holds_on_the_newest_postgresql(tmp_path: Path) -> None:
     if not Path(programs, "initdb").exists():
         pytest.skip(f"set {NEWEST_VARIABLE} to the programs of PostgreSQL, as .ci/run does")
     paths = "tests/database", "tests/contract/test_claims.py", "tests/contract/test_export.py"
+    paths += tuple(f"tests/protect/test_{each}.py" for each in ("statements", "rights"))
+    paths += ("tests/protect/test_faults.py::test_the_second_agent_takes_over",)
     options = "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/run", f"--ignore={__file__}"
     command = sys.executable, "-m", "pytest", *options, "--full", *paths
     environment = os.environ | {PROGRAMS_VARIABLE: programs}

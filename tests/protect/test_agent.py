@@ -17,8 +17,10 @@ from pathlib import Path
 import psycopg
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from sqlalchemy import NullPool, create_engine
 
 from namestore import NameStore
+from namestore.contrib.sqlalchemy import attach
 from namestore.localcluster.process import HOST
 from namestore.protect.agent import METRICS, STRANGERS_MAX
 from tests.support.certificates import Authority
@@ -252,6 +254,18 @@ def test_claims_of_a_namesake_are_reported_and_left_alone(
     site.start_agents()
     eventually(lambda: "another database" in site.agents[0].get("/healthz")[1], "a report")
     assert len(names.claims.list(site.name)) == 2
+
+
+def test_the_sweep_of_the_fields_leaves_the_triggers_claims_alone(
+    names: NameStore, eu: Site
+) -> None:
+    t, writer = new_table(eu), eu.connect()
+    eu.run("CREATE TABLE namestore_claims (id varchar(64) PRIMARY KEY)")
+    writer.execute(f"BEGIN; INSERT INTO {t} (name) VALUES ('a')")
+    engine = create_engine(eu.url_of(eu.app_role).replace("://", "+psycopg://"), poolclass=NullPool)
+    assert attach(engine, names, database=eu.name).sweep().open == 1
+    writer.execute("COMMIT")
+    assert_agree(names, t, eu)
 
 
 def test_wrong_options_are_refused(eu: Site, tmp_path: Path) -> None:

@@ -14,8 +14,8 @@ import yaml
 
 from namestore._config import DATABASE_URL_VARIABLE, ClusterConfig, DatabaseConfig, load
 from namestore.monitor.metrics import METRICS as MONITOR_METRICS
-from namestore.server import EXIT_REMOVED, EXIT_STORAGE, EXIT_USAGE
 from namestore.protect.agent import METRICS as AGENT_METRICS
+from namestore.server import EXIT_REMOVED, EXIT_STORAGE, EXIT_USAGE
 from namestore.server.http.monitoring import METRICS
 from tests.support.programs import run_program
 

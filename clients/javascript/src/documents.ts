@@ -39,7 +39,7 @@ export function slug(namespace: string, options: { populateFrom?: string } = {})
 
 export interface UniqueNamesOptions<Field extends string> {
   client: Client;
-  /** The collection: see `namestore/mongodb`, `namestore/dynamodb` and `namestore/prisma`. */
+  /** The collection: see `namestore/mongodb` and `namestore/dynamodb`. */
   store: Store;
   /** A name that no other collection uses, such as `eu-users`: 1 to 64 of A-Z a-z 0-9 . _ - */
   database: string;

@@ -8,7 +8,7 @@ from django.core.signals import request_finished
 from django.db.models.signals import post_migrate
 
 from namestore import _test_registries
-from namestore.contrib.django import bakery, connections, fields, policies, tenants
+from namestore.contrib.django import bakery, connections, fields, policies, protected, tenants
 
 
 class NamestoreConfig(AppConfig):
@@ -21,9 +21,11 @@ class NamestoreConfig(AppConfig):
         """Connects the signals. It makes no call to the registry or a database."""
         connections.note_real_databases()
         fields.guard_shared_tables()
+        protected.translate_errors()
         bakery.add_generators()
         tenants.guard_clones()
         checks.register(connections.check_settings)
+        checks.register(protected.check_settings)
         checks.register(policies.check_fields)
         checks.register(policies.check_registry, deploy=True)
         _test_registries.PREPARATIONS.add(policies.prepare_test_registry)

@@ -34,7 +34,7 @@ from namestore.errors import NamestoreError, PermissionDenied
 from namestore.policy import Policy, policy_from
 
 _CLIENT_KEYS = ("ENDPOINTS", "TIMEOUT", "TLS", "CERTIFICATE", "TOKEN")
-_KEYS = ("DATABASE", "POLICIES", "SCHEMA", *_CLIENT_KEYS)
+_KEYS = ("DATABASE", "POLICIES", "PROTECTED", "SCHEMA", *_CLIENT_KEYS)
 
 
 # -- settings -------------------------------------------------------------------------------------

@@ -24,6 +24,7 @@ from django.views import View
 from namestore.contrib.django.connections import policies
 from namestore.contrib.django.errors import NameRefused, RegistryUnavailable, validation_error
 from namestore.contrib.django.fields import UniqueNameField
+from namestore.contrib.django.protected import stand_ins
 from namestore.contrib.django.suggestions import suggestions
 from namestore.errors import OutcomeUnknown, Unavailable
 
@@ -41,7 +42,7 @@ class LiveCheckView(View):
 
     Attributes:
         model: The model with the field.
-        field: The name of a `UniqueNameField` or `UniqueSlugField`.
+        field: The name of a `UniqueNameField`, of a `UniqueSlugField`, or of a protected field.
         checks_per_minute: The limit for each visitor and field.
         cache: The alias of the cache that counts the checks. All processes should share it.
     """
@@ -88,7 +89,7 @@ class LiveCheckView(View):
             return _answer(None, message, "unavailable", status=HTTPStatus.SERVICE_UNAVAILABLE)
 
     def _name_field(self) -> UniqueNameField:
-        for field in self.model._meta.fields if self.model else ():
+        for field in (*self.model._meta.fields, *stand_ins(self.model)) if self.model else ():
             if field.name == self.field and isinstance(field, UniqueNameField):
                 return field
         raise ImproperlyConfigured(
