@@ -82,7 +82,7 @@ def demonstrate(server: str, stack: ExitStack) -> None:
 
     title("One index for both", "A name of eu is refused in us, in any spelling, by PostgreSQL.")
     for name in ("Alice", "a1ice"):
-        refusal = psql("us", f"INSERT INTO users (username) VALUES ('{name}')")
+        refusal = psql("us", f"INSERT INTO users (username) VALUES ('{name}')")  # noqa: S608
         promise("duplicate key" in refusal, f"us cannot have {name}")
 
     title("Transactions", "A rollback frees the name again. The application does nothing for that.")

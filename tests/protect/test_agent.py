@@ -74,7 +74,7 @@ def pem(authority: Authority, name: str) -> Path:
 
 @contextmanager
 def eavesdropper(certificate: Path, port: int) -> Iterator[int]:
-    """Ends the TLS of one connection with another certificate, and passes all on. Yields its port."""
+    """Relays one connection, and shows it another certificate. Yields its port."""
     own = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     own.load_cert_chain(certificate)
     onwards = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -183,13 +183,17 @@ def test_gaps_are_reported_until_protect_is_repeated(names: NameStore, new_site:
         (f"ALTER TABLE rest DISABLE {trigger}; INSERT INTO {t} VALUES (1, 'a')", "is disabled"),
         (f"DROP {trigger} ON {t}; INSERT INTO {t} VALUES (2, 'b')", "is missing"),
         (
-            f"ALTER TABLE {t} DISABLE {trigger}; INSERT INTO {t} VALUES (3, 'c'); "
-            f"ALTER TABLE {t} ENABLE ALWAYS {trigger}",
+            (
+                f"ALTER TABLE {t} DISABLE {trigger}; INSERT INTO {t} VALUES (3, 'c'); "
+                f"ALTER TABLE {t} ENABLE ALWAYS {trigger}"
+            ),
             "were changed",
         ),
         (
-            "CREATE TABLE late AS SELECT 4 AS id, 'd' AS name; "
-            f"ALTER TABLE {t} ATTACH PARTITION late FOR VALUES IN (4)",
+            (
+                "CREATE TABLE late AS SELECT 4 AS id, 'd' AS name; "
+                f"ALTER TABLE {t} ATTACH PARTITION late FOR VALUES IN (4)"
+            ),
             "late was attached",
         ),
         (f"ALTER TABLE {t} DETACH PARTITION late", "were changed"),

@@ -13,7 +13,7 @@ import pytest
 
 from namestore import NameStore
 from namestore.localcluster.process import HOST
-from tests.support.javascript import npm_project
+from tests.support.javascript import npm
 from tests.support.programs import run_program
 from tests.support.protected import Site, held, run_cli
 
@@ -49,7 +49,7 @@ def check(name):
 assert "data-namestore-url" in Client().get("/sign-up/").text
 assert sign_up("ALICE") == "This name is already taken."
 assert sign_up("a1ice") == "This name is too similar to an existing name."
-assert "must not contain" in sign_up("a+b+c"), sign_up("a+b+c")
+assert "use only letters" in sign_up("a+b+c")
 assert (check("Alice")["available"], check("bob")["available"]) == (False, True)
 assert check("Alice")["alternatives"]
 assert sign_up("Bob") is True
@@ -94,14 +94,16 @@ def test_djangos_stock_user(names: NameStore, us: Site, tmp_path: Path) -> None:
 def test_prisma(
     names: NameStore, us: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    if not shutil.which("npm"):
+        pytest.skip("needs Node.js 20 or newer, and npm")
     # Prisma's client needs no engine. Its command would download one for migrations, and report
     # its use.
     monkeypatch.setenv("PRISMA_SCHEMA_ENGINE_BINARY", "/bin/false")
     monkeypatch.setenv("CHECKPOINT_DISABLE", "1")
     project = shutil.copytree(Path(__file__).with_name("prisma"), tmp_path / "project")
     (project / "form-errors.mjs").write_text(*recipes("js"))
-    generated = run_program("npx", "--no", "prisma", "generate", cwd=npm_project(project))
-    assert generated.returncode == 0, generated.stderr
+    npm("install", "--no-audit", "--no-fund", "--prefer-offline", cwd=project)
+    npm("exec", "--no", "prisma", "generate", cwd=project)
 
     run_cli("--endpoints", us.endpoints, "namespace", "set", "member", "--preset", "username")
     names.register("member:alice")
@@ -112,5 +114,5 @@ def test_prisma(
     assert done.returncode == 0, done.stderr
     taken, invalid, granted = map(json.loads, done.stdout.splitlines())
     assert (taken, granted) == ({"username": "This name is not available."}, {})
-    assert "must not contain" in invalid["username"]
+    assert "contains a space" in invalid["username"]
     assert held(names, "member").keys() == {"alice", "bob"}

@@ -239,8 +239,10 @@ def test_a_snapshot_from_before_the_first_protect_cannot_write(new_site: NewSite
         ("CREATE TABLE {t} {users}; CREATE TABLE {t}_ () INHERITS ({t})", (), "inheritance"),
         ("CREATE TABLE {t} {users}; CREATE SCHEMA {t} CREATE TABLE {t} ()", (), "several schemas"),
         (
-            "CREATE TABLE {t} {users}; ALTER TABLE {t} ENABLE ROW LEVEL SECURITY, "
-            "FORCE ROW LEVEL SECURITY",
+            (
+                "CREATE TABLE {t} {users}; ALTER TABLE {t} ENABLE ROW LEVEL SECURITY, "
+                "FORCE ROW LEVEL SECURITY"
+            ),
             (),
             "BYPASSRLS",
         ),

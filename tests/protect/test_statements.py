@@ -62,15 +62,21 @@ def test_every_kind_of_statement_claims(names: NameStore, eu: Site, us: Site) ->
         copy.write("1\ta\n2\tb\n3\tc\n")
     for statement in (
         "INSERT INTO {t} VALUES (1, 'never') ON CONFLICT DO NOTHING",
-        "INSERT INTO {t} VALUES (3, 'd'), (4, 'e') "
-        "ON CONFLICT (id) DO UPDATE SET name = excluded.name",
-        "MERGE INTO {t} t USING (VALUES (3, NULL), (5, 'd')) v (id, name) ON t.id = v.id "
-        "WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (v.id, v.name)",
+        (
+            "INSERT INTO {t} VALUES (3, 'd'), (4, 'e') "
+            "ON CONFLICT (id) DO UPDATE SET name = excluded.name"
+        ),
+        (
+            "MERGE INTO {t} t USING (VALUES (3, NULL), (5, 'd')) v (id, name) ON t.id = v.id "
+            "WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (v.id, v.name)"
+        ),
         "UPDATE {t} SET name = translate(name, 'ab', 'bz')",
         "UPDATE {t} SET name = translate(name, 'de', 'ey')",
         "UPDATE {t} SET id = 6 WHERE name = 'z'",
-        "WITH gone AS (DELETE FROM {t} WHERE id = 1 RETURNING *) "
-        "INSERT INTO {t} SELECT 7, name FROM gone",
+        (
+            "WITH gone AS (DELETE FROM {t} WHERE id = 1 RETURNING *) "
+            "INSERT INTO {t} SELECT 7, name FROM gone"
+        ),
         "UPDATE {t} SET name = NULL WHERE id = 7",
         "DELETE FROM teams",
     ):
