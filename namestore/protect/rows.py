@@ -234,7 +234,7 @@ class Rows:
                 if (found := installed_values(self._db, number, table)) is None:
                     raise ConfigError(
                         f"{schema}.{name}.{column} has names in the same namespace, but has lost "
-                        "its triggers; protect or unprotect that column, and then repeat this command"
+                        "its triggers; protect or unprotect that column, and then repeat this"
                     )
                 sources.append(_Source(table, found, prefix))
         return sources
