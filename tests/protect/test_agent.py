@@ -20,13 +20,16 @@ from prometheus_client.parser import text_string_to_metric_families
 from sqlalchemy import NullPool, create_engine
 
 from namestore import NameStore
+from namestore._config import CallersConfig, TokenConfig
 from namestore.contrib.sqlalchemy import attach
 from namestore.localcluster.process import HOST
 from namestore.protect.agent import METRICS, STRANGERS_MAX
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually
 from tests.support.protected import (
+    TAKEN,
     UNAVAILABLE,
+    USERS,
     Site,
     assert_agree,
     held,
@@ -35,6 +38,7 @@ from tests.support.protected import (
     run_cli,
 )
 from tests.support.proxy import Proxy
+from tests.support.served_node import served_node
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -130,6 +134,30 @@ def test_tls_is_required_and_binds_the_certificate(
     site.agents[0].kill()
     site.start_agents()
     assert site.fails(f"INSERT INTO {t} VALUES (2, 'b')") == UNAVAILABLE
+
+
+def test_the_rights_in_the_guide_are_enough(
+    new_site: NewSite, authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site, files = new_site(), authority.issue("node")
+    of_agent = f"claim:{site.name}:", "register:user:", "change:user:"
+    rights = {"agent": of_agent, "protect": (*of_agent, "list:user:", "read:user:")}
+    tokens = [TokenConfig(k, hashlib.sha256(k.encode()).digest(), may) for k, may in rights.items()]
+    callers = CallersConfig(files.certificate, files.key, tokens=tuple(tokens))
+    with served_node(tmp_path / "node", callers) as node:
+        site.endpoints = node.endpoint
+        monkeypatch.setenv("NAMESTORE_CA", str(authority.certificate))
+        monkeypatch.setenv("NAMESTORE_TOKEN", "agent")
+        site.start_agents("--endpoints", node.endpoint, "--timeout", "60")
+        monkeypatch.setenv("NAMESTORE_TOKEN", "protect")
+        site.run(f"CREATE TABLE users {USERS}; INSERT INTO users (name) VALUES ('a'), ('a'), ('b')")
+        assert site.try_protect("users.name", "--namespace", "user").code == 1
+        site.run("DELETE FROM users WHERE id = 2")
+        site.protect("users.name", "--namespace", "user")
+        assert site.fails("INSERT INTO users (name) VALUES ('a')") == TAKEN
+        site.run("BEGIN; DELETE FROM users; INSERT INTO users (name) VALUES ('a'); COMMIT")
+        settled = 'namestore_agent_settled_claims_total{outcome="committed"}'
+        eventually(lambda: site.agents[0].metric(settled) == 3, "three settled claims")
 
 
 def test_strangers_do_not_keep_the_database_out(names: NameStore, eu: Site) -> None:

@@ -8,7 +8,9 @@ from typing import Any
 
 import django
 from django.conf import settings
+from pygments.lexers.configs import SystemdLexer
 from sphinx.application import Sphinx
+from sphinx.highlighting import lexers
 
 import namestore
 
@@ -19,6 +21,7 @@ extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphin
 myst_enable_extensions = ["deflist"]
 myst_heading_anchors = 4  # the same anchors as on GitHub
 highlight_language = "text"
+lexers["service"] = SystemdLexer()  # linked files are highlighted by their endings
 smartquotes_action = "D"  # only dashes; quotes often enclose values that readers copy
 
 default_role = "py:obj"  # a name in backticks links to its description, if it has one
