@@ -13,3 +13,8 @@ from namestore.client.sync_client import NameStore
 OPEN: list[NameStore] = []
 # The functions that get each new registry before its test does.
 PREPARATIONS: set[Callable[[NameStore], None]] = set()
+
+
+def has(names: object) -> bool:
+    """Returns True for a client of an open registry, blocking or for asyncio."""
+    return any(names in (each, each._names) for each in OPEN)

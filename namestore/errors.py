@@ -315,7 +315,7 @@ class InconsistentStore(ConfigError):
 
 
 class NotInstalled(ConfigError, ImportError):
-    """A package is missing. The message has the command that installs it."""
+    """A package is missing or too old. The message has the command that installs it."""
 
 
 class StorageError(NamestoreError):

@@ -12,6 +12,8 @@ This module needs `namestore[server]`.
 
 from __future__ import annotations
 
+import atexit
+import os
 import threading
 import time
 from bisect import bisect_left, insort
@@ -37,8 +39,9 @@ from namestore._engine import (
 from namestore.client import async_client
 from namestore.client.batcher import Register
 from namestore.client.channel import Channel, Opened
-from namestore.client.connection import Failure, NoAnswer, Silence
+from namestore.client.connection import Connection, Failure, NoAnswer, Silence
 from namestore.client.endpoints import Endpoints
+from namestore.client.local import LocalNetwork
 from namestore.client.retry import Attempts
 from namestore.client.sync_client import NameStore
 from namestore.core.commands import Entry
@@ -57,6 +60,13 @@ __all__ = ["SOMEBODY_ELSE", "MemoryStore", "registry"]
 SOMEBODY_ELSE = "somebody-else"
 
 _NODE_ID = "memory"
+
+# Guards the state of all registries. A fork waits for it, so that the child's copy is whole.
+_lock = threading.RLock()
+if hasattr(os, "register_at_fork"):  # Windows does not fork
+    os.register_at_fork(
+        before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release
+    )
 
 Ending = Literal["taken", "unavailable", "unknown"]
 
@@ -97,10 +107,11 @@ def registry() -> Iterator[MemoryStore]:
 
     In a Django project, it begins with the policies in `NAMESTORE["POLICIES"]`.
 
+    A forked child, such as a worker of `manage.py test --parallel`, gets a copy of the names.
+
     With unittest: `self.names = self.enterContext(namestore.testing.registry())`.
     """
-    node = NodeConfig(id=_NODE_ID, grpc="127.0.0.1:0", raft="127.0.0.1:0", data_dir=Path("/"))
-    network = network_to(_MemoryEngine(), ClusterConfig(name=_NODE_ID, nodes=(node,)))
+    network = _Network()
     store = MemoryStore._wrapping(_Client._over(network, (_NODE_ID,), 5.0, Random()))
     _test_registries.OPEN.append(store)
     try:
@@ -175,6 +186,37 @@ def _by_somebody_else(request: Any) -> Register | RegisterManyRequest:
 # -- the registry ---------------------------------------------------------------------------------
 
 
+class _Network:
+    """A `Network` with one node in each process, because a forked child has no thread to run it."""
+
+    def __init__(self) -> None:
+        self._engine = _MemoryEngine()
+        self._by_process: dict[int, LocalNetwork] = {}
+
+    async def connect(self, endpoint: str) -> Connection:
+        """See `Network`."""
+        return await self._own().connect(endpoint)
+
+    async def close(self) -> None:
+        """See `Network`. `registry` stops the node."""
+
+    def stop(self) -> None:
+        """Stops the node of this process."""
+        self._own().stop()
+
+    def _own(self) -> LocalNetwork:
+        with _lock:
+            if os.getpid() not in self._by_process:
+                for inherited in self._by_process.values():
+                    atexit.unregister(inherited.stop)  # it would wait for the parent's thread
+                node = NodeConfig(
+                    id=_NODE_ID, grpc="127.0.0.1:0", raft="127.0.0.1:0", data_dir=Path("/")
+                )
+                config = ClusterConfig(name=_NODE_ID, nodes=(node,))
+                self._by_process[os.getpid()] = network_to(self._engine, config)
+            return self._by_process[os.getpid()]
+
+
 class _View:
     """A `StateView`. Immutable once a caller has it."""
 
@@ -211,7 +253,6 @@ class _MemoryEngine:
         self._state = _View({}, [], StateMeta())
         self._is_shared = False  # whether a caller has a view of `_state`
         self._changed: Changed | None = None
-        self._lock = threading.Lock()
 
     def start(self) -> None:
         """See `Engine`."""
@@ -225,7 +266,7 @@ class _MemoryEngine:
     ) -> None:
         """See `Engine`."""
         del timeout, steps
-        with self._lock:
+        with _lock:
             if self._is_shared:
                 state = self._state
                 self._state = _View(dict(state.values), list(state.keys), state.meta)
@@ -245,7 +286,7 @@ class _MemoryEngine:
     @contextmanager
     def view(self, keys: Sequence[bytes] | None = None) -> Iterator[StateView]:
         """See `Engine`."""
-        with self._lock:
+        with _lock:
             if keys is None:
                 self._is_shared, view = True, self._state
             else:

@@ -174,6 +174,48 @@ def test_tests_get_their_own_registry_if_their_database_has_the_real_name(tmp_pa
     assert result.stdout.split() == ["NameStore", "MemoryStore"], result.stderr
 
 
+@pytest.mark.parametrize(
+    ("steps", "found"),
+    (
+        ("setup_test_environment(); rename(); create()", "refused"),
+        ("database['TEST']['NAME'] = 'real'; setup_test_environment(); rename()", "refused"),
+        ("create()", "refused"),
+        ("database['NAME'] = 'of a tenant'", "NameStore"),
+    ),
+)
+def test_a_test_database_never_gets_the_real_registry_by_a_guess(steps: str, found: str) -> None:
+    program = """
+        import sys, django
+        from django.conf import settings
+        from django.core.exceptions import ImproperlyConfigured
+        from django.db import connection
+        from django.test.utils import _TestState, setup_test_environment
+
+        settings.configure(
+            INSTALLED_APPS=["namestore.contrib.django"],
+            DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "real"}},
+            NAMESTORE={"ENDPOINTS": "127.0.0.1:1", "DATABASE": "eu"},
+        )
+        django.setup()
+        from namestore.contrib.django import client
+
+        def rename():  # as a later Django may
+            del _TestState.saved_data
+
+        def create():
+            connection.creation.create_test_db(verbosity=0)
+
+        database = connection.settings_dict
+        exec(sys.argv[1])
+        try:
+            print(type(client()).__name__)
+        except ImproperlyConfigured:
+            print("refused")
+    """
+    result = run_python(program, steps)
+    assert result.stdout.split() == [found], result.stderr
+
+
 def test_the_command_testserver_gets_its_own_registry(tmp_path: Path) -> None:
     program = """
         from django.conf import settings

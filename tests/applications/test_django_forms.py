@@ -94,7 +94,7 @@ def test_a_live_check_reads_stale_and_reveals_no_holder(
     calls, real = [], type(names).check_many
 
     def check_many(*arguments: Any, **options: Any) -> Any:
-        calls.append(options)
+        calls.append({"stale": options["stale"]})
         return real(*arguments, **options)
 
     monkeypatch.setattr(type(names), "check_many", check_many)

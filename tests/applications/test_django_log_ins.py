@@ -2,17 +2,42 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
 
-from tests.support.programs import run_program
+from tests.support.programs import run_python
+
+pytestmark = pytest.mark.slow
+
+PROJECT = "tests.applications.log_ins"
+# Python 3.14 no longer forks by default.
+MANAGE = """
+import multiprocessing
+from django.core.management import execute_from_command_line
+
+multiprocessing.set_start_method("fork")
+execute_from_command_line()
+"""
 
 
-@pytest.mark.slow
+def run_tests(module: str, *options: str, settings: str = "settings") -> int:
+    """Runs Django's test runner, and returns the number of tests that passed."""
+    arguments = "test", f"{PROJECT}.{module}", f"--settings={PROJECT}.{settings}", *options
+    result = run_python(MANAGE, *arguments, cwd=Path(__file__).parents[2])
+    assert result.returncode == 0, result.stderr
+    return int(result.stderr.rpartition("Ran ")[2].split()[0])
+
+
 def test_any_spelling_of_the_present_name_logs_in() -> None:
-    project = "tests.applications.log_ins"
-    command = "-m", "django", "test", f"{project}.cases", f"--settings={project}.settings"
-    result = run_program(sys.executable, *command, cwd=Path(__file__).parents[2])
-    assert (result.returncode, "Ran 7 tests" in result.stderr) == (0, True), result.stderr
+    assert run_tests("cases") == 9
+
+
+@pytest.mark.full
+def test_a_lock_out_holds_for_all_spellings() -> None:
+    pytest.importorskip("axes")
+    assert run_tests("lockouts", settings="lockout_settings") == 16
+
+
+def test_parallel_workers_keep_the_names_from_migrating() -> None:
+    assert run_tests("in_parallel", "--parallel=2") == 2

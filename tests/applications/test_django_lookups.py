@@ -194,7 +194,7 @@ def test_a_record_that_may_not_be_read_is_an_error(
     User.objects.create(username="Alice")
     result = names.resolve("user:alice")
     redacted = replace(result.record, display_name="", owner="", database="", create_revision=0)
-    monkeypatch.setattr(names, "resolve", lambda _: replace(result, record=redacted))
+    monkeypatch.setattr(names, "resolve", lambda *_, **__: replace(result, record=redacted))
     for function in (get_by_name, database_of):
         with pytest.raises(errors.PermissionDenied, match="read:user:"):
             function(User, "alice")

@@ -51,16 +51,17 @@ with embedded.open(sys.argv[1]) as names:
     assert names.register("user:alice", owner="1")
 assert not {"grpc", "starlette", "uvicorn"} & sys.modules.keys()
 """
-NEEDS_A_PROJECT = "namestore.contrib.django.auth"  # it imports Django's models of users
-IN_A_PROJECT = f"""
-import django
+# They import Django's models of users.
+NEED_A_PROJECT = ("namestore.contrib.django.allauth", "namestore.contrib.django.auth")
+IN_A_PROJECT = """
+import sys, django
+from importlib import import_module
 from django.conf import settings
 
 settings.configure(INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"])
 django.setup()
-from {NEEDS_A_PROJECT} import __all__
-
-print(*__all__)
+for name in sys.argv[1:]:
+    print(*import_module(name).__all__)
 """
 SERVER_PACKAGES = (
     "grpc grpc_health grpc_reflection idna msgspec obstore precis_i18n prometheus_client pysyncobj "
@@ -84,12 +85,13 @@ def _public() -> dict[str, set[str]]:
     return {module: set(re.findall(r"`(\w+)`", names)) for module, names in rows}
 
 
-def test_the_backend_for_django_exports_the_names_on_its_page() -> None:
-    result = run_python(IN_A_PROJECT)
-    assert set(result.stdout.split()) == _public()[NEEDS_A_PROJECT], result.stderr
+def test_the_modules_for_log_ins_export_the_names_on_their_page() -> None:
+    result = run_python(IN_A_PROJECT, *NEED_A_PROJECT)
+    exported = [set(line.split()) for line in result.stdout.splitlines()]
+    assert exported == [_public()[name] for name in NEED_A_PROJECT], result.stderr
 
 
-@pytest.mark.parametrize("name", [name for name in _public() if name != NEEDS_A_PROJECT])
+@pytest.mark.parametrize("name", [name for name in _public() if name not in NEED_A_PROJECT])
 def test_a_public_module_exports_the_names_on_its_page(name: str) -> None:
     module = import_module(name)
     own = [key for key, each in vars(module).items() if getattr(each, "__module__", "") == name]

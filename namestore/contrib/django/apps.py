@@ -8,7 +8,16 @@ from django.core.signals import request_finished
 from django.db.models.signals import post_migrate
 
 from namestore import _test_registries
-from namestore.contrib.django import bakery, connections, fields, policies, protected, tenants
+from namestore.contrib.django import (
+    bakery,
+    connections,
+    fields,
+    internals,
+    policies,
+    protected,
+    safeguards,
+    tenants,
+)
 
 
 class NamestoreConfig(AppConfig):
@@ -19,6 +28,7 @@ class NamestoreConfig(AppConfig):
 
     def ready(self) -> None:
         """Connects the signals. It makes no call to the registry or a database."""
+        internals.require_known_django(next(iter(self.get_models())))
         connections.note_real_databases()
         fields.guard_shared_tables()
         protected.translate_errors()
@@ -28,6 +38,8 @@ class NamestoreConfig(AppConfig):
         checks.register(protected.check_settings)
         checks.register(policies.check_fields)
         checks.register(policies.check_registry, deploy=True)
+        checks.register(safeguards.check_lockouts)
+        checks.register(safeguards.check_rights, deploy=True)
         _test_registries.PREPARATIONS.add(policies.prepare_test_registry)
         request_finished.connect(connections.finish_request)
         post_migrate.connect(connections.empty_test_registry, sender=self)

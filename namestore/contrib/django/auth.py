@@ -1,26 +1,31 @@
-"""The authentication backend that accepts any spelling of a user's present name.
+"""Log-ins by any spelling of a user's present name, and the key under which to count them.
 
-Invariant: every failed log-in hashes a password and asks the registry, so that its duration does
-not show whether the user exists.
+Invariants: every failed log-in hashes a password and makes the same calls, so that its duration
+does not show whether the user exists. A request that a lock-out has counted logs in only as the
+user for whom it was counted.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any
+from unicodedata import normalize
 
 from asgiref.sync import sync_to_async
-from django.contrib.auth import backends, get_user_model
+from django.contrib.auth import backends, get_backends, get_user_model
 from django.core.exceptions import ObjectDoesNotExist
 from django.http import HttpRequest
 from django.views.decorators.debug import sensitive_variables
 
-from namestore.contrib.django.lookups import database_of, get_by_name
+from namestore.contrib.django.lookups import database_of, finder, get_by_name, name_field
 from namestore.errors import NamestoreError
 
-__all__ = ["ModelBackend"]
+__all__ = ["ModelBackend", "lockout_key"]
+
+# The attribute of a request with the key of each name that `lockout_key` was asked for.
+_KEYS = "namestore_lockout_keys"
 
 _log = logging.getLogger("namestore.auth")
 
@@ -56,6 +61,8 @@ class ModelBackend(backends.ModelBackend):
         # Not the manager's `get_by_natural_key`: a collation can match old names and look-alikes.
         with _despite_errors(), suppress(ObjectDoesNotExist):
             user = get_by_name(model, name, field=field)
+        if user is not None and not _was_counted(request, getattr(user, field)):
+            user = None  # as when the registry was down for the key, and is back now
         if user is None:
             model().set_password(password)  # takes as long as checking it
         elif user.check_password(password) and self.user_can_authenticate(user):
@@ -75,6 +82,57 @@ class ModelBackend(backends.ModelBackend):
     ) -> Any:
         """Runs `authenticate` in a thread."""
         return await sync_to_async(self.authenticate)(request, username, password, **kwargs)
+
+
+@sensitive_variables()
+def lockout_key(request: HttpRequest, credentials: Mapping[str, Any] | None = None) -> str | None:
+    """Returns the text under which to count a failed log-in: the same for all spellings of a name.
+
+    It is the name as the user's row has it. Without such a user, it is the registry's spelling, so
+    it is locked in the same way. While the registry is down, only an exact name
+    finds its row. Another one is its own key, and `ModelBackend` refuses it in this request.
+
+    It makes two calls for each field with which users log in, once in a request. It writes nothing,
+    and raises no error of the registry.
+
+    Args:
+        request: The request that is also passed to `authenticate`.
+        credentials: The arguments of `authenticate`. The name is under "username", the name of a
+            backend's field, "email" or "login". None: the form in `request.POST`.
+
+    Returns:
+        The key. None: the credentials have no name.
+    """
+    model: Any = get_user_model()
+    own = (each for each in get_backends() if isinstance(each, ModelBackend))
+    fields = [backend.field or model.USERNAME_FIELD for backend in own]
+    keys: dict[str, str] = vars(request).setdefault(_KEYS, {})
+    given = credentials or {key: str(value).strip() for key, value in request.POST.items()}
+    for place in ("username", *fields, "email", "login"):
+        if given.get(place):
+            name = str(given[place])
+            if name not in keys:
+                keys[name] = _key(model, fields, name)
+            return keys[name]
+    return None
+
+
+def _key(model: Any, fields: list[str], name: str) -> str:
+    stored, canonical = [], []
+    for field in fields:
+        with _despite_errors(), suppress(ObjectDoesNotExist):
+            stored.append(getattr(get_by_name(model, name, field=field), field))
+            if stored[-1] == name:
+                database_of(model, name, field=field)  # the call that any other name has cost
+        with _despite_errors():
+            canonical.append(finder(name_field(model, field)).canonical(name))
+    return next(filter(None, (*stored, *canonical)), normalize("NFKC", name).lower())
+
+
+def _was_counted(request: HttpRequest | None, stored: str) -> bool:
+    """Returns False if a lock-out has counted the request, but not for the user with this name."""
+    keys = None if request is None else vars(request).get(_KEYS)
+    return keys is None or stored in keys or stored in keys.values()
 
 
 @contextmanager

@@ -17,7 +17,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from django.conf import settings
-from django.core import checks
+from django.core import checks, mail
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -27,6 +27,7 @@ from django.dispatch import receiver
 from namestore import _test_registries
 from namestore.claims import Claims, Swept, check_database, check_schema, check_table, check_vendor
 from namestore.claims._options import current_options
+from namestore.claims._outages import brief_read
 from namestore.client.sync_client import NameStore
 from namestore.client.values import CheckResult, Refusal, batches
 from namestore.core.names import NAMESPACE
@@ -176,25 +177,56 @@ def client() -> NameStore:
 
 def has_policy(namespace: str) -> bool:
     """Asks the registry whether a namespace has a policy. Without the right, the settings say."""
+    names = client()
     try:
-        return client().get_namespace(namespace).policy is not None
+        with brief_read(names) as timeout:
+            return names.get_namespace(namespace, timeout=timeout).policy is not None
     except PermissionDenied:
         return namespace in policies()
 
 
+def check_stale(wanted: Sequence[str], owner: str) -> list[CheckResult]:
+    """Checks names for a live check: at any node, and without a long wait."""
+    names = client()
+    with brief_read(names, stale=True) as timeout:
+        return names.check_many(wanted, owner, stale=True, timeout=timeout)
+
+
 def _is_test() -> bool:
-    """Returns True while Django has set up a test database, for tests or for `testserver`."""
-    # Not `mail.outbox`, which the mail backend `locmem` also creates outside tests.
-    utils = sys.modules.get("django.test.utils")
-    runs_tests = utils is not None and hasattr(utils._TestState, "saved_data")
-    if not runs_tests and sys.argv[1:2] != ["testserver"]:
+    """Returns True while Django has set up a test database, for tests or for `testserver`.
+
+    Raises:
+        ImproperlyConfigured: The signs contradict each other. Either guess could lose names.
+    """
+    replaced = [
+        (now, str(name))
+        for alias, name in _real_databases.items()
+        if (now := connections[alias].settings_dict)["NAME"] != name
+        or (name and str(name) == str(now["TEST"]["NAME"]))
+    ]
+    if not replaced:
         return False
-    databases = (
-        (connections[alias].settings_dict, name) for alias, name in _real_databases.items()
-    )
-    return any(
-        now["NAME"] != name or (name and str(name) == str(now["TEST"]["NAME"]))
-        for now, name in databases
+    # Only this private attribute proves a test. The mail backend `locmem` also creates an outbox.
+    utils = sys.modules.get("django.test.utils")
+    if hasattr(getattr(utils, "_TestState", None), "saved_data") or sys.argv[1:2] == ["testserver"]:
+        return True
+    looks_like_tests = hasattr(mail, "outbox") and "testserver" in settings.ALLOWED_HOSTS
+    if looks_like_tests or any(_is_created_for_tests(*each) for each in replaced):
+        raise ImproperlyConfigured(
+            "the database seems to be one for tests, but namestore does not find Django's test "
+            "environment, so it uses no registry; call django.test.utils.setup_test_environment() "
+            "first, or open namestore.testing.registry(). If Django is newer than namestore, "
+            "upgrade namestore"
+        )
+    return False
+
+
+def _is_created_for_tests(now: Mapping[str, Any], real_name: str) -> bool:
+    """Returns True if a database has one of the names that Django documents for tests."""
+    name = str(now["NAME"])
+    is_in_memory = name == ":memory:" or "mode=memory" in name
+    return name != real_name and (
+        is_in_memory or name in (f"test_{real_name}", str(now["TEST"]["NAME"]))
     )
 
 
@@ -242,8 +274,8 @@ class Database:
     @property
     def vendor(self) -> str:
         """See `claims.Connection`."""
-        is_mariadb = getattr(self._connection, "mysql_is_mariadb", False)
-        return "mariadb" if is_mariadb else self._connection.vendor
+        own: Any = self._connection
+        return "mariadb" if own.vendor == "mysql" and own.mysql_is_mariadb else str(own.vendor)
 
     @property
     def schema(self) -> str | None:

@@ -86,7 +86,8 @@ def reads_columns(value: Any) -> bool:
 
 def _unstable(part: Any) -> str | None:
     is_function = isinstance(part, sa.Function) and part.name.lower() in _STABLE_FUNCTIONS
-    if not (is_function or isinstance(part, _STABLE)) or getattr(part, "callable", None):
+    is_computed = isinstance(part, sa.BindParameter) and part.callable is not None
+    if not (is_function or isinstance(part, _STABLE)) or is_computed:
         return (
             f"has {part}, which may depend on other tables or on the time; store the result in a "
             "column of this table"

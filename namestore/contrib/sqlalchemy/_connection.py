@@ -20,8 +20,8 @@ class Connection:
     """A `namestore.claims.Connection`, and a `Reader`."""
 
     def __init__(self, connection: sa.Connection) -> None:
-        is_mariadb = getattr(connection.dialect, "is_mariadb", False)
-        self.vendor = "mariadb" if is_mariadb else connection.dialect.name
+        dialect: Any = connection.dialect
+        self.vendor = "mariadb" if dialect.name == "mysql" and dialect.is_mariadb else dialect.name
         self.schema: str | None = connection.get_execution_options()[SCHEMA]
         self._connection = connection
 

@@ -6,6 +6,8 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from inspect import getmembers
+from itertools import chain
 from typing import Any
 
 import sqlalchemy as sa
@@ -49,8 +51,8 @@ def _refuse_dropped_columns(class_: Any) -> None:
     if not issubclass(class_, getattr(sys.modules.get("sqlmodel"), "SQLModel", ())):
         return
     for key, given in class_.model_fields.items():
-        parts = (getattr(each, "sa_column", None) for each in (given, *given.metadata))
-        for each in (given.default, *parts):
+        # All attributes, because it is SQLModel's private matter which one keeps the column.
+        for _, each in chain(*map(getmembers, (given, *given.metadata))):
             if isinstance(each, orm.MappedColumn) and KEY in each.column.info:
                 raise ConfigError(
                     f"{class_.__name__}.{key}: SQLModel would ignore this column; write "

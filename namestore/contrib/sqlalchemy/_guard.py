@@ -22,7 +22,7 @@ def refuse_bulk(
     connection: sa.Connection, _cursor: Any, sql: str, _values: Any, context: Any, _many: bool
 ) -> None:
     """Refuses a statement that would change a unique column outside a flush."""
-    root = getattr(context.compiled, "statement", None)
+    root = None if context.compiled is None else context.compiled.statement
     if root is None or not _WRITES.search(sql):
         return
     work: Work | None = connection.info.get(KEY)

@@ -7,10 +7,10 @@ from unittest.mock import patch
 
 from django.contrib.auth import aauthenticate, authenticate
 from django.contrib.auth.hashers import MD5PasswordHasher, make_password
-from django.test import TestCase
+from django.test import RequestFactory, TestCase
 
 from namestore.contrib.django import client
-from namestore.contrib.django.auth import ModelBackend
+from namestore.contrib.django.auth import ModelBackend, lockout_key
 from tests.applications.log_ins.models import User
 
 
@@ -73,3 +73,25 @@ class LogIns(TestCase):
             ):
                 assert log_in(name, "wrong") is None
             assert (calls.call_count, hashes.call_count) == (1, 1), name
+
+    def test_a_key_is_the_stored_name_or_else_the_canonical_one(self) -> None:
+        for typed, key in (
+            ("ANN@example.org", "Ann@example.org"),
+            ("B.ob+1@gmail.com", "bob@gmail.com"),
+            ("No address\0", "no address\0"),
+            ("", None),
+        ):
+            assert lockout_key(RequestFactory().get("/"), {"email": typed}) == key
+        form = RequestFactory().post("/", {"login": " ann@example.org "})
+        assert lockout_key(form) == "Ann@example.org"
+
+    def test_every_key_costs_the_same_calls_once_in_a_request(self) -> None:
+        names = client()
+        for name in ("Ann@example.org", "ann@example.org", "nobody@example.org"):
+            request = RequestFactory().post("/", {"username": name})
+            with (
+                patch.object(names, "resolve", wraps=names.resolve) as look_ups,
+                patch.object(names, "check", wraps=names.check) as checks,
+            ):
+                assert lockout_key(request) == lockout_key(request)
+            assert (look_ups.call_count, checks.call_count) == (1, 1), name

@@ -9,7 +9,14 @@ MIGRATION_MODULES = {"auth": None, "contenttypes": None}
 NAMESTORE = {
     "ENDPOINTS": "127.0.0.1:1",
     "DATABASE": "eu",
-    "POLICIES": {"email": "email", "user": "username"},
+    "POLICIES": {
+        "email": {
+            "preset": "email",
+            "email_tag_domains": ["gmail.com"],
+            "email_dotless_domains": ["gmail.com"],
+        },
+        "user": "username",
+    },
 }
 AUTH_USER_MODEL = "log_ins.User"
 AUTHENTICATION_BACKENDS = ["namestore.contrib.django.auth.ModelBackend"]

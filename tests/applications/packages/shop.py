@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
-from typing import Any
 from uuid import uuid4
 
 from django.contrib.auth.models import AbstractUser
@@ -27,15 +24,6 @@ class AbstractAccount(AbstractUser):
 
     class Meta:
         abstract = True
-
-
-def settings_in_guide(name: str) -> dict[str, Any]:
-    """Returns a setting as docs/guides/other-packages.md shows it."""
-    guide = (Path(__file__).parents[3] / "docs/guides/other-packages.md").read_text()
-    found: dict[str, Any] = {}
-    (code,) = (each for each in re.findall("(?s)```python(.*?)```", guide) if name in each)
-    exec(code, found)  # noqa: S102  (ours)
-    return {name: found[name]}
 
 
 def rename(shop: Named, name: str) -> None:

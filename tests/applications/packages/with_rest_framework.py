@@ -8,7 +8,8 @@ from django.test import override_settings
 from namestore.contrib.django import client
 from namestore.contrib.django.fields import UniqueSlugField
 from namestore.policy import PRESETS, policy_from
-from tests.applications.packages.shop import Named, rename, settings_in_guide
+from tests.applications.packages.shop import Named, rename
+from tests.support.guides import settings_in
 
 
 class Shop(Named):
@@ -97,7 +98,7 @@ def late_errors(shop):
 
 
 def run(held):
-    override_settings(**settings_in_guide("REST_FRAMEWORK")).enable()
+    override_settings(**settings_in("other-packages.md", "REST_FRAMEWORK")).enable()
     client().put_namespace("shop", PRESETS["username"])
     client().put_namespace("page", policy_from({"preset": "slug", "scoped": True}))
     shop, other = Shop.objects.create(name="acme"), Shop.objects.create(name="other-shop")

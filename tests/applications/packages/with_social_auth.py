@@ -9,7 +9,8 @@ from social_core.exceptions import AuthException
 
 from namestore import PRESETS, Policy
 from namestore.contrib.django import client
-from tests.applications.packages.shop import AbstractAccount, settings_in_guide
+from tests.applications.packages.shop import AbstractAccount
+from tests.support.guides import settings_in
 
 
 class User(AbstractAccount):
@@ -26,7 +27,7 @@ def log_in(login):
 
 
 def run(held):
-    override_settings(**settings_in_guide("SOCIAL_AUTH_PIPELINE")).enable()
+    override_settings(**settings_in("other-packages.md", "SOCIAL_AUTH_PIPELINE")).enable()
     names = client()
     names.put_namespace("user", PRESETS["username"])
     elsewhere = ["user:alice", "user:alice2", f"user:{'x' * 30}"]

@@ -1,0 +1,32 @@
+"""Refuses versions of other packages that are older than those with which namestore is tested.
+
+pip enforces the bounds of an extra only if the application asks for that extra.
+"""
+
+from __future__ import annotations
+
+import re
+
+from namestore.errors import NotInstalled
+
+# By the extra in pyproject.toml: its package, and the lower bound there.
+OLDEST = {
+    "dynamodb": ("boto3", "1.28.0"),
+    "mongodb": ("PyMongo", "4.13.0"),
+    "sqlalchemy": ("SQLAlchemy", "2.0.44"),
+}
+
+
+def require(extra: str, installed: str) -> None:
+    """Raises `NotInstalled` if the installed version of an extra's package is too old."""
+    package, oldest = OLDEST[extra]
+    if _numbers(installed) < _numbers(oldest):
+        raise NotInstalled(
+            f"namestore needs {package} {oldest} or newer, but {installed} is installed; run: "
+            f"pip install 'namestore[{extra}]'"
+        )
+
+
+def _numbers(version: str) -> list[int]:
+    release = re.split(r"[^\d.]", version)[0]  # without an ending such as rc1
+    return [*(int(each) for each in release.split(".") if each), 0, 0][:3]

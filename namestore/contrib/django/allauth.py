@@ -1,0 +1,35 @@
+"""The adapter for django-allauth: see docs/guides/django-log-ins.md."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from allauth.account.adapter import DefaultAccountAdapter
+from django.core.exceptions import ImproperlyConfigured
+from django.http import HttpRequest
+from django.views.decorators.debug import sensitive_variables
+
+from namestore.contrib.django.auth import lockout_key
+
+__all__ = ["AccountAdapter"]
+
+if not hasattr(DefaultAccountAdapter, "pre_authenticate"):  # the override would never run
+    raise ImproperlyConfigured(
+        "namestore cannot limit the log-ins of this version of django-allauth, because its adapter "
+        "has no method pre_authenticate; upgrade namestore, or use the earlier django-allauth"
+    )
+
+
+class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]
+    """Makes django-allauth count all spellings of a name or an address as one account.
+
+    Set it as `ACCOUNT_ADAPTER`, or make it a base of your own adapter.
+    """
+
+    @sensitive_variables()
+    def pre_authenticate(self, request: HttpRequest, **credentials: Any) -> None:
+        """Counts the attempt under its `lockout_key`. Raises `ValidationError` if it is locked."""
+        for kind in ("email", "username"):
+            if credentials.get(kind):
+                credentials[kind] = lockout_key(request, {kind: credentials[kind]})
+        super().pre_authenticate(request, **credentials)

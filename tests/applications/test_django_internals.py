@@ -1,0 +1,52 @@
+"""If another library changes a private part that namestore uses, the project does not start."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.programs import run_python
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """
+import sys, django
+from django.conf import settings
+from django.db.models import Model
+
+usual = ["django.contrib.auth", "django.contrib.contenttypes"]
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+settings.configure(
+    INSTALLED_APPS=[*usual, "namestore.contrib.django"], DATABASES={"default": database}
+)
+exec(sys.argv[1])
+"""
+RENAMED_HOOK = """
+import inspect, textwrap
+from django.db.models.sql import compiler
+source = textwrap.dedent(inspect.getsource(compiler.SQLUpdateCompiler.as_sql))
+exec(source.replace("get_placeholder", "get_marker"), vars(compiler))
+compiler.SQLUpdateCompiler.as_sql = compiler.as_sql
+django.setup()
+"""
+ALLAUTH = """
+django.setup()
+from allauth.account.adapter import DefaultAccountAdapter
+del DefaultAccountAdapter.pre_authenticate
+import namestore.contrib.django.allauth
+"""
+
+
+@pytest.mark.parametrize(
+    ("change", "part"),
+    (
+        ("del Model._save_table; django.setup()", "_save_table"),
+        ("Model._save_table = lambda self, cls, raw, *more: None; django.setup()", "_save_table"),
+        (RENAMED_HOOK, "get_placeholder"),
+        (ALLAUTH, "pre_authenticate"),
+    ),
+    ids=("removed", "other arguments", "renamed hook", "allauth"),
+)
+def test_a_changed_part_is_refused(change: str, part: str) -> None:
+    error = run_python(PROGRAM, change).stderr.splitlines()[-1]
+    assert "ImproperlyConfigured: namestore cannot" in error
+    assert part in error
