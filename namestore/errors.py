@@ -20,6 +20,7 @@ The first level says whether the request was applied:
     │   ├── DocumentBusy        (documents) other calls keep changing the document; retry
     │   ├── ReservationExpired  (client) the reservation ended before it was confirmed
     │   └── SlugsExhausted      (client) all slugs that were tried are taken
+    ├── DocumentsSkipped        (documents) applied, except to the documents that it names
     ├── AccessDenied            not applied; missing credentials or rights
     │   ├── Unauthenticated
     │   └── PermissionDenied
@@ -53,6 +54,7 @@ to a gRPC status code.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, ClassVar
 
 
@@ -304,6 +306,18 @@ class ClientMisuse(NamestoreError):
 
 class ConfigError(NamestoreError):
     """The configuration is invalid. The message names the key, its value and the remedy."""
+
+
+class DocumentsSkipped(NamestoreError):
+    """A call for a whole collection could not handle some documents. Repair them, and repeat it.
+
+    Attributes:
+        documents: What went wrong with each, by its key as text.
+        result: What the call would have returned for the other documents.
+    """
+
+    documents: Mapping[str, Exception]
+    result: Any
 
 
 class WrongCollection(ConfigError):

@@ -20,6 +20,7 @@ export const users = new UniqueNames({
   database: `${REGION}-users`,
   fields,
 });
+await users.protect();
 
 export const auth = betterAuth({
   baseURL: `http://127.0.0.1:${PORT}`,
@@ -29,7 +30,7 @@ export const auth = betterAuth({
     keyOf: (id) => new ObjectId(id),
   }),
   emailAndPassword: { enabled: true },
-  plugins: [username()],
+  plugins: [username({ displayUsername: false })],
   user: {
     changeEmail: { enabled: true, updateEmailWithoutVerification: true },
     deleteUser: { enabled: true },

@@ -16,6 +16,11 @@ import { DocumentMissing, NameRefused, RegistryUnavailable } from "namestore";
 export function withUniqueNames(createAdapter, { users, fields, keyOf }) {
   return (options) => {
     const schema = getAuthTables(options).user.fields;
+    if (schema.displayUsername) {
+      throw new Error(
+        "with a displayUsername, a user can imitate another; use username({ displayUsername: false })",
+      );
+    }
     // A new user has no names at first. The index of a required field admits only one such user.
     const optional = Object.fromEntries(
       fields.map((field) => [field, { ...schema[field], required: false }]),
@@ -84,12 +89,36 @@ export function withUniqueNames(createAdapter, { users, fields, keyOf }) {
     };
 
     // No transactions: a sweep must see a new user before the user claims a name.
-    const wrapped = { ...adapter, transaction: (run) => run(wrapped) };
+    const wrapped = { ...adapter, transaction: (run) => withAccountsLast(wrapped, run) };
     for (const [method, forUser] of Object.entries(forUsers)) {
       wrapped[method] = (call) => (call.model === "user" ? forUser(call) : adapter[method](call));
     }
     return wrapped;
   };
+}
+
+// better-auth deletes the accounts of a user, which have the password, and then the user. If namestore
+// does not answer in between, the user would stay, and be locked out. So the accounts wait one call.
+async function withAccountsLast(adapter, run) {
+  const waiting = [];
+  const flush = async () => {
+    for (const call of waiting.splice(0)) await adapter.deleteMany(call);
+  };
+  const ordered = { ...adapter };
+  for (const [method, plain] of Object.entries(adapter)) {
+    if (typeof plain !== "function") continue;
+    ordered[method] = async (call) => {
+      if (method === "deleteMany" && call.model === "account") {
+        waiting.push(call);
+        return adapter.count(call);
+      }
+      if (!(method === "deleteMany" && call.model === "user")) await flush();
+      return plain(call);
+    };
+  }
+  const result = await run(ordered);
+  await flush();
+  return result;
 }
 
 async function refuse() {

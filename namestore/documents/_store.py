@@ -11,17 +11,20 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
+from itertools import islice
 from typing import Any, TypeVar, cast
 from urllib.parse import unquote
 from uuid import UUID
 
 from namestore.core.limits import OWNER_BYTES_MAX
-from namestore.errors import InvalidRequest
+from namestore.errors import ConfigError, DocumentsSkipped, InvalidRequest
 
 T = TypeVar("T")
 Document = Mapping[str, Any]
 
 STAMP = "namestore_stamp"
+# How the stamp of a document begins while its sign-up has not ended.
+SIGN_UP = "new:"
 
 
 class Store(ABC):
@@ -52,8 +55,8 @@ class Store(ABC):
         """
 
     @abstractmethod
-    async def read(self, key: Document, fields: Sequence[str]) -> Document | None:
-        """Returns these fields of a document, as of the last acknowledged write."""
+    async def read(self, key: Document, fields: Sequence[str] | None) -> Document | None:
+        """Returns these fields of a document, or all, as of the last acknowledged write."""
 
     @abstractmethod
     async def scan(self, fields: Sequence[str]) -> list[Document]:
@@ -65,11 +68,28 @@ class Store(ABC):
 
     @abstractmethod
     async def update(self, key: Document, stamp: str | None, values: Document) -> bool:
-        """Writes values, or returns False unless a document has the stamp. None removes a field."""
+        """Writes dotted paths, or returns False unless a document has the stamp. None removes."""
 
     @abstractmethod
     async def delete(self, key: Document, stamp: str | None) -> bool:
         """Deletes a document, or returns False unless it exists and has the stamp."""
+
+    async def unfinished(self, fields: Sequence[str]) -> list[Document]:
+        """Returns these fields of the documents whose stamp begins with "new:", if that is cheap.
+
+        Other documents may be among them.
+        """
+        return []
+
+    async def check_optional(self, paths: Sequence[str]) -> None:  # noqa: B027  # most stores can
+        """Raises `ConfigError` unless the collection can have many documents without the fields."""
+
+    async def protect(self, scopes: Mapping[str, str | None] | None) -> None:
+        """Makes the store refuse other writers of these fields and of their scopes.
+
+        None undoes that for all fields.
+        """
+        raise ConfigError("only MongoDB can refuse other writers")
 
     def new_key(self) -> Document:
         """Returns the fields of a key that a new document need not bring."""
@@ -131,6 +151,17 @@ class Store(ABC):
             if self.owner_of(key) == owner:
                 return key
         return None
+
+
+def skipped_error(documents: Mapping[str, Exception], result: object = None) -> DocumentsSkipped:
+    """Returns the error that names documents which a call could not handle."""
+    named = [f"{key} ({error})" for key, error in islice(documents.items(), 3)]
+    more = f", and {len(documents) - 3} more" if len(documents) > 3 else ""
+    error = DocumentsSkipped(
+        f"repair or delete these documents, and repeat the call: {', '.join(named)}{more}"
+    )
+    error.documents, error.result = documents, result
+    return error
 
 
 async def resolved(result: T | Awaitable[T]) -> T:

@@ -19,10 +19,9 @@ from typing import Any, NamedTuple
 from uuid import uuid4
 
 from namestore.localcluster import LocalCluster
-from tests.documents.stores import Document, Documents
+from tests.documents.stores import FIELDS, Document, Documents
 from tests.documents.workers import TIMEOUT_SECONDS, Job, Worker
 
-FIELDS = {"username": "user", "email": "email"}
 # The command that starts a worker, for each language.
 Programs = Mapping[str, Sequence[object]]
 PYTHON: Programs = {"python": [sys.executable, Path(__file__).with_name("worker.py")]}
@@ -30,6 +29,7 @@ PYTHON: Programs = {"python": [sys.executable, Path(__file__).with_name("worker.
 # For each fault: the changes that it strikes at every step, and what others do meanwhile. `Reply`
 # explains the last three. A "first rename" is that of a document without a stamp. "half a rename"
 # stops before it settles its claims. So does "the rest of a rename", which a sweep has found.
+# "the same key" is a sweep, and then another sign-up with the worker's key.
 _CHANGES = ("sign-up", "rename", "delete", "sweep")
 _ALL_CHANGES = (*_CHANGES, "refused sign-up", "first rename")
 FAULTS = {
@@ -40,7 +40,7 @@ FAULTS = {
     ],
     "pause": [
         *product(_CHANGES, ("sweep", "rename", "delete")),
-        ("refused sign-up", "rename"),
+        *product(("sign-up", "refused sign-up"), ["the same key"]),
         ("first rename", "sweep"),
         ("first rename", "delete"),
         *product(["sweep"], ("half a rename", "the rest of a rename")),
@@ -50,7 +50,7 @@ FAULTS = {
     "delay": [*product(_CHANGES, ["nothing"])],
 }
 _WRITES = ("insert", "update", "delete")
-_REFUSALS = ("NameRefused", "DocumentMissing")
+_REFUSALS = ("NameRefused", "DocumentMissing", "DocumentBusy", "DocumentExists")
 _OUTAGES = ("RegistryUnavailable", "OutcomeUnknown", "ConnectionError")
 
 
@@ -215,6 +215,9 @@ class _Run(Tenant):
                 self.call(other, "set", key, self.names("third"))
             case "delete":
                 self.call(other, "delete", key)
+            case "the same key":
+                self.call(other, "sweep")
+                self.call(other, "create", key, self.names("third"))
             case "half a rename":
                 job = self.start(other, "set", key, self.names("third"))
                 job.go_to("update")
@@ -229,6 +232,10 @@ class _Run(Tenant):
         if self._writer and not meanwhile.endswith("a rename"):
             self.finish(self._writer)
         names = self.sweep_once(self._other).get(self._owner(self._key))
+        if names and self._world.documents.sweeps_find_all_sign_ups:
+            assert names["username"], "a sign-up has left its document"
+        if meanwhile == "the same key" and has_succeeded:
+            assert names == self.names("new")
         assert not names or names["username"] == names["email"], "half of a change was made"
         if meanwhile in ("sweep", "nothing") and change != "sweep":
             is_changed = names == (None if change == "delete" else self.names("new"))
@@ -339,7 +346,7 @@ class World:
     def interleave(self, seed: int, steps: int) -> None:
         """Takes the steps of four jobs in random order, with faults, on few documents and names."""
         draw, tenant = random.Random(seed), Tenant(self)
-        tenant.errors += (*_OUTAGES, "DocumentBusy")
+        tenant.errors += _OUTAGES
         workers = [self.worker(language) for language in self._programs]
         keys, jobs = [tenant.new_key()], []
 

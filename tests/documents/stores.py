@@ -14,11 +14,16 @@ from bson import ObjectId
 from pymongo.errors import PyMongoError
 from pymongo.read_concern import ReadConcern
 
+from namestore import NameStore
+from namestore.contrib.mongodb import MongoStore
+from namestore.documents import UniqueNames
+from namestore.documents._validator import COPY, SEAL, SEAL_VALUE
 from tests.support.dynamodb import LAGGING, DynamoDB
 from tests.support.eventually import eventually
 from tests.support.mongodb import ReplicaSet, ShardedCluster
 
 Document = dict[str, Any]
+FIELDS = {"username": "user", "email": "email"}
 
 
 class Documents(Protocol):
@@ -27,6 +32,7 @@ class Documents(Protocol):
     settings: Mapping[str, object]
     environment: Mapping[str, str]
     id_field: str
+    sweeps_find_all_sign_ups: bool
 
     def new_id(self) -> object: ...
 
@@ -42,15 +48,19 @@ class Documents(Protocol):
 
 
 class MongoDocuments:
-    """A new collection, on both shards if there are two."""
+    """A new, protected collection, on both shards if there are two."""
 
     id_field = "_id"
+    sweeps_find_all_sign_ups = True
 
     def __init__(self, server: ReplicaSet | ShardedCluster) -> None:
         if isinstance(server, ShardedCluster):
             self.collection = server.new_collection({"_id": "hashed", "tenant": 1})
         else:
             self.collection = server.new_collection()
+        with NameStore("127.0.0.1:1") as unused:
+            store = MongoStore(self.collection, key=("tenant", "_id"))
+            UniqueNames(unused, store, database="any", fields=FIELDS).protect()
         hosts, _, options = server.url.rpartition("/")
         # The worst that an application can set. The stores must override it.
         unsafe = "w=1&readPreference=secondaryPreferred&readConcernLevel=local"
@@ -65,7 +75,8 @@ class MongoDocuments:
         return f"oid:{value}"
 
     def insert(self, document: Document) -> None:
-        self.collection.insert_one(document)
+        copy = {field: document[field] for field in FIELDS.keys() & document}
+        self.collection.insert_one({**document, COPY: {**copy, SEAL: SEAL_VALUE}})
 
     def of_tenant(self, tenant: str) -> list[Document]:
         snapshot = self.collection.with_options(read_concern=ReadConcern("snapshot"))
@@ -85,6 +96,7 @@ class DynamoDocuments:
     """A new table, in which only consistent reads find an item."""
 
     id_field = "id"
+    sweeps_find_all_sign_ups = False
 
     def __init__(self, emulator: DynamoDB) -> None:
         self._table = emulator.new_table(LAGGING, tenant="S", id="N")

@@ -36,7 +36,10 @@ def follow(guide: str, endpoints: str, mongodb_url: str = "", **environment: str
     assert (ran.returncode, ran.stderr) == (0, "")
 
 
+@pytest.mark.full
 def test_the_guide_for_mongodb_can_be_followed(mongodb: ReplicaSet, endpoints: str) -> None:
+    pytest.importorskip("beanie")
+    pytest.importorskip("mongoengine")
     follow("mongodb.md", endpoints, mongodb.url)
 
 

@@ -1,4 +1,4 @@
-"""Python and JavaScript find each other's documents from their claims, for each type of key."""
+"""Python and JavaScript agree on the owners of keys, and on the rules that protect a collection."""
 
 from __future__ import annotations
 
@@ -35,3 +35,19 @@ def test_each_language_sweeps_the_claims_of_the_other_for_each_type_of_key(
                 # Only the same owner can give the name up.
                 assert tenant.call(sweeper, "delete", key)
                 assert here.registry.lookup(record.name) is None, value
+
+
+def test_each_language_repeats_and_undoes_the_protection_of_the_other(
+    both_languages: Programs, mongodb: ReplicaSet, one_node: LocalCluster
+) -> None:
+    documents = MongoDocuments(mongodb)
+    by_python = documents.collection.options()["validator"]
+    with world(documents, one_node, both_languages) as here:
+        for language, call, validator in (
+            ("javascript", "protect", by_python),
+            ("javascript", "unprotect", None),
+            ("javascript", "protect", by_python),
+            ("python", "unprotect", None),
+        ):
+            assert Tenant(here).call(here.worker(language), call)
+            assert documents.collection.options().get("validator") == validator

@@ -16,7 +16,7 @@ from namestore import NameStore, Policy, Refusal, errors
 from namestore.claims import Swept
 from namestore.contrib.dynamodb import DynamoStore
 from namestore.contrib.mongodb import MongoStore
-from namestore.documents import STAMP, AsyncUniqueNames, Slug, Store, UniqueNames
+from namestore.documents import STAMP, AsyncUniqueNames, Scoped, Slug, Store, UniqueNames
 from namestore.reconcile import Kind
 from namestore.testing import MemoryStore
 
@@ -65,7 +65,8 @@ class Site:
     def held(self) -> dict[str, str]:
         """Returns the owner of each name, with a question mark if it is pending."""
         with self.names.export("") as records:
-            return {each.name: each.owner + "?" * each.pending for each in records}
+            names = (each for each in records if not each.name.startswith("namestore:"))
+            return {each.name: each.owner + "?" * each.pending for each in names}
 
     def assert_has(self, **owners: str) -> None:
         """The documents and the registry have exactly these usernames."""
@@ -124,7 +125,7 @@ def test_names_follow_a_document_from_sign_up_to_deletion(site: Site) -> None:
     }
     site.assert_has(alina="1")
     (document,) = site.documents()
-    assert document.keys() == {"_id", "username", "city", STAMP}
+    assert document.keys() - {"namestore_copy"} == {"_id", "username", "city", STAMP}
     assert [each[:13] for each in document[STAMP].split()] == [f"{site.users.identity()}."] * 2
 
     site.users.delete("1")
@@ -164,6 +165,63 @@ def test_slugs_are_generated_unless_they_are_chosen(site: Site) -> None:
         posts.set("2", slug="hi-there")
     posts.set("1", slug="mine")
     assert posts.set("2", slug="") == {"slug": "hi-there"}
+
+
+def test_a_title_that_is_no_text_is_refused(site: Site) -> None:
+    posts = site.open(fields={"slug": Slug("post", populate_from="title")})
+    with pytest.raises(errors.InvalidRequest, match="title"):
+        posts.create({"_id": "1", "title": {"en": "Hello"}})
+    assert posts.create({"_id": "1", "title": 1984})["slug"] == "1984"
+    assert posts.set("1", slug="", title="Animal Farm") == {"slug": "animal-farm"}
+    assert site.documents()[0]["title"] == "Animal Farm"
+
+
+def test_a_name_is_unique_within_its_scope_and_moves_with_it(site: Site) -> None:
+    site.names.put_namespace("page", Policy(scoped=True))
+    pages = site.open(fields={"path": Scoped("page", scope="site")})
+    for key, scope in enumerate(("a/b", 17, None)):
+        assert pages.create({"_id": str(key), "site": scope, "path": "home"})["path"] == "home"
+    assert site.held() == {"page:a%2Fb/home": "0", "page:17/home": "1", "page:%/home": "2"}
+    with pytest.raises(errors.NameRefused):
+        pages.set("0", site=17)
+    with pytest.raises(errors.InvalidRequest, match="site"):
+        pages.set("0", site=["c"])
+    pages.set("0", site="c")
+    pages.delete("1")
+    assert site.held() == {"page:c/home": "0", "page:%/home": "2"}
+    assert pages.find(path="home", site="c")["_id"] == "0"
+    assert pages.reconcile()["path"].matching == 2
+
+
+def test_a_nested_field_can_have_a_name_unless_it_is_in_a_list(site: Site) -> None:
+    users = site.open(fields={"local.email": "email"})
+    given = {"_id": "1", "local": {"email": "a@x", "hash": "h"}}
+    assert users.create(given) == given
+    users.create({"_id": "2"})
+    with pytest.raises(errors.NameRefused):
+        users.set("2", **{"local.email": "a@x"})
+    users.set("1", **{"local.email": None})
+    users.set("2", **{"local.email": "a@x"})
+    for hidden in ({"local": [{"email": "a@x"}]}, {"local.email": "a@x"}):
+        with pytest.raises(errors.InvalidRequest):
+            users.create({"_id": "3", **hidden})
+    stored = {each["_id"]: each["local"] for each in site.documents()}
+    assert (stored, site.held()) == (
+        {"1": {"hash": "h"}, "2": {"email": "a@x"}},
+        {"email:a@x": "2"},
+    )
+
+
+def test_a_document_is_found_by_any_spelling_of_the_name_that_it_has(site: Site) -> None:
+    site.names.put_namespace("user", Policy(profile="username"))
+    site.users.create({"_id": "1", "username": "Ann", "city": "Oslo"})
+    assert site.users.find(username="aNN")["city"] == "Oslo"
+    for pending in ("ANN", "bob"):
+        with site.dying("update", after=False):
+            site.users.set("1", username=pending)
+    assert site.users.find(username="ann")["username"] == "Ann"
+    for name in ("bob", "carol", "not valid", "\0", "", None):
+        assert site.users.find(username=name) is None
 
 
 def test_of_simultaneous_sign_ups_exactly_one_gets_the_name(site: Site) -> None:
@@ -207,10 +265,58 @@ def test_a_sweep_commits_written_claims_and_spares_young_ones(
     assert users.sweep() == Swept(committed=1, rolled_back=0, open=1)
     assert users.sweep(grace=timedelta(0)) == Swept(committed=0, rolled_back=1, open=0)
     site.assert_has(alina="1")
+    assert len(site.documents()) == 1
+    with site.dying("delete", after=False):
+        users.delete("1")
+    assert users.sweep(grace=0) == Swept(committed=0, rolled_back=1, open=0)
+    site.assert_has(alina="1")
     with site.dying("delete", after=True):
         users.delete("1")
     assert users.sweep() == Swept(committed=1, rolled_back=0, open=0)
     site.assert_has()
+
+
+def test_a_sign_up_that_failed_or_died_can_use_its_key_again(
+    site: Site, users: UniqueNames, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pytest.raises(errors.NameRefused):
+        users.create({"_id": "2", "username": "alice"})
+    with site.dying("update", after=False):
+        users.create({"_id": "2", "username": "bob", "attempt": 2})
+    monkeypatch.setattr("namestore.documents._stamps.GRACE_SECONDS", 3600)
+    with pytest.raises(errors.DocumentBusy):
+        users.create({"_id": "2", "username": "bob"})
+    with pytest.raises(errors.DocumentMissing):
+        users.set("2", username="carol")
+    monkeypatch.setattr("namestore.documents._stamps.GRACE_SECONDS", 0)
+    users.create({"_id": "2", "username": "bob", "attempt": 3})
+    site.assert_has(alice="1", bob="2")
+    assert users.find(username="bob")["attempt"] == 3
+
+
+def test_a_paused_sign_up_leaves_the_next_one_with_its_key_alone(site: Site) -> None:
+    other = site.open()
+
+    async def late(call: Callable[[], Any]) -> bool:
+        if not site.users.find(username="bob"):
+            other.sweep(grace=0)
+            other.create({"_id": "1", "username": "bob"})
+        return await call()
+
+    with site.around("update", late), pytest.raises(errors.DocumentBusy):
+        site.users.create({"_id": "1", "username": "alice"})
+    site.assert_has(bob="1")
+
+
+def test_reconciling_removes_what_a_sign_up_has_left_before_its_first_claim(
+    site: Site, users: UniqueNames, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    users.create({"_id": "2"})
+    with site.dying("insert", after=True):
+        users.create({"_id": "3", "username": "bob"})
+    monkeypatch.setattr("namestore.documents._stamps.GRACE_SECONDS", 0)
+    users.reconcile(fix=True)
+    assert sorted(each["_id"] for each in site.documents()) == ["1", "2"]
 
 
 def test_a_writer_does_not_wait_for_a_sweep(site: Site, users: UniqueNames) -> None:
@@ -279,9 +385,12 @@ def test_bad_input_changes_nothing(site: Site, users: UniqueNames) -> None:
         (lambda: users.create(object()), errors.InvalidRequest),
         (lambda: users.set("1", city="Oslo"), errors.InvalidRequest),
         (lambda: users.set("1", username=17), errors.InvalidRequest),
+        (lambda: users.create({"_id": "2", "username": ["bob"]}), errors.InvalidRequest),
+        (lambda: users.find(username={"$ne": ""}), errors.InvalidRequest),
+        (lambda: users.find(username="alice", email="a"), errors.InvalidRequest),
         (lambda: site.open(fields={"_id": "user"}).delete("1"), errors.ConfigError),
         (lambda: site.open(fields={"a": "user", "b": "user"}), errors.ConfigError),
-        (lambda: site.open(fields={"profile.name": "user"}), errors.ConfigError),
+        (lambda: site.open(fields={"emails.0": "user"}), errors.ConfigError),
         (lambda: site.open(fields={"username": "user:"}), errors.ConfigError),
         (lambda: site.open(fields={"slug": Slug("post", length_max=8)}), errors.ConfigError),
         (lambda: site.open(database="eu users"), errors.ConfigError),
@@ -318,6 +427,7 @@ def test_without_the_registry_nothing_changes(site: Site) -> None:
 
 
 def test_a_claim_without_an_answer_does_not_block_the_next_attempt(site: Site) -> None:
+    site.users.reconcile(fix=True)  # so that the next write is the claim
     site.names.fail_next("unknown", applied=True)
     with pytest.raises(errors.RegistryUnavailable):
         site.users.create({"_id": "1", "username": "alice"})
@@ -378,21 +488,20 @@ def test_a_wrong_collection_frees_no_name(site: Site, users: UniqueNames, is_cop
         users.create({"_id": "2", "username": "bob"})
     with pytest.raises(errors.WrongCollection, match=users.identity()):
         wrong.sweep(grace=0)
-    with pytest.raises(errors.NameRefused):
+    with pytest.raises(errors.WrongCollection):
         wrong.create({"_id": "3", "username": "bob"})
     with pytest.raises(errors.WrongCollection if is_copy else errors.DocumentMissing):
         wrong.delete("1")
-    with pytest.raises(errors.WrongCollection if is_copy else errors.InvalidRequest):
+    with pytest.raises(errors.WrongCollection):
         wrong.reconcile(fix=True, release=True)
     users.sweep()
     site.assert_has(alice="1", bob="2")
 
 
 def test_a_sweep_does_its_own_work_before_it_reports_another_collection(site: Site) -> None:
-    other = site.other()
-    for each, name in ((other, "alice"), (site, "bob")):
-        with each.dying("update", after=True):
-            each.users.create({"_id": name, "username": name})
+    site.names.claims.claim("5d41402abc4b.0", "eu", "alice", names=["user:alice"])
+    with site.dying("update", after=True):
+        site.users.create({"_id": "bob", "username": "bob"})
     with pytest.raises(errors.WrongCollection):
         site.users.sweep()
     assert site.held() == {"user:alice": "alice?", "user:bob": "bob"}
@@ -415,13 +524,74 @@ def test_a_collection_that_is_dropped_during_a_sweep_frees_no_name(
     assert site.held() == {"user:alice": "1?"}
 
 
-def test_a_second_database_name_cannot_replace_an_unsettled_stamp(site: Site) -> None:
-    with site.dying("update", after=True):
-        site.users.create({"_id": "1", "username": "alice"})
-    with pytest.raises(errors.NamestoreError, match="database"):
-        site.open(database="typo").set("1", email="a@example.org")
-    site.users.sweep(grace=0)
+def test_the_database_name_of_a_collection_cannot_change(site: Site, users: UniqueNames) -> None:
+    restored = site.other(is_copy=True).open(database="typo", replaces=[users.identity()])
+    for renamed in (site.open(database="typo"), restored):
+        for call in (
+            partial(renamed.create, {"_id": "2", "username": "bob"}),
+            partial(renamed.delete, "1"),
+            renamed.sweep,
+            renamed.reconcile,
+        ):
+            with pytest.raises(errors.WrongCollection, match="pass database='eu'"):
+                call()
     site.assert_has(alice="1")
+
+
+@pytest.mark.usefixtures("users")
+def test_two_collections_cannot_have_one_database_name(site: Site) -> None:
+    other = site.other()
+    other.insert(_id="2", username="bob")
+    for _ in range(2):  # the first would import, and the second release
+        with pytest.raises(errors.WrongCollection, match="its own database name"):
+            other.users.reconcile(fix=True, release=True)
+    site.assert_has(alice="1")
+
+
+def test_one_key_in_two_collections_shares_no_name(site: Site, users: UniqueNames) -> None:
+    other = site.other().open(database="us")
+    with pytest.raises(errors.NameRefused):
+        other.create({"_id": "1", "username": "alice"})
+    other.create({"_id": "1", "username": "bob"})
+    with pytest.raises(errors.NameRefused):
+        users.set("1", username="bob")
+    other.delete("1")
+    site.assert_has(alice="1")
+
+
+def test_a_namespace_without_a_fitting_policy_gives_one_warning(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.names.put_namespace("email", Policy(profile="email"))
+    site.names.put_namespace("page", Policy(scoped=True))
+    users = site.open(fields=FIELDS | {"path": "page"})
+    for name in ("alice", "Alice"):
+        users.create({"_id": name, "username": name})
+    missing, unscoped = (each.message for each in caplog.records if each.levelname == "WARNING")
+    assert "'user' of username has no policy" in missing
+    assert "path has no scope" in unscoped
+
+
+def test_a_damaged_document_stops_no_other_work(site: Site, users: UniqueNames) -> None:
+    site.insert(_id="damaged", username="bob", **{STAMP: "what?"})
+    site.insert(_id="list", username=["carol", "dave"])
+    site.insert(_id="x" * 300, username="erin")
+    site.insert(_id="new", username="fay")
+    site.names.register_many(["user:carol"], "list", database="eu")
+    site.names.claims.claim(f"{users.identity()}.0", "eu", "damaged", names=["user:bobby"])
+    with site.dying("update", after=True):
+        users.set("1", username="alina")
+
+    with pytest.raises(errors.DocumentsSkipped, match="damaged") as raised:
+        users.sweep(grace=0)
+    assert raised.value.result == Swept(committed=1, rolled_back=0, open=1)
+    with pytest.raises(errors.DocumentsSkipped) as raised:
+        users.reconcile(fix=True, release=True)
+    assert raised.value.documents.keys() == {"damaged", "list", repr("x" * 300)}
+    assert raised.value.result["username"].matching == 1
+    owners = {"alina": "1", "bob": "damaged", "bobby": "damaged?", "carol": "list", "fay": "new"}
+    assert site.held() == {f"user:{name}": owner for name, owner in owners.items()}
+    assert STAMP in users.find(username="fay")
 
 
 # -- reconciling ----------------------------------------------------------------------------------
@@ -438,6 +608,16 @@ def test_a_restored_collection_takes_the_place_of_the_old_one(
     assert successor.reconcile(fix=True)["username"].matching == 2
     restored.users.delete("1")  # without `replaces`
     restored.assert_has(bob="2")
+
+
+def test_reconciling_settles_a_stamp_before_it_replaces_it(site: Site) -> None:
+    with site.dying("update", after=True):
+        site.users.create({"_id": "1", "username": "alice"})
+    restored = site.other(is_copy=True)
+    successor = restored.open(replaces=[site.users.identity()])
+    successor.reconcile(fix=True)
+    successor.sweep(grace=0)
+    restored.assert_has(alice="1")
 
 
 def test_reconciling_imports_names_and_protects_them_from_copies(site: Site) -> None:

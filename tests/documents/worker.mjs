@@ -25,9 +25,21 @@ async function connect() {
 
 function usersOf(database) {
   if (!instances.has(database)) {
-    instances.set(database, new UniqueNames({ client, store, database, fields }));
+    instances.set(database, forTenant(database, store, client.claims));
   }
   return instances.get(database);
+}
+
+/** Many tenants share the collection. So each has no binding, and sees only its own sign-ups. */
+function forTenant(database, shared, claims) {
+  async function* unfinished(wanted) {
+    for await (const each of shared.unfinished?.(wanted) ?? []) {
+      if (each.tenant.startsWith(database)) yield each;
+    }
+  }
+  const nothing = async () => null;
+  const client = { claims, lookup: nothing, register: nothing, policy: nothing };
+  return new UniqueNames({ client, store: { ...shared, unfinished }, database, fields });
 }
 
 async function run({ job, database, call, names, stepwise }, key) {
@@ -58,18 +70,19 @@ async function run({ job, database, call, names, stepwise }, key) {
   const unknown = new OutcomeUnknown("no answer", { idempotencyKey: "" });
   const reset = Object.assign(new Error("no answer"), { name: "ConnectionError" });
   const users = stepwise
-    ? new UniqueNames({
-        client: { claims: stepping(client.claims, ["claim", "settle", "list"], unknown) },
-        store: stepping(store, ["origin", "read", "insert", "update", "delete"], reset),
+    ? forTenant(
         database,
-        fields,
-      })
+        stepping(store, ["origin", "read", "insert", "update", "delete"], reset),
+        stepping(client.claims, ["claim", "settle", "list"], unknown),
+      )
     : usersOf(database);
   const calls = {
     create: () => users.create({ ...key, ...names }),
     set: () => users.set(key, names),
     delete: () => users.delete(key),
     sweep: () => users.sweep({ graceMs: 0 }),
+    protect: () => users.protect(),
+    unprotect: () => users.unprotect(),
   };
   const outcome = await calls[call]().then(
     () => "done",

@@ -18,6 +18,7 @@ from typing import Any
 
 import httpx
 import pytest
+from bson import ObjectId
 
 from namestore import PRESETS, NameStore
 from namestore.localcluster.process import free_ports
@@ -37,7 +38,7 @@ FAULTS = """
 const realFetch = globalThis.fetch;
 let doomed = false;
 globalThis.fetch = async (url, init) => {
-  if (init.body?.includes("user:outage")) {
+  if (init.body?.match(/user:outage|"oldName":"user:leaving"/)) {
     return Response.json({ reason: "NO_QUORUM", retry: "safe", detail: "down" }, { status: 503 });
   }
   if (doomed && String(url).includes(":settle")) process.kill(process.pid, "SIGKILL");
@@ -113,6 +114,7 @@ class Site:
             if field in user
         ]
         held = [(each.name, each.owner, each.pending) for each in self.names.list()]
+        held = [each for each in held if not each[0].startswith("namestore:")]
         assert sorted(stored) == sorted(held)
 
 
@@ -182,7 +184,32 @@ def test_names_follow_their_user(site: Site) -> None:
         site.check()
         assert browser.post("delete-user", json={"password": PASSWORD}).is_success
     assert site.names.lookup("user:robert") is None
+    assert not site.users("eu").database.account.find_one({"userId": ObjectId(user["id"])})
     assert site.sign_up("us", "robin", "rob").is_success
+
+
+def test_a_user_who_cannot_be_deleted_now_can_still_sign_in(site: Site) -> None:
+    with site.browser("eu") as browser:
+        assert sign_up(browser, "leaving").is_success
+        assert browser.post("delete-user", json={"password": PASSWORD}).status_code == 503
+    with site.browser("eu") as browser:
+        log_in = {"username": "leaving", "password": PASSWORD}
+        assert browser.post("sign-in/username", json=log_in).is_success
+
+
+def test_a_user_cannot_be_displayed_as_another(site: Site) -> None:
+    with site.browser("eu") as browser:
+        assert sign_up(browser, "mallory").is_success
+        browser.post("update-user", json={"displayUsername": "alice", "name": "M"})
+        assert "alice" not in browser.get("get-session").text
+    site.run(
+        "eu",
+        """
+        const { username } = await import("better-auth/plugins");
+        const { $context } = betterAuth({ ...auth.options, plugins: [username()] });
+        await assert.rejects($context, /imitate/)
+        """,
+    )
 
 
 def test_of_concurrent_sign_ups_one_gets_each_name(site: Site) -> None:

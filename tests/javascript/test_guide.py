@@ -15,6 +15,7 @@ from typing import Any
 
 import httpx
 import pytest
+from pymongo.errors import WriteError
 
 from namestore import NameStore
 from namestore._config import CallersConfig, TokenConfig
@@ -34,6 +35,7 @@ GUIDE = (ROOT / "docs" / "guides" / "javascript.md").read_text()
 FILES = dict(re.findall(r"(?ms)^```js\n// (\S+)\n(.*?)^```$", GUIDE))
 # Only the rights that the guide names.
 RIGHTS = ("register:user:", "change:user:", "read:user:", "claim:edge-users:")
+RIGHTS += ("register:namestore:", "read:namestore:")
 
 WORKERD = """
 using Workerd = import "/workerd/workerd.capnp";
@@ -60,7 +62,7 @@ export default {
 TYPED = """
 import { DynamoDB } from "@aws-sdk/client-dynamodb";
 import { MongoClient } from "mongodb";
-import { Client, UniqueNames } from "namestore";
+import { Client, slug, UniqueNames } from "namestore";
 import { dynamodb } from "namestore/dynamodb";
 import { mongodb } from "namestore/mongodb";
 
@@ -72,6 +74,13 @@ const { username, age } = await users.create({ username: "alice", age: 3 });
 export const typed: [string, number] = [username, age];
 // @ts-expect-error
 await users.set("a", { usernme: "alice" });
+// @ts-expect-error
+await users.find({ usernme: "alice" });
+const fields = { slug: slug("page", { scope: "tenant" }), code: "code" };
+const pages = new UniqueNames({ client, store, database: "pages", fields });
+await pages.set("a", { slug: "", tenant: 17 });
+// @ts-expect-error
+await pages.set("a", { tenat: 17 });
 // @ts-expect-error
 await client.release("user:alice", {});
 """
@@ -125,20 +134,23 @@ def test_a_sign_up_takes_at_most_15_lines() -> None:
 def test_documents_in_nodejs(project: Path, node: ServedNode, mongodb: Any) -> None:
     users = mongodb.new_collection()
     users.database.create_collection("posts")
+    users.database.create_collection("pages")
     url = re.sub(r"/?(\?|$)", rf"/{users.database.name}\1", mongodb.url, count=1)
     variables = {"NAMESTORE_URLS": node.http, "MONGODB_URL": url}
-    run(project, "try.mjs", **variables)
-    run(project, "posts.mjs", **variables)
-    assert [*users.find()] == []
-
     users.insert_many([{"_id": 1, "username": "Bobby"}, {"_id": 2, "username": "admin"}])
-    assert run(project, "import.mjs", **variables) == (
+    assert run(project, "set-up.mjs", **variables) == (
         "missing user:admin int:2 'admin' is a reserved word; choose another.\n"
     )
     with NameStore(node.endpoint, timeout=60) as names:
         assert [(each.name, each.owner) for each in names.list("user:")] == [
             ("user:bobby", "int:1")
         ]
+    with pytest.raises(WriteError):
+        users.insert_one({"username": "Bobby"})
+
+    for name in ("try.mjs", "posts.mjs", "pages.mjs"):
+        run(project, name, **variables)
+    assert users.count_documents({}) == 2
 
 
 def test_client_in_nodejs(project: Path, node: ServedNode) -> None:
@@ -219,7 +231,9 @@ def test_sign_ups_in_workerd(
                 names.claims.claim(f"{identity}.0", "edge-users", "gone", names=["user:bobby"])
                 swept = httpx.get(f"http://{address}", timeout=60).json()
                 assert swept == {"committed": 0, "rolledBack": 1, "open": 0}
-                assert [(r.name, r.owner) for r in names.list()] == [("user:alice", item["id"])]
+                assert [(r.name, r.owner) for r in names.list("user:")] == [
+                    ("user:alice", item["id"])
+                ]
             finally:
                 workerd.terminate()
                 table.delete()  # another guide has the same table

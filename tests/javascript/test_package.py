@@ -49,6 +49,22 @@ const store = mongodb(new MongoClient(process.argv[1]).db(process.argv[2]).colle
 await store.read({ _id: 1 }, ["_id"]);
 process.exit();
 """
+TWO_DRIVERS = """
+import { MongoClient } from "newer";
+import { Client, UniqueNames } from "namestore";
+import { mongodb } from "namestore/mongodb";
+const [url, database, node] = process.argv.slice(1);
+const store = mongodb(new MongoClient(url).db(database).collection("users"));
+const options = { client: new Client(node, { timeoutMs: 60_000 }), database, fields: { a: "two" } };
+const users = new UniqueNames({ ...options, store });
+await users.protect();
+const die = () => Promise.reject(new Error("dies"));
+const dying = new UniqueNames({ ...options, store: { ...store, update: die, delete: die } });
+await dying.create({ a: "ann" }).catch(() => {});
+await users.sweep({ graceMs: 0 });
+await users.delete(await users.create({ a: "ann" }));
+process.exit();
+"""
 REGISTER_WITHOUT_END = """
 import { Client } from "namestore";
 const names = new Client(process.argv[1], { timeoutMs: 60_000 });
@@ -125,6 +141,18 @@ def test_client(nodes: dict[str, Any], authority: Authority, tmp_path: Path) -> 
 @pytest.mark.full
 def test_documents_in_mongodb(nodes: dict[str, Any], mongodb: Any) -> None:
     run_tests("documents.test.mjs", NODES=json.dumps(nodes), MONGODB_URL=mongodb.url)
+
+
+@pytest.mark.full
+def test_ids_come_from_the_driver_of_the_collection(
+    nodes: dict[str, Any], mongodb: Any, tmp_path: Path
+) -> None:
+    project = npm_project(tmp_path, "mongodb@6", "newer@npm:mongodb@7")
+    collection = mongodb.new_collection()
+    arguments = (mongodb.url, collection.database.name, nodes["url"])
+    done = run_program("node", "--input-type=module", "-e", TWO_DRIVERS, *arguments, cwd=project)
+    assert done.returncode == 0, done.stderr
+    assert collection.count_documents({}) == 0
 
 
 @pytest.mark.full

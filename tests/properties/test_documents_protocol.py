@@ -2,7 +2,8 @@
 
 Writers sign up, rename and delete documents, while sweepers run for ever. No process is ever forced
 to take a step, so crashes, pauses and late requests are all included. The registry has no
-hold-back, which is the harder case.
+hold-back, which is the harder case. A document whose sign-up has not ended can be removed at any
+time, and its key can then be used again.
 
 The protocol keeps its promises in all states, and breaks one as soon as any rule is dropped.
 """
@@ -34,7 +35,7 @@ class Rule(Enum):
     READ_CONSISTENTLY = auto()
     LEAVE_CLAIMS_WITH_ANOTHER_IDENTITY_ALONE = auto()
     LEAVE_STAMPS_WITH_ANOTHER_IDENTITY_ALONE = auto()
-    NEVER_USE_A_KEY_AGAIN = auto()
+    NEVER_USE_A_DELETED_KEY_AGAIN = auto()
     OTHER_WRITES_LEAVE_THE_NAME_AND_THE_STAMP_ALONE = auto()
 
 
@@ -64,6 +65,9 @@ SCENARIOS = {
     "rename and delete": Scenario(("a", GONE), [Wish(0, "b"), Wish(0, GONE)]),
     "sign-up, delete, sign-up": Scenario((NEW, NEW), [Wish(0, "a"), Wish(0, GONE), Wish(1, "a")]),
     "a repeated sign-up": Scenario((NEW, NEW), [Wish(0, "a"), Wish(0, "a"), Wish(1, "a")]),
+    "a refused sign-up, and again": Scenario(
+        (NEW, "a"), [Wish(0, "a"), Wish(0, "b"), Wish(1, "b")]
+    ),
     "rename and back": Scenario(("a", ""), [Wish(0, "b"), Wish(0, "a"), Wish(1, "a")]),
     "rename, delete, take": Scenario(("a", ""), [Wish(0, "b"), Wish(0, GONE), Wish(1, "b")]),
     "clear, delete, take": Scenario(("a", ""), [Wish(0, ""), Wish(0, GONE), Wish(1, "a")]),
@@ -78,6 +82,7 @@ FENCE, OLD_FENCE = 100, 101
 class Document(NamedTuple):
     name: str
     stamp: Stamp
+    is_unfinished: bool = False
 
 
 class Mark(NamedTuple):
@@ -182,8 +187,10 @@ class Model:
                 yield s, Process("settle the stamp", key, document)
             elif document == NEW and self.dropped is Rule.CREATE_THE_DOCUMENT_BEFORE_CLAIMING:
                 yield s, Process("claim", key)
-            elif document == NEW or (not exists and self.dropped is Rule.NEVER_USE_A_KEY_AGAIN):
-                yield storing(s, key, Document("", FENCE)), p
+            elif document == NEW or (
+                not exists and self.dropped is Rule.NEVER_USE_A_DELETED_KEY_AGAIN
+            ):
+                yield storing(s, key, Document("", FENCE, is_unfinished=True)), p
         elif p.step == "settle the stamp":
             skips = self.dropped is Rule.A_WRITER_SETTLES_THE_STAMP_BEFORE_REPLACING_IT
             yield s if skips else settle(s, p.seen.stamp, True), p._replace(step="claim")
@@ -198,7 +205,8 @@ class Model:
         elif p.step == "write":
             yield settle(s, who, False), DONE  # the claim for another field is refused
             is_blind = self.dropped is Rule.WRITE_ONLY_IF_THE_STAMP_IS_UNCHANGED
-            if document == NEW or (exists and (is_blind or document.stamp == p.seen.stamp)):
+            creates = document == NEW and self.dropped is Rule.CREATE_THE_DOCUMENT_BEFORE_CLAIMING
+            if creates or (exists and (is_blind or document.stamp == p.seen.stamp)):
                 s = storing(s, key, GONE if wanted == GONE else Document(wanted, who))
                 yield s, Process("commit")
             # Also after a success, since drivers repeat writes. The writer then acts as a sweeper.
@@ -248,8 +256,8 @@ class Model:
     def others(self, s: State) -> Iterator[State]:
         """What happens beside the writers and sweepers of this collection."""
         for key, document in enumerate(s.documents):
-            if isinstance(document, Document) and not document.name:
-                yield storing(s, key, GONE)  # an unfinished sign-up is removed
+            if isinstance(document, Document) and document.is_unfinished:
+                yield storing(s, key, NEW)
         if self.dropped is Rule.LEAVE_CLAIMS_WITH_ANOTHER_IDENTITY_ALONE:
             for each in list_claims(s):  # a sweep in an empty collection
                 yield settle(s, each.claim, self.commits_without_document(each))

@@ -10,6 +10,8 @@ export type NameRecord = Schemas["NameRecord"];
 export type CheckResult = Schemas["CheckResponseResult"];
 /** A claim that is not settled. */
 export type OpenClaim = Schemas["OpenClaim"];
+/** The rules of a namespace. */
+export type Policy = Schemas["Policy"];
 export type Problem = Schemas["Problem"];
 /** Why a name is not granted. */
 export type Refusal = NonNullable<Problem["refusal"]>;
@@ -54,6 +56,7 @@ export const ROUTES = {
   List: { method: "GET", path: "/v1/names", proof: "records" },
   Check: { method: "POST", path: "/v1/names:check", proof: "results" },
   Suggest: { method: "GET", path: "/v1/names:suggest", proof: "results" },
+  GetNamespace: { method: "GET", path: "/v1/namespaces/{name}", proof: "policyVersion" },
   Status: { method: "GET", path: "/v1/status", proof: "nodeId" },
 } as const satisfies { [Name in keyof operations]?: Route };
 

@@ -1,6 +1,6 @@
 /** The client: one method for each call that an application makes. */
 
-import type { CheckResult, NameRecord, OpenClaim } from "./api.js";
+import type { CheckResult, NameRecord, OpenClaim, Policy } from "./api.js";
 import { InvalidRequest, Refused } from "./errors.js";
 import {
   type CallOptions,
@@ -38,6 +38,13 @@ export interface ChangeOptions extends WriteOptions {
   owner: string;
   /** A fence: the record must have this `createRevision`, so a later holding is not affected. */
   createRevision?: string | undefined;
+}
+
+export interface ReleaseOptions extends ChangeOptions {
+  /** A fence: the record must have this `modRevision`, so it has not changed since. */
+  modRevision?: string | undefined;
+  /** The name seems to have no document. It stays closed to other owners for 30 days. */
+  reconciling?: boolean | undefined;
 }
 
 const CALL = ["timeoutMs"];
@@ -119,9 +126,15 @@ export class Client {
    *
    * @throws {Refused} The owner does not hold the name, or it is pending.
    */
-  async release(name: string, options: ChangeOptions): Promise<void> {
-    checkKeys(options, CHANGE, InvalidRequest);
-    const query = { owner: options.owner, create_revision: options.createRevision };
+  async release(name: string, options: ReleaseOptions): Promise<void> {
+    checkKeys(options, ["modRevision", "reconciling", ...CHANGE], InvalidRequest);
+    const { owner, createRevision, modRevision, reconciling } = options;
+    const query = {
+      owner,
+      create_revision: createRevision,
+      mod_revision: modRevision,
+      reconciling,
+    };
     await this.#transport.call("Release", { id: named(name), query }, options);
   }
 
@@ -158,6 +171,12 @@ export class Client {
     const query = { name: named(name), count: options.count, owner: options.owner };
     const { results } = await this.#transport.call("Suggest", { query }, options);
     return results.map((each) => each.name);
+  }
+
+  /** Returns the policy that is in force for a namespace, such as `user`, or null. */
+  async policy(namespace: string, options: CallOptions = {}): Promise<Policy | null> {
+    checkKeys(options, CALL, InvalidRequest);
+    return (await this.#transport.call("GetNamespace", { id: namespace }, options)).policy ?? null;
   }
 
   /** Yields the records whose names start with a prefix. The timeout applies to each page. */

@@ -5,10 +5,13 @@
  */
 
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
+import { type NameField, valueAt } from "./fields.js";
 import { hex, keyFrom, keyOf, ownerOf } from "./keys.js";
-import { type Document, type Key, STAMP, type Store } from "./store.js";
+import { type Document, type Key, SIGN_UP, STAMP, type Store } from "./store.js";
 
 const IDENTITY_DIGITS = 12;
+const ID = "[0-9a-f]{12}\\.[0-9a-f]{32}";
+const STAMP_FORM = new RegExp(`^(?:(${SIGN_UP}\\d+:[0-9a-f]+) )?(${ID}(?: ${ID})*)$|^$`);
 
 /** A document as it was read. */
 export interface Snapshot {
@@ -17,6 +20,9 @@ export interface Snapshot {
   stamp: string | null;
   /** The ids in the stamp. */
   ids: string[];
+  /** The mark of a sign-up that has not ended. Null: there is none, or the document has names. */
+  signUp: string | null;
+  /** The names, scopes and titles, by their dotted paths. */
   values: Document;
 }
 
@@ -28,17 +34,23 @@ interface Identified {
 export class Collection {
   #known: Identified | undefined;
 
-  /** `fields` are read with each document. `replaces` has the identities of former collections. */
+  /** The dotted paths of the names, scopes and titles. */
+  readonly paths: readonly string[];
+
+  /** `replaces` has the identities of former collections. */
   constructor(
     readonly store: Store,
-    private readonly fields: { names: readonly string[]; titles: readonly string[] },
-    private readonly replaces: readonly string[],
-  ) {}
+    readonly fields: readonly NameField[],
+    readonly replaces: readonly string[],
+  ) {
+    const paths = fields.flatMap(({ path, scope, title }) => [path, scope ?? path, title ?? path]);
+    this.paths = [...new Set(paths)];
+  }
 
   /** Asks the store which collection it is. */
   async identify(): Promise<Identified> {
     const { text, key } = await this.store.origin();
-    const field = key.find((each) => this.fields.names.includes(each));
+    const field = key.find((each) => this.fields.some(({ path }) => path === each));
     if (field) throw new ConfigError(`${field} is in the key, so it cannot be a name`, { field });
     const digest = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text));
     this.#known = { identity: hex(new Uint8Array(digest)).slice(0, IDENTITY_DIGITS), key };
@@ -50,9 +62,14 @@ export class Collection {
     return this.#known ?? this.identify();
   }
 
-  /** Returns the id for a claim or a fence. */
+  /** Returns the id for a claim. */
   async newId(): Promise<string> {
-    return `${(await this.known()).identity}.${hex(crypto.getRandomValues(new Uint8Array(16)))}`;
+    return `${(await this.known()).identity}.${randomDigits()}`;
+  }
+
+  /** Returns a stamp that no claim has. It keeps the mark of a sign-up. */
+  async newFence(signUp: string | null): Promise<string> {
+    return `${signUp ? `${signUp} ` : ""}${await this.newId()}`;
   }
 
   /** Returns whether an id is one of this collection, whose identity is given. */
@@ -93,31 +110,76 @@ export class Collection {
     return snapshot;
   }
 
-  async *scan(): AsyncGenerator<Snapshot> {
-    for await (const each of this.store.scan(await this.#fields())) yield await this.snapshot(each);
+  /** Yields what `snapshot` needs of all documents. */
+  async *scan(): AsyncGenerator<Document> {
+    yield* this.store.scan(await this.#fields());
   }
 
-  async snapshot(values: Document): Promise<Snapshot> {
+  /** Like `scan`, for the sign-ups that have not ended, if the store can find them. */
+  async *unfinished(): AsyncGenerator<Document> {
+    yield* this.store.unfinished?.(await this.#fields()) ?? [];
+  }
+
+  valuesOf(document: Document): Document {
+    return Object.fromEntries(this.paths.map((path) => [path, valueAt(document, path)]));
+  }
+
+  /** Returns a document's owner or, if its key is odd, other text by which a person finds it. */
+  async describe(document: Document): Promise<string> {
+    const { key: fields } = await this.known();
+    try {
+      return ownerOf(keyOf(fields, document));
+    } catch {
+      const plain = (_: string, each: unknown) => (typeof each === "bigint" ? `${each}` : each);
+      return fields.map((field) => JSON.stringify(document[field], plain)).join("/");
+    }
+  }
+
+  async snapshot(document: Document): Promise<Snapshot> {
     const { identity, key: fields } = await this.known();
-    const key = keyOf(fields, values); // as the store has it, because a store may ignore case
+    const key = keyOf(fields, document); // as the store has it, because a store may ignore case
     const owner = ownerOf(key);
-    const stamp = values[STAMP] == null ? null : String(values[STAMP]);
-    const ids = stamp ? stamp.split(" ") : [];
+    const stamp = (document[STAMP] ?? null) as string | null;
+    const parts = typeof (stamp ?? "") === "string" && STAMP_FORM.exec(stamp ?? "");
+    if (!parts) {
+      throw new ConfigError(
+        `the document ${owner} has a damaged ${STAMP}; remove that field and any copy of it in ` +
+          "namestore_copy, sweep, and reconcile with fix",
+      );
+    }
+    const ids = parts[2]?.split(" ") ?? [];
     if (!ids.every((id) => this.owns(id, identity))) {
       await this.confirm(ids, `the stamp of the document ${owner}`);
     }
-    return { key, owner, stamp, ids, values };
+    const values = this.valuesOf(document);
+    const signUp = this.fields.some(({ path }) => values[path]) ? null : (parts[1] ?? null);
+    return { key, owner, stamp, ids, signUp, values };
   }
 
   /** Replaces the stamp if it is unchanged, so that no earlier writer can write. */
-  async fence({ key, stamp }: Snapshot): Promise<boolean> {
-    return this.store.update(key, stamp, { [STAMP]: await this.newId() });
+  async fence({ key, stamp, signUp }: Snapshot): Promise<boolean> {
+    return this.store.update(key, stamp, { [STAMP]: await this.newFence(signUp) });
   }
 
+  /** Whole fields of the top level, so that a list on a path is seen. */
   async #fields(): Promise<string[]> {
-    const { names, titles } = this.fields;
-    return [...new Set([...(await this.known()).key, ...names, ...titles, STAMP])];
+    const tops = this.paths.map((path) => path.replace(/\..*/, ""));
+    return [...new Set([...(await this.known()).key, ...tops, STAMP])];
   }
+}
+
+/** Returns the mark for a sign-up that begins now. */
+export function newSignUp(): string {
+  return `${SIGN_UP}${Date.now()}:${randomDigits()}`;
+}
+
+/** Returns whether a document's sign-up has not ended after this time. */
+export function isAbandoned({ signUp }: Snapshot, afterMs: number): boolean {
+  return signUp !== null && Math.max(Date.now() - Number(signUp.split(":")[1]), 0) >= afterMs;
+}
+
+function randomDigits(): string {
+  return hex(crypto.getRandomValues(new Uint8Array(16)));
 }
 
 export function wrongCollection(what: string, id: string, identity: string): WrongCollection {

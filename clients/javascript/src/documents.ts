@@ -1,9 +1,10 @@
 /** `UniqueNames`: checks what an application asks for, and hands it to the protocol. */
 
 import type { Client } from "./client.js";
-import { Collection, type Snapshot } from "./collection.js";
+import { Collection, newSignUp, type Snapshot } from "./collection.js";
 import {
   ConfigError,
+  DocumentBusy,
   DocumentExists,
   InvalidRequest,
   NamestoreError,
@@ -11,40 +12,30 @@ import {
   RegistryUnavailable,
   Unavailable,
 } from "./errors.js";
-import { ownerOf } from "./keys.js";
+import { isPlain, matches, NameField, need, type Scoped, type Slug, withValue } from "./fields.js";
+import { keyOf, ownerOf, textOf } from "./keys.js";
 import { type Report, reconcile } from "./reconcile.js";
 import { slugCandidates } from "./slugs.js";
-import { type Change, GRACE_MS, type Names, nameIn, Stamps, type Swept } from "./stamps.js";
-import { type Document, STAMP, type Store } from "./store.js";
+import { type Change, GRACE_MS, type Plan, Stamps, type Swept } from "./stamps.js";
+import { type Document, type Guarded, type Key, STAMP, type Store } from "./store.js";
 import { checkKeys } from "./transport.js";
 
-/** A field that has a slug. See `slug`. */
-export interface Slug {
-  readonly namespace: string;
-  readonly populateFrom: string | undefined;
-}
+/** Names by their fields, and the scopes and titles that go with them. */
+type Values<Field extends string, Other extends string> = {
+  [Name in Field]?: string | null | undefined;
+} & { [Name in Other]?: unknown };
 
-/**
- * Describes a field whose name is generated if it is empty, and replaced if it is a whole SHA that
- * is taken. Any other slug is the author's choice, and is tried once.
- *
- * @param options `populateFrom` is the field with the title. "Hello, World!" gives hello-world,
- *   then hello-world-2 to -9, then hello-world- with a short SHA. Accents and scripts other than
- *   Latin are dropped. Without a title, the slug is a SHA of 7 digits, or more if they are taken.
- */
-export function slug(namespace: string, options: { populateFrom?: string } = {}): Slug {
-  checkKeys(options, ["populateFrom"], ConfigError);
-  return { namespace, populateFrom: options.populateFrom };
-}
-
-export interface UniqueNamesOptions<Field extends string> {
+export interface UniqueNamesOptions<Field extends string, Other extends string = never> {
   client: Client;
   /** The collection: see `namestore/mongodb` and `namestore/dynamodb`. */
   store: Store;
-  /** A name that no other collection uses, such as `eu-users`: 1 to 64 of A-Z a-z 0-9 . _ - */
+  /** The collection's own name, for good, such as `eu-users`: 1 to 64 of A-Z a-z 0-9 . _ - */
   database: string;
-  /** The namespace of each field with a name, or its `slug`. Each field needs its own namespace. */
-  fields: Record<Field, string | Slug>;
+  /**
+   * For each field with a name, such as `email` or `local.email`: its own namespace, a `slug`, or
+   * `{ namespace, scope }`.
+   */
+  fields: Record<Field, string | Scoped<Other> | Slug<Other>>;
   /** The identities of collections that this one has replaced, as after a restore. */
   replaces?: readonly string[] | undefined;
 }
@@ -52,21 +43,23 @@ export interface UniqueNamesOptions<Field extends string> {
 /**
  * Keeps the names in a collection unique, also across collections, wherever a process dies.
  *
- * Change these fields, and delete documents, only through this class. Call `sweep` once a minute.
+ * Change these fields, and delete documents, only through this class; see `protect`. Call `sweep`
+ * once a minute.
  * A `key` is the value of the key's only field, or an object with all, such as the document.
  *
  * Besides its own errors, each method can throw `RegistryUnavailable`, `WrongCollection`,
  * `InconsistentStore`, `DocumentBusy`, `InvalidRequest` and `AccessDenied`. Errors of the store's
  * driver pass through unchanged. After those, read the document to learn whether it has changed.
  */
-export class UniqueNames<Field extends string> {
-  readonly #namespaces = new Map<string, string>();
-  readonly #slugs = new Map<string, Slug>();
+export class UniqueNames<Field extends string, Other extends string = never> {
+  /** The fields with names, each with its `path`, `namespace`, `scope`, `title` and `isSlug`. */
+  readonly fields: readonly NameField[];
   readonly #collection: Collection;
   readonly #stamps: Stamps;
+  #hasCheckedStore = false;
 
   /** @throws {ConfigError} An option is invalid. */
-  constructor(options: UniqueNamesOptions<Field>) {
+  constructor(options: UniqueNamesOptions<Field, Other>) {
     checkKeys(options, ["client", "store", "database", "fields", "replaces"], ConfigError);
     const { client, store, database, fields, replaces = [] } = options;
     need(client?.claims, "client", "a Client");
@@ -74,22 +67,15 @@ export class UniqueNames<Field extends string> {
     need(matches(database, /^[\w.-]{1,64}$/), "database", "1 to 64 of A-Z a-z 0-9 . _ -");
     const areIdentities = Array.isArray(replaces) && replaces.every((id) => matches(id, IDENTITY));
     need(areIdentities, "replaces", "a list of identities, each of 12 hexadecimal digits");
-    for (const [field, value] of Object.entries<string | Slug>(fields ?? {})) {
-      const namespace = typeof value === "string" ? value : value?.namespace;
-      need(
-        /^[^.$]+$/.test(field) && field !== STAMP,
-        field,
-        "an ordinary field that is not nested",
-      );
-      need(matches(namespace, NAMESPACE), field, 'given a namespace without colon, such as "user"');
-      need(![...this.#namespaces.values()].includes(namespace), field, "in its own namespace");
-      this.#namespaces.set(field, namespace);
-      if (typeof value !== "string") this.#slugs.set(field, value);
+    const entries = Object.entries<string | Scoped>(fields ?? {});
+    need(entries.length, "fields", 'an object such as { username: "user" }');
+    this.fields = entries.map(([path, value]) => new NameField(path, value));
+    for (const { path, namespace, scope } of this.fields) {
+      const same = this.fields.filter((each) => each.namespace === namespace);
+      need(same.length === 1, path, "in its own namespace");
+      need(!scope || !Object.hasOwn(fields, scope), path, "given a scope that is not a name");
     }
-    need(this.#namespaces.size, "fields", 'an object such as { username: "user" }');
-    const titles = [...this.#slugs.values()].flatMap(({ populateFrom }) => populateFrom ?? []);
-    const names = [...this.#namespaces.keys()];
-    this.#collection = new Collection(store, { names, titles }, replaces);
+    this.#collection = new Collection(store, this.fields, replaces);
     this.#stamps = new Stamps(client, this.#collection, database);
   }
 
@@ -97,29 +83,45 @@ export class UniqueNames<Field extends string> {
    * A whole sign-up: inserts the document, and gives it all of its names. Otherwise it removes the
    * document again. Returns it, with the key and the slugs that were generated.
    *
-   * Never use the key of a deleted document again: retry with a new one.
+   * After a failure, you can try again with the same key.
    *
    * @throws {NameRefused} A name is taken or invalid. Show `message` to your user at `field`.
    * @throws {DocumentExists} The key has a document.
+   * @throws {ConfigError} Documents without names would collide in a unique index.
    */
   async create<Given extends object>(
     document: Given,
   ): Promise<Given & Record<Field, string | null> & Document> {
-    const entries = Object.entries(checkedObject(document, "the document"));
-    const rest = Object.fromEntries(entries.filter(([field]) => !this.#namespaces.has(field)));
-    if (STAMP in rest) throw new InvalidRequest(`leave ${STAMP} out of the document`);
-    const given = this.#checked(entries.filter(([field]) => this.#namespaces.has(field)));
-    for (const field of this.#slugs.keys()) given[field] ??= "";
+    let rest = checkedObject(document, "the document");
+    const values = this.#collection.valuesOf(rest);
+    const hidden = Object.keys(rest).find(
+      (field) => field.startsWith("namestore_") || (field.includes(".") && field in values),
+    );
+    if (hidden) {
+      const remedy = hidden.includes(".") ? "nest it, as in { a: { b } }" : "leave it out";
+      throw new InvalidRequest(`the document has a field "${hidden}"; ${remedy}`, {
+        field: hidden,
+      });
+    }
+    const wanted: Document = {};
+    for (const field of this.fields) {
+      field.check(values);
+      wanted[field.path] = values[field.path] || (field.isSlug ? "" : null);
+      rest = withValue(rest, field.path, undefined);
+    }
 
-    const inserted = await this.#insert(rest);
+    const plan = (now: Snapshot) => this.#plan(now, wanted);
+    const hasNames = Object.values(wanted).some((each) => each !== null);
+    if (!this.#hasCheckedStore) await this.#checkStore();
+    await translated(this.#stamps.binding.check(true));
+    const { stored, inserted } = await this.#insert(rest, hasNames ? newSignUp() : null);
     try {
-      const plan = (now: Snapshot) => this.#changes(now, given);
-      const values = await translated(this.#stamps.change(inserted.key, plan, { inserted }));
-      const { [STAMP]: _, ...stored } = inserted.values;
-      return { ...stored, ...this.#names(values) } as Given & Record<Field, string | null>;
+      const written = await translated(this.#stamps.change(inserted.key, plan, { inserted }));
+      const add = (all: Document, field: NameField) =>
+        withValue(all, field.path, field.labelIn(written));
+      return this.fields.reduce(add, stored) as Given & Record<Field, string | null>;
     } catch (error) {
-      // A document without names does no harm, so the first error is the one that matters.
-      if (error instanceof NamestoreError) await this.#discard(inserted).catch(() => {});
+      await this.#discard(inserted.key, inserted.signUp);
       throw error;
     }
   }
@@ -127,40 +129,98 @@ export class UniqueNames<Field extends string> {
   /**
    * Changes all of these names, or none. Returns all names of the document. Repeating it is safe.
    *
-   * `null` removes a name, and `undefined` leaves it. An empty slug is generated anew.
+   * `null` removes a name, and `undefined` leaves it. An empty slug is generated anew. `names` can
+   * also have a new scope, and the new title of a slug.
    *
+   * @param options `write` takes the place of the store's `update`, to change other fields in the
+   *   same write. It is called until it returns true, also if no name changes. It returns false
+   *   only if the stamp differs and it has not written. It throws to give up.
    * @throws {NameRefused} A name is taken or invalid. Show `message` to your user at `field`.
-   * @throws {DocumentMissing} The key has no document.
+   * @throws {DocumentMissing} The key has no document, or its sign-up has not ended.
    */
   async set(
     key: unknown,
-    names: { [Name in Field]?: string | null | undefined },
+    names: Values<Field, Other>,
+    options: { write?: Store["update"] } = {},
   ): Promise<Record<Field, string | null>> {
-    const given = this.#checked(Object.entries(checkedObject(names, "names")));
-    const plan = (now: Snapshot) => this.#changes(now, given);
-    const change = this.#stamps.change(await this.#collection.keyOf(key), plan);
-    return this.#names(await translated(change));
+    checkKeys(options, ["write"], InvalidRequest);
+    const given = this.#checked(names);
+    const plan = (now: Snapshot) => this.#plan(now, given);
+    const change = this.#stamps.change(await this.#collection.keyOf(key), plan, options);
+    const values = await translated(change);
+    const entries = this.fields.map((field) => [field.path, field.labelIn(values)]);
+    return Object.fromEntries(entries);
   }
 
   /**
    * Deletes a document, and frees its names. Their policies may hold them back for a while.
    *
+   * @param options `write` takes the place of the store's `delete`, as for `set`.
    * @throws {DocumentMissing} The key has no document.
    */
-  async delete(key: unknown): Promise<void> {
-    const none = this.#names({});
-    const plan = (now: Snapshot) => this.#changes(now, none);
-    await translated(
-      this.#stamps.change(await this.#collection.keyOf(key), plan, { deletes: true }),
-    );
+  async delete(key: unknown, options: { write?: Store["delete"] } = {}): Promise<void> {
+    checkKeys(options, ["write"], InvalidRequest);
+    const none = Object.fromEntries(this.fields.map(({ path }) => [path, null]));
+    const plan = (now: Snapshot) => this.#plan(now, none);
+    const found = await this.#collection.keyOf(key);
+    await translated(this.#stamps.change(found, plan, { ...options, deletes: true }));
   }
 
   /**
-   * Settles the claims that crashed writers have left. Any number of sweeps can run at any time.
+   * Returns the document that has a name in any spelling, or null. It asks the registry.
    *
-   * @param options Writers whose claims are younger than `graceMs` (10,000) are not disturbed.
-   * @throws {WrongCollection} Another collection has claims under this `database`. All others were
-   *   swept.
+   * @param name One name, and its scope if it has one, such as `{ email: "Ann@example.org" }`.
+   */
+  async find(name: Values<Field, Other>): Promise<Document | null> {
+    const given = this.#checked(name);
+    const [field, second] = this.fields.filter(({ path }) => path in given);
+    if (!field || second || (field.scope && !(field.scope in given))) {
+      throw new InvalidRequest("give one name, and its scope if it has one");
+    }
+    field.check(given);
+    const [wanted, collection, stamps] = [field.nameIn(given), this.#collection, this.#stamps];
+    const record = wanted === null ? undefined : await translated(stamps.lookUp(wanted));
+    const key = record && (await collection.keyFrom(record.owner));
+    const document = key && (await collection.store.read(key));
+    // The document decides: the record may be pending, or belong to the same key elsewhere.
+    const held = document && field.nameIn(collection.valuesOf(document));
+    if (!record || !held) return null;
+    if (held === record.displayName) return document;
+    return (await translated(stamps.lookUp(held)))?.name === record.name ? document : null;
+  }
+
+  /**
+   * Makes MongoDB refuse every other write of these names, their scopes and the stamp. It cannot
+   * refuse a deletion. Run it once, and after a change of `fields`. It needs the role `dbAdmin`.
+   *
+   * It keeps the collection's validator. It is safe beside writers, and repeating it is safe.
+   *
+   * @throws {DocumentsSkipped} Documents fail the present validator, which is then unchanged.
+   * @throws {ConfigError} The store is not MongoDB, or the validator or an index does not fit.
+   */
+  async protect(): Promise<void> {
+    const { key } = await this.#collection.identify();
+    await this.#checkStore();
+    const guarded = this.fields.map(({ path, scope }) => ({
+      path,
+      scope: scope && !key.includes(scope) ? scope : undefined,
+    }));
+    await this.#protect(guarded);
+  }
+
+  /** Removes all that `protect` has added to the collection's validator. Repeating it is safe. */
+  async unprotect(): Promise<void> {
+    await this.#collection.identify();
+    await this.#protect(null);
+  }
+
+  /**
+   * Settles the claims that crashed writers have left, and deletes the documents of their sign-ups.
+   * Any number of sweeps can run at any time.
+   *
+   * @param options Writers that began less than `graceMs` (10,000) ago are not disturbed.
+   * @throws {DocumentsSkipped} It could not handle some documents. All others were swept.
+   * @throws {WrongCollection} This `database` belongs to another collection.
    */
   async sweep(options: { graceMs?: number } = {}): Promise<Swept> {
     checkKeys(options, ["graceMs"], InvalidRequest);
@@ -172,14 +232,21 @@ export class UniqueNames<Field extends string> {
 
   /**
    * Compares all documents with the registry, and returns a report for each field. It holds their
-   * names in memory, and needs the right `list`. It never takes a name away. Repeating it is safe.
+   * names in memory, and needs the right `list`. Repeating it is safe.
    *
    * @param options `fix` registers the missing names. This is also the first import. It stamps each
-   *   document that has names but no stamp, or that of a collection in `replaces`.
+   *   document that has names but no stamp, or that of a collection in `replaces`. With `fix`,
+   *   `release` releases this collection's names that no document has. They stay closed to other
+   *   owners for 30 days.
+   * @throws {DocumentsSkipped} It could not handle some documents. `result` has the reports.
    */
-  async reconcile(options: { fix?: boolean } = {}): Promise<Record<Field, Report>> {
-    checkKeys(options, ["fix"], InvalidRequest);
-    return translated(reconcile(this.#stamps, this.#namespaces, options.fix === true));
+  async reconcile(
+    options: { fix?: boolean; release?: boolean } = {},
+  ): Promise<Record<Field, Report>> {
+    checkKeys(options, ["fix", "release"], InvalidRequest);
+    const [fix, release] = [options.fix === true, options.release === true];
+    if (release && !fix) throw new InvalidRequest("release needs fix", { field: "release" });
+    return translated(reconcile(this.#stamps, { fix, release }));
   }
 
   /** Asks the store for the collection's identity: 12 hexadecimal digits. */
@@ -187,88 +254,118 @@ export class UniqueNames<Field extends string> {
     return (await this.#collection.identify()).identity;
   }
 
+  async #protect(fields: readonly Guarded[] | null): Promise<void> {
+    const { store } = this.#collection;
+    if (!store.protect) throw new ConfigError("only MongoDB can refuse other writers");
+    await store.protect(fields);
+  }
+
+  async #checkStore(): Promise<void> {
+    await this.#collection.known();
+    await this.#collection.store.checkOptional?.(this.fields.map(({ path }) => path));
+    this.#hasCheckedStore = true;
+  }
+
   /** Inserts a document that has no names, with a fence. */
-  async #insert(document: Document): Promise<Snapshot> {
+  async #insert(
+    document: Document,
+    signUp: string | null,
+  ): Promise<{ stored: Document; inserted: Snapshot }> {
     const collection = this.#collection;
-    const { key } = await collection.known();
-    const present = key.filter((field) => document[field] !== undefined); // a store can add others
+    const { store } = collection;
+    const { key: keyFields } = await collection.known();
+    const present = keyFields.filter((field) => document[field] !== undefined); // a store adds others
     ownerOf(Object.fromEntries(present.map((field) => [field, document[field]])));
-    const stamped = { ...document, [STAMP]: await collection.newId() };
-    const inserted = await collection.store.insert(stamped);
-    if (inserted) return collection.snapshot({ ...inserted, [STAMP]: stamped[STAMP] });
-    // A driver may have repeated an insert that worked.
-    const found = await collection.read(await collection.keyOf(document));
-    if (found?.stamp !== stamped[STAMP]) {
-      throw new DocumentExists(`a document with the key ${found?.owner ?? "given"} exists already`);
-    }
-    // A late copy of that insert can bring its stamp back after a deletion, so no write may rely on
-    // it. If this one fails, so does the next, and then the document is read again.
-    const stamp = await collection.newId();
-    await collection.store.update(found.key, found.stamp, { [STAMP]: stamp });
-    return collection.snapshot({ ...document, [STAMP]: stamp });
-  }
-
-  /** Deletes the document of a sign-up that failed, unless it has names. */
-  async #discard({ key }: Snapshot): Promise<void> {
-    const now = await this.#collection.read(key);
-    if (now && Object.values(this.#names(now.values)).every((name) => name === null)) {
-      await this.#collection.store.delete(now.key, now.stamp);
-    }
-  }
-
-  #changes(document: Snapshot, wanted: Names): Change[] {
-    // In the order of `fields`, so that one of two sign-ups with the same names gets all of them.
-    return [...this.#namespaces].flatMap(([field, namespace]) => {
-      const name = wanted[field];
-      if (name === undefined) return [];
-      const old = nameIn(document, field);
-      const generated = name === null ? undefined : this.#slugs.get(field);
-      if (generated ? name === old : (name || null) === old) return [];
-      const title = generated?.populateFrom
-        ? String(document.values[generated.populateFrom] ?? "")
-        : "";
-      const candidates = generated ? slugCandidates(name ?? "", title) : name ? [name] : [];
-      return [{ field, namespace, old, candidates }];
+    const first = await collection.newFence(signUp);
+    const result = async ({ [STAMP]: _, ...stored }: Document, stamp: string) => ({
+      stored,
+      inserted: await collection.snapshot({ ...stored, [STAMP]: stamp }),
     });
-  }
-
-  #checked(entries: [string, unknown][]): Names {
-    for (const [field, value] of entries) {
-      if (!this.#namespaces.has(field)) {
-        const known = [...this.#namespaces.keys()].join(", ");
-        throw new InvalidRequest(`${field} is not a field with a name; use ${known}`, { field });
-      }
-      if (typeof (value ?? "") !== "string") {
-        throw new InvalidRequest(`${field} must be a string, or null`, { field });
-      }
+    try {
+      const stored = await store.insert({ ...document, [STAMP]: first });
+      if (stored) return await result(stored, first);
+    } catch (error) {
+      if (present.length === keyFields.length)
+        await this.#discard(keyOf(keyFields, document), signUp);
+      if (!(error instanceof NamestoreError)) await this.#checkStore(); // an index may be new
+      throw error;
     }
-    return Object.fromEntries(entries) as Names;
+
+    const key = keyOf(keyFields, document);
+    const found = await collection.read(key);
+    if (found && (found.stamp === first || (signUp && found.signUp === signUp))) {
+      // The driver has repeated the insert. A late copy can bring its stamp back after a deletion,
+      // so no write may rely on it. If this one fails, so does the next, which then reads again.
+      const stamp = await collection.newFence(signUp);
+      await store.update(found.key, first, { [STAMP]: stamp });
+      return result(document, stamp);
+    }
+    if (found && !found.signUp) {
+      throw new DocumentExists(`a document with the key ${found.owner} exists already`);
+    }
+    if (found && (await this.#stamps.removeAbandoned(found, GRACE_MS))) {
+      return this.#insert(document, signUp);
+    }
+    throw new DocumentBusy(`another sign-up has the key ${ownerOf(key)}; try again in ten seconds`);
   }
 
-  #names(values: Document): Record<Field, string | null> {
-    const entries = [...this.#namespaces.keys()].map((field) => [field, nameIn({ values }, field)]);
-    return Object.fromEntries(entries);
+  /** Deletes the document of a sign-up that failed. If that fails, too, a sweep does it. */
+  async #discard(key: Key, signUp: string | null): Promise<void> {
+    try {
+      const now = signUp && (await this.#collection.read(key));
+      if (now && now.signUp === signUp) await this.#collection.store.delete(now.key, now.stamp);
+    } catch (error) {
+      console.warn(`the document ${ownerOf(key)} may stay until the next sweep: ${error}`);
+    }
+  }
+
+  #plan({ key, values }: Snapshot, given: Document): Plan {
+    const after = { ...values, ...given };
+    const differs = (path: string) =>
+      (textOf(after[path]) ?? after[path] ?? null) !==
+      (textOf(values[path]) ?? values[path] ?? null);
+    const others = Object.keys(given).filter(
+      (path) => differs(path) && !this.fields.some((each) => each.path === path),
+    );
+    const field = others.find((path) => path in key);
+    if (field) throw new InvalidRequest(`${field} is in the key, so it cannot change`, { field });
+    // In the order of `fields`, so that one of two sign-ups with the same names gets all of them.
+    const changes = this.fields.flatMap((field): Change[] => {
+      const { path, scope, isSlug } = field;
+      if (!(path in given) && !(scope && others.includes(scope))) return [];
+      field.check(after);
+      if (scope && scope in given) field.prefixIn(after);
+      const old = field.nameIn(values);
+      const generates = isSlug && given[path] === "";
+      const isSame = field.nameIn(after) === old && (old !== null || !values[path]);
+      if (isSame && !generates) return [];
+      const label = field.labelIn(after);
+      if (label === null && !generates) return [{ field, old, candidates: [] }];
+      const labels = isSlug ? slugCandidates(label ?? "", () => field.titleIn(after)) : [label];
+      return [{ field, old, candidates: labels.map((each) => field.prefixIn(after) + each) }];
+    });
+    return { changes, others: Object.fromEntries(others.map((path) => [path, given[path]])) };
+  }
+
+  /** Returns the values that are not undefined. */
+  #checked(given: unknown): Document {
+    const { paths } = this.#collection;
+    const entries = Object.entries(checkedObject(given, "names"));
+    const [field] = entries.find(([path]) => !paths.includes(path)) ?? [];
+    if (field !== undefined) {
+      const message = `${field} is not a field with a name; use ${paths.join(", ")}`;
+      throw new InvalidRequest(message, { field });
+    }
+    return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
   }
 }
 
-const NAMESPACE = /^[a-z][a-z0-9-]{0,31}$/;
 const IDENTITY = /^[0-9a-f]{12}$/;
 
-function matches(value: unknown, pattern: RegExp): boolean {
-  return typeof value === "string" && pattern.test(value);
-}
-
-function need(condition: unknown, field: string, what: string): void {
-  if (!condition) throw new ConfigError(`${field} must be ${what}`, { field });
-}
-
 /** Refuses objects whose fields are not their own properties: their names would be ignored. */
-function checkedObject(value: unknown, what: string): object {
-  const isObject = Object.prototype.toString.call(value) === "[object Object]";
-  if (isObject && typeof Object(value).toObject !== "function") return value as object;
-  throw new InvalidRequest(
-    `${what} must be a plain object; convert it, as with toObject() or Object.fromEntries()`,
-  );
+function checkedObject(value: unknown, what: string): Document {
+  if (isPlain(value)) return value;
+  throw new InvalidRequest(`${what} must be a plain object; with Mongoose, use namestore/mongoose`);
 }
 
 /** A claim with an unknown outcome never reaches the document, so its outcome does not matter. */

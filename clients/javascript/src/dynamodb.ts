@@ -76,18 +76,25 @@ export function dynamodb(client: DynamoDB, table: string): Store {
 
     async insert(document) {
       const names = new Placeholders();
-      const ConditionExpression = `attribute_not_exists(${names.name(partitionKey)})`;
+      const ConditionExpression = `attribute_not_exists(${names.field(partitionKey)})`;
       const input = { Item: itemOf(document), ConditionExpression, ...names.input };
       return (await write("putItem", input)) === 1 ? document : null;
     },
 
     async update(key, stamp, values) {
+      // DynamoDB does not create the maps on a path.
+      for (const parent of new Set(Object.keys(values).flatMap(parentsOf))) {
+        const names = new Placeholders();
+        const path = names.path(parent);
+        const UpdateExpression = `SET ${path} = if_not_exists(${path}, ${names.value({})})`;
+        await write("updateItem", { UpdateExpression, ...where(key, stamp, names) });
+      }
       const names = new Placeholders();
       const set: string[] = [];
       const removed: string[] = [];
       for (const [field, value] of Object.entries(values)) {
-        if (value === null) removed.push(names.name(field));
-        else set.push(`${names.name(field)} = ${names.value(value)}`);
+        if (value === null) removed.push(names.path(field));
+        else set.push(`${names.path(field)} = ${names.value(value)}`);
       }
       const removal = removed.length ? ` REMOVE ${removed.join(", ")}` : "";
       const UpdateExpression = `SET ${set.join(", ")}${removal}`;
@@ -114,9 +121,13 @@ class Placeholders {
   };
   #count = 0;
 
-  name(field: string): string {
+  field(field: string): string {
     this.input.ExpressionAttributeNames[`#${++this.#count}`] = field;
     return `#${this.#count}`;
+  }
+
+  path(path: string): string {
+    return path.replace(/[^.]+/g, (field) => this.field(field));
   }
 
   value(value: unknown): string {
@@ -126,17 +137,23 @@ class Placeholders {
   }
 }
 
-function reading(fields: readonly string[]): object {
+/** Returns a and a.b for a.b.c. */
+function parentsOf(path: string): string[] {
+  return [...path.matchAll(/\./g)].map(({ index }) => path.slice(0, index));
+}
+
+function reading(fields?: readonly string[]): object {
+  if (!fields) return { ConsistentRead: true };
   const names = new Placeholders();
-  const ProjectionExpression = fields.map((field) => names.name(field)).join(", ");
+  const ProjectionExpression = fields.map((field) => names.field(field)).join(", ");
   return { ConsistentRead: true, ProjectionExpression, ...names.input };
 }
 
 function where(key: Key, stamp: string | null, names: Placeholders): object {
-  const field = names.name(STAMP);
+  const field = names.field(STAMP);
   const ConditionExpression =
     stamp === null // without the first condition, an update would create the item
-      ? `attribute_exists(${names.name(Object.keys(key)[0] as string)}) AND ` +
+      ? `attribute_exists(${names.field(Object.keys(key)[0] as string)}) AND ` +
         `(attribute_not_exists(${field}) OR ${field} = ${names.value(null)})`
       : `${field} = ${names.value(stamp)}`;
   return { Key: itemOf(key), ConditionExpression, ...names.input };
@@ -164,12 +181,20 @@ function attributeOf(value: unknown, field: string): object {
   throw new InvalidRequest(`DynamoDB has no type for ${field}; convert it to a string`, { field });
 }
 
-/** Returns the fields of an item. Other types than those of keys and names stay as they are. */
+/** The inverse of `itemOf`. A whole number that is not safe becomes a bigint. */
 function documentOf(item: Item): Document {
-  const plain = (attribute: { S?: string; N?: string; B?: Uint8Array; NULL?: true }) => {
-    if (attribute.NULL) return null;
-    if (attribute.N && /^-?\d+$/.test(attribute.N)) return BigInt(attribute.N);
-    return attribute.S ?? attribute.B ?? attribute;
-  };
-  return Object.fromEntries(Object.entries(item).map(([field, each]) => [field, plain(each)]));
+  return Object.fromEntries(Object.entries(item).map(([field, each]) => [field, plainOf(each)]));
+}
+
+function plainOf(attribute: object): unknown {
+  const [type, value] = Object.entries(attribute)[0] as [string, never];
+  if (type === "NULL") return null;
+  if (type === "M") return documentOf(value);
+  if (type === "L") return Array.from(value, plainOf);
+  if (/^.S$/.test(type))
+    return new Set(Array.from(value, (each) => plainOf({ [type.charAt(0)]: each })));
+  if (type !== "N") return value;
+  return /^-?\d+$/.test(value) && !Number.isSafeInteger(Number(value))
+    ? BigInt(value)
+    : Number(value);
 }

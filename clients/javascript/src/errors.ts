@@ -8,6 +8,7 @@
  *     │   ├── DocumentMissing      the key has no document
  *     │   ├── DocumentExists       the key has a document already
  *     │   └── DocumentBusy         the document keeps changing
+ *     ├── DocumentsSkipped         applied, except to the documents that it names
  *     ├── AccessDenied             not applied; missing credentials or rights
  *     ├── NotImplementedYet        not applied; the node is older than this client
  *     ├── ConfigError              not applied; the message says what to correct
@@ -82,6 +83,28 @@ export class DocumentExists extends Refused {
 /** Ten attempts in a row met another change of the document. Trying again is safe. */
 export class DocumentBusy extends Refused {
   override name = "DocumentBusy";
+}
+
+/** A call for the whole collection could not handle some documents. Repair them, and repeat it. */
+export class DocumentsSkipped extends NamestoreError {
+  override name = "DocumentsSkipped";
+
+  /**
+   * @param documents The key of each as text, and what went wrong with it.
+   * @param result What the call would have returned for the other documents.
+   */
+  constructor(
+    readonly documents: readonly { key: string; error: unknown }[],
+    readonly result: unknown,
+  ) {
+    const named = documents
+      .slice(0, 3)
+      .map(({ key, error }) => `${key} (${Object(error).message})`);
+    const more = documents.length > 3 ? `, and ${documents.length - 3} more` : "";
+    super(`repair or delete these documents, and repeat the call: ${named.join(", ")}${more}`, {
+      cause: documents[0]?.error,
+    });
+  }
 }
 
 /** The caller sent no valid credentials, or lacks a right. */

@@ -1,6 +1,6 @@
 /** The public names. The stores and TLS have modules of their own: see package.json. */
 
-export type { CheckResult, NameRecord, OpenClaim, Refusal } from "./api.js";
+export type { CheckResult, NameRecord, OpenClaim, Policy, Refusal } from "./api.js";
 export type { Fetch, FetchInit } from "./attempt.js";
 export {
   type ChangeOptions,
@@ -8,15 +8,17 @@ export {
   Client,
   type OwnerOptions,
   type RegisterOptions,
+  type ReleaseOptions,
   type SlugOptions,
 } from "./client.js";
-export { type Slug, slug, UniqueNames, type UniqueNamesOptions } from "./documents.js";
+export { UniqueNames, type UniqueNamesOptions } from "./documents.js";
 export {
   AccessDenied,
   ConfigError,
   DocumentBusy,
   DocumentExists,
   DocumentMissing,
+  DocumentsSkipped,
   InconsistentStore,
   InvalidRequest,
   NameRefused,
@@ -28,7 +30,8 @@ export {
   Unavailable,
   WrongCollection,
 } from "./errors.js";
+export { type NameField, type Scoped, type Slug, slug } from "./fields.js";
 export type { Difference, Report } from "./reconcile.js";
 export type { Swept } from "./stamps.js";
-export type { Document, Key, Origin, Store } from "./store.js";
+export type { Document, Guarded, Key, Origin, Store } from "./store.js";
 export type { CallOptions, ClientOptions, WriteOptions } from "./transport.js";

@@ -56,7 +56,8 @@ export function hex(bytes: Uint8Array): string {
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
-function textOf(value: unknown): string | undefined {
+/** Returns the text for one value of a key, or undefined if it has none. */
+export function textOf(value: unknown): string | undefined {
   if (typeof value === "string") {
     return /^\P{Surrogate}+$/u.test(value)
       ? value.replace(/[%/:]/g, encodeURIComponent)

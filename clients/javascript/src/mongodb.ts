@@ -1,10 +1,23 @@
 /** The store for MongoDB. It needs the package `mongodb`, which has `collection.db` since 6.20. */
 
-import { type Collection, type Document, ObjectId, UUID } from "mongodb";
+import type { Collection, Document, ObjectId, UUID } from "mongodb";
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
 import { keyOf, soleMatch } from "./keys.js";
-import { type Key, STAMP, type Store } from "./store.js";
+import { type Key, SIGN_UP, STAMP, type Store } from "./store.js";
 import { checkKeys } from "./transport.js";
+import { COPY, checkIndex, SEAL, setRules } from "./validator.js";
+
+export { COPY, STAMP };
+
+/** The filter for the documents whose sign-up has ended. Add it to your queries. */
+export const FINISHED = { [STAMP]: { $not: new RegExp(`^${SIGN_UP}`) } };
+// Any other stamp begins with a hexadecimal digit. A partial index cannot use a regular expression.
+const UNFINISHED = { [STAMP]: { $gte: SIGN_UP } };
+/** The keys and options of the index with which a sweep finds the sign-ups that have not ended. */
+export const UNFINISHED_INDEX: [Record<string, 1>, Document] = [
+  { [STAMP]: 1 },
+  { name: "namestore_unfinished", partialFilterExpression: UNFINISHED },
+];
 
 const DUPLICATE_KEY = 11000;
 // Without a majority, a linearizable read and a write would wait for ever.
@@ -13,6 +26,15 @@ const TIMEOUT_MS = 10_000;
 const PRIMARY = { readPreference: "primary", promoteBuffers: false } as const;
 const READ = { ...PRIMARY, readConcern: { level: "linearizable" }, maxTimeMS: TIMEOUT_MS } as const;
 const WRITE = { writeConcern: { w: "majority", journal: true, wtimeoutMS: TIMEOUT_MS } } as const;
+
+export interface MongoStore extends Store {
+  /** Returns what `update` sends to MongoDB, for a `write` that adds to it. */
+  updateOf(...change: Parameters<Store["update"]>): {
+    filter: Document;
+    update: { $set: Document; $unset: Document };
+    options: typeof WRITE;
+  };
+}
 
 /**
  * Returns the store for a collection of a replica set or a sharded cluster. It must exist.
@@ -26,7 +48,7 @@ const WRITE = { writeConcern: { w: "majority", journal: true, wtimeoutMS: TIMEOU
 export function mongodb<Schema extends Document>(
   given: Collection<Schema>,
   options: { key?: readonly string[] } = {},
-): Store {
+): MongoStore {
   checkKeys(options, ["key"], ConfigError);
   const { key: keyFields = ["_id"] } = options;
   const collection = given as unknown as Collection;
@@ -42,8 +64,25 @@ export function mongodb<Schema extends Document>(
     throw new ConfigError(message, { field: "key" });
   }
   const where = (key: Key, stamp: string | null) => ({ ...key, [STAMP]: stamp });
+  let bson: Bson | undefined;
+  const known = () => {
+    if (bson) return bson;
+    throw new ConfigError("call origin() of the store first");
+  };
 
-  return {
+  const updateOf: MongoStore["updateOf"] = (key, stamp, values) => {
+    const update = { $set: {} as Document, $unset: {} as Document };
+    for (const [path, value] of Object.entries(values)) {
+      const operator = value === null ? update.$unset : update.$set;
+      operator[path] = operator[`${COPY}.${path}`] = value ?? "";
+      update.$set[`${COPY}.${SEAL}`] = known().seal;
+    }
+    return { filter: where(key, stamp), update, options: WRITE };
+  };
+
+  const store: MongoStore = {
+    updateOf,
+
     async origin() {
       const hello = await collection.db.command({ hello: 1 }, PRIMARY);
       if (!hello.setName && hello.msg !== "isdbgrid") {
@@ -58,21 +97,28 @@ export function mongodb<Schema extends Document>(
         );
       }
       if (!hello.setName) await checkShardKey(collection, keyFields);
-      const uuid = await uuidOf(collection);
-      return { text: `mongodb/${hello.setName ?? ""}/${uuid}/${keyFields.join()}`, key: keyFields };
+      const { uuid } = await describe(collection);
+      bson = bsonOf(hello.topologyVersion.processId, uuid);
+      const digits = uuid.toHexString(false);
+      return {
+        text: `mongodb/${hello.setName ?? ""}/${digits}/${keyFields.join()}`,
+        key: keyFields,
+      };
     },
 
     async read(key, fields) {
-      const found = collection.find(key, { ...READ, projection: only(fields), limit: 2 });
+      const found = collection.find(key, { ...READ, projection: only(fields ?? []), limit: 2 });
       return soleMatch(key, await found.toArray());
     },
 
     async insert(document) {
-      const complete = { ...document, _id: (document._id ?? new ObjectId()) as ObjectId };
+      if (!bson) await store.origin();
+      const complete = { ...document, _id: (document._id ?? new (known().ObjectId)()) as ObjectId };
       keyOf(keyFields, complete); // MongoDB would accept a document without its shard key
-      await uuidOf(collection); // an insert would create a collection that was dropped or renamed
+      await describe(collection); // an insert would create a collection that was dropped or renamed
+      const copy = { [STAMP]: document[STAMP], [SEAL]: known().seal };
       try {
-        await collection.insertOne(complete, WRITE);
+        await collection.insertOne({ ...complete, [COPY]: copy }, WRITE);
         return complete;
       } catch (error) {
         const { code, keyPattern } = Object(error);
@@ -82,11 +128,9 @@ export function mongodb<Schema extends Document>(
     },
 
     async update(key, stamp, values) {
-      const entries = Object.entries(values);
-      const $set = Object.fromEntries(entries.filter(([, value]) => value !== null));
-      const $unset = Object.fromEntries(entries.filter(([, value]) => value === null));
-      const result = await collection.updateOne(where(key, stamp), { $set, $unset }, WRITE);
-      return result.matchedCount > 0;
+      if (!bson) await store.origin();
+      const { filter, update, options } = updateOf(key, stamp, values);
+      return (await collection.updateOne(filter, update, options)).matchedCount > 0;
     },
 
     delete: async (key, stamp) =>
@@ -95,19 +139,53 @@ export function mongodb<Schema extends Document>(
     scan: (fields) =>
       collection.find({}, { ...PRIMARY, readConcern: "majority", projection: only(fields) }),
 
-    decode: (type, text) => (type === "oid" ? new ObjectId(text) : new UUID(text)),
+    unfinished: (fields) => collection.find(UNFINISHED, { ...PRIMARY, projection: only(fields) }),
+
+    async checkOptional(paths) {
+      for await (const index of collection.listIndexes(PRIMARY)) checkIndex(index, paths);
+    },
+
+    async protect(fields) {
+      const { options: present } = await describe(collection);
+      await setRules(collection, fields, { present, seal: known().seal, write: WRITE });
+      if (fields) await collection.createIndex(...UNFINISHED_INDEX);
+    },
+
+    decode: (type, text) => new (known()[type === "oid" ? "ObjectId" : "UUID"])(text),
   };
+  return store;
 }
 
-/** Returns the collection's UUID in hexadecimal digits, or throws `WrongCollection`. */
-async function uuidOf({ db, collectionName: name, namespace }: Collection): Promise<string> {
-  const found = await db.listCollections({ name }, { ...PRIMARY, nameOnly: false }).next();
+interface Bson {
+  ObjectId: typeof ObjectId;
+  UUID: typeof UUID;
+  seal: Document;
+}
+
+/**
+ * Takes the classes from values that the collection's driver has returned. An import could find
+ * another version of the driver, whose values this one refuses.
+ */
+function bsonOf(id: ObjectId, uuid: UUID): Bson {
+  const base = Object.getPrototypeOf(id.constructor.prototype); // BSONValue
+  const symbol = Object.create(base, { _bsontype: { value: "BSONSymbol" }, value: { value: "" } });
+  return { ObjectId: id.constructor, UUID: uuid.constructor, seal: { symbol } } as unknown as Bson;
+}
+
+/** Returns the collection's UUID and options, or throws `WrongCollection`. */
+async function describe({ db, collectionName: name, namespace }: Collection) {
+  const exact = { promoteValues: false, bsonRegExp: true }; // `protect` writes the validator back
+  const listing = await db.command(
+    { listCollections: 1, filter: { name } },
+    { ...PRIMARY, ...exact },
+  );
+  const [found] = listing.cursor.firstBatch;
   if (!found?.info?.uuid) {
     throw new WrongCollection(
       `the collection ${namespace} does not exist; check its name, or create it first`,
     );
   }
-  return found.info.uuid.toString("hex").replaceAll("-", "");
+  return { uuid: found.info.uuid as UUID, options: found.options as Document };
 }
 
 /** Without the shard key, two shards can have a document for one key. */

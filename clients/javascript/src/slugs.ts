@@ -25,9 +25,9 @@ const SPELLINGS: Record<string, string> = {
 };
 
 /** Returns the slugs to try, best first. An empty `slug` is generated. */
-export function slugCandidates(slug: string, title: string): string[] {
+export function slugCandidates(slug: string, title: () => string): string[] {
   if (slug && !/^[0-9a-f]{40}$/.test(slug)) return [slug];
-  const words = slugify(title);
+  const words = slugify(title());
   const candidates = slug ? [slug] : [];
   if (words) {
     const numbers = [2, 3, 4, 5, 6, 7, 8, 9];

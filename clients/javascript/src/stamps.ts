@@ -5,17 +5,25 @@
  * only after a fence, or without a document.
  */
 
+import type { NameRecord } from "./api.js";
+import { Binding } from "./binding.js";
 import type { Client } from "./client.js";
-import { type Collection, type Snapshot, wrongCollection } from "./collection.js";
+import { type Collection, isAbandoned, type Snapshot, wrongCollection } from "./collection.js";
 import {
+  AccessDenied,
   DocumentBusy,
   DocumentMissing,
+  DocumentsSkipped,
+  InconsistentStore,
   InvalidRequest,
   NameRefused,
+  OutcomeUnknown,
+  Unavailable,
   WrongCollection,
 } from "./errors.js";
+import type { NameField } from "./fields.js";
 import { ownerOf } from "./keys.js";
-import { type Key, STAMP } from "./store.js";
+import { type Document, type Key, STAMP, type Store } from "./store.js";
 
 export const GRACE_MS = 10_000;
 const ATTEMPTS = 10;
@@ -25,13 +33,30 @@ const LABEL_CHARS_MAX = 4096;
 
 /** What happens to one field. */
 export interface Change {
-  field: string;
-  namespace: string;
+  field: NameField;
   /** The name that the field gives up. */
   old: string | null;
-  /** It takes the first of these that is granted. Empty: none. */
+  /** It takes the first of these names that is granted. Empty: none. */
   candidates: string[];
 }
+
+/** What happens to one document. */
+export interface Plan {
+  changes: Change[];
+  /** The scopes and titles to write with the names. */
+  others?: Document;
+}
+
+interface Options {
+  deletes?: boolean;
+  /** A document that the caller has just inserted with the mark of a sign-up. */
+  inserted?: Snapshot;
+  /** Takes step 4 in place of the store. False: it has not written. */
+  write?: Store["update"] | undefined;
+}
+
+/** The documents that a sweep or a comparison could not handle. */
+export type Skipped = { key: string; error: unknown }[];
 
 /** The numbers of claims that a sweep settled, and of those that it left to their writers. */
 export interface Swept {
@@ -40,7 +65,7 @@ export interface Swept {
   open: number;
 }
 
-/** The names of a document, or of the fields that changed, without their namespaces. */
+/** The names of a document, or of the fields that changed, without their namespaces and scopes. */
 export type Names = Record<string, string | null>;
 
 interface Claim {
@@ -52,49 +77,72 @@ interface Claim {
 }
 
 export class Stamps {
+  readonly binding: Binding;
+
   constructor(
     readonly client: Client,
     readonly collection: Collection,
     readonly database: string,
-  ) {}
+  ) {
+    this.binding = new Binding(client, collection, database);
+  }
 
   /**
    * Changes the names of a document, or deletes it. Returns its values afterwards.
    *
    * @param plan Returns the changes for the document as it is now.
-   * @param options `inserted` is a document that the caller has just inserted with a fence.
    */
   async change(
     key: Key,
-    plan: (document: Snapshot) => Change[],
-    { deletes = false, inserted }: { deletes?: boolean; inserted?: Snapshot } = {},
-  ): Promise<Snapshot["values"]> {
+    plan: (document: Snapshot) => Plan,
+    options: Options = {},
+  ): Promise<Document> {
+    const { deletes = false, inserted, write } = options;
     const { store } = this.collection;
     for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
       if (attempt > 1) await new Promise((done) => setTimeout(done, Math.random() * 2 ** attempt));
-      const document = (!attempt && inserted) || (await this.#existing(key));
-      const changes = plan(document);
-      if (!changes.length && !deletes) return document.values;
+      const document = (!attempt && inserted) || (await this.#existing(key, options));
+      const { changes, others = {} } = plan(document);
+      if (isEmpty({ changes, others }) && !deletes) {
+        if (!write || (await write(document.key, document.stamp, {}))) return document.values;
+        continue;
+      }
+      await this.binding.check(true);
       if (document !== inserted) await this.#settle("committed", document.ids);
 
       const claimed = await this.#claimAll(document, changes);
       if (!claimed) continue;
       const { claims, names } = claimed;
-      const ids = idsOf(claims);
-      const worked = deletes
-        ? await store.delete(document.key, document.stamp)
-        : await store.update(document.key, document.stamp, { ...names, [STAMP]: ids.join(" ") });
+      // A scope is written with its name, in case another writer has changed it meanwhile.
+      const scopes = changes.flatMap(({ field: { path, scope } }) =>
+        scope && names[path] && !(scope in key) ? [[scope, document.values[scope] ?? null]] : [],
+      );
+      const values = { ...Object.fromEntries(scopes), ...others, ...names };
+      const stamp = idsOf(claims).join(" ") || (await this.collection.newId());
+      const condition = [document.key, document.stamp] as const;
+      let worked: boolean;
+      try {
+        const written = deletes ? {} : { ...values, [STAMP]: stamp };
+        if (write) worked = await write(...condition, written);
+        else
+          worked = await (deletes
+            ? store.delete(...condition)
+            : store.update(...condition, written));
+      } catch (error) {
+        await orSweep(this.#decideFor(document.owner, claims));
+        throw error;
+      }
       if (worked) {
-        await orSweep(this.#settle("committed", ids));
-        return { ...document.values, ...names };
+        await orSweep(this.#settle("committed", idsOf(claims)));
+        return { ...document.values, ...values };
       }
 
       // A driver may have repeated a write that worked. Then no error may say that nothing changed.
       const now = await this.collection.read(document.key, document);
-      const decided = this.#decide(document.key, claims, 0, now);
-      const has = (each: Snapshot) =>
-        Object.entries(names).every(([field, name]) => nameIn(each, field) === name);
-      if (deletes ? !now : now && has(now) && !has(document)) {
+      const decided = this.#decide(document.key, claims, now);
+      const isAsWanted = (each: Snapshot) =>
+        each.stamp === stamp || (!inserted && isEmpty(plan(each)));
+      if (!write && (deletes ? !now : now && isAsWanted(now))) {
         await orSweep(decided);
         return now?.values ?? {};
       }
@@ -104,31 +152,54 @@ export class Stamps {
   }
 
   async sweep(graceMs: number): Promise<Swept> {
-    const { identity } = await this.collection.identify();
+    const { collection } = this;
+    const { identity } = await collection.identify();
+    await this.binding.check(false);
     const total: Swept = { committed: 0, rolledBack: 0, open: 0 };
-    let wrong: WrongCollection | undefined;
+    const skipped: Skipped = [];
     const byOwner = new Map<string, Claim[]>();
     for (const claim of await this.client.claims.list(this.database)) {
-      if (this.collection.owns(claim.claimId, identity)) {
+      if (collection.owns(claim.claimId, identity)) {
         byOwner.set(claim.owner, [...(byOwner.get(claim.owner) ?? []), claim]);
       } else {
         const what = `the claim ${claim.claimId} of the database "${this.database}"`;
-        wrong ??= wrongCollection(what, claim.claimId, identity);
+        skipped.push({ key: claim.owner, error: wrongCollection(what, claim.claimId, identity) });
       }
     }
     for (const [owner, claims] of byOwner) {
-      try {
+      await this.orSkip(skipped, owner, async () => {
         const swept = await this.#decideFor(owner, claims, graceMs);
         for (const count of ["committed", "rolledBack", "open"] as const) {
           total[count] += swept[count];
         }
-      } catch (error) {
-        if (!(error instanceof WrongCollection)) throw error;
-        wrong ??= error;
-      }
+      });
     }
-    if (wrong) throw wrong;
+    for await (const each of collection.unfinished()) {
+      await this.orSkip(skipped, await collection.describe(each), async () => {
+        await this.removeAbandoned(await collection.snapshot(each), graceMs);
+      });
+    }
+    const wrong = skipped.find(({ error }) => error instanceof WrongCollection);
+    if (skipped.length) throw wrong?.error ?? new DocumentsSkipped(skipped, total);
     return total;
+  }
+
+  /** Does the work for one document. Notes its failure, unless all others would fail, too. */
+  async orSkip(skipped: Skipped, key: string, work: () => Promise<unknown>): Promise<void> {
+    try {
+      await work();
+    } catch (error) {
+      const general = [Unavailable, OutcomeUnknown, AccessDenied, InconsistentStore];
+      if (general.some((kind) => error instanceof kind)) throw error;
+      await this.collection.identify(); // throws if the store does not answer
+      skipped.push({ key, error });
+    }
+  }
+
+  /** Deletes a document whose sign-up has not ended in time. Returns false if it stays. */
+  async removeAbandoned(document: Snapshot, afterMs: number): Promise<boolean> {
+    if (!isAbandoned(document, afterMs)) return false;
+    return this.collection.store.delete(document.key, document.stamp);
   }
 
   /** Gives a document a stamp of this collection, unless another writer just has. */
@@ -137,9 +208,25 @@ export class Stamps {
     await this.collection.fence(document);
   }
 
-  async #existing(key: Key): Promise<Snapshot> {
+  /** Returns the record of any spelling of a name. An invalid name has none. */
+  async lookUp(name: string): Promise<NameRecord | undefined> {
+    if (!isSendable(name)) return undefined;
+    try {
+      return (await this.client.lookup(name)) ?? undefined;
+    } catch (error) {
+      if (error instanceof InvalidRequest && error.reason === "INVALID_NAME") return undefined;
+      throw error;
+    }
+  }
+
+  async #existing(key: Key, { deletes, inserted }: Options): Promise<Snapshot> {
     const document = await this.collection.read(key);
-    if (document) return document;
+    if (document && (deletes || document.signUp === (inserted?.signUp ?? null))) return document;
+    if (inserted) {
+      throw new DocumentBusy(
+        `the document ${inserted.owner} was removed or changed during its sign-up; try again`,
+      );
+    }
     await this.collection.identify(); // the whole collection may be missing
     throw new DocumentMissing(`there is no document with the key ${ownerOf(key)}`);
   }
@@ -156,7 +243,7 @@ export class Stamps {
         const claimId = await this.collection.newId();
         const name = await this.#claim(claimId, document.owner, change);
         claims.push({ claimId, name });
-        names[change.field] = name || null;
+        names[change.field.path] = name || null;
       }
       return { claims, names };
     } catch (error) {
@@ -166,29 +253,29 @@ export class Stamps {
     }
   }
 
-  /** Returns the name that was granted, without its namespace. Empty: the field has none. */
+  /** Returns the name that was granted, as the field gets it. Empty: the field has none. */
   async #claim(claimId: string, owner: string, change: Change): Promise<string> {
-    const { field, namespace, old, candidates } = change;
+    const { old, candidates } = change;
+    const field = change.field.path;
+    if (old === null && !candidates.length) return "";
     try {
       if (!isSendable(old ?? "")) throw invalidName("old_name");
       if (!candidates.every(isSendable)) throw invalidName("names");
       const record = await this.client.claims.claim(claimId, {
         database: this.database,
         owner,
-        names: candidates.map((each) => `${namespace}:${each}`),
-        oldName: old === null ? undefined : `${namespace}:${old}`,
+        names: candidates,
+        oldName: old ?? undefined,
       });
-      return record && candidates.length ? record.displayName.slice(namespace.length + 1) : "";
+      return record && candidates.length ? change.field.labelOf(record.displayName) : "";
     } catch (cause) {
       if (cause instanceof NameRefused) {
         const { reason, refusal, record } = cause;
         throw new NameRefused(cause.message, { reason, refusal, record, field });
       }
       if (!(cause instanceof InvalidRequest && cause.reason === "INVALID_NAME")) throw cause;
-      if (cause.field === "old_name") {
-        // The registry never had it.
-        return candidates.length ? this.#claim(claimId, owner, { ...change, old: null }) : "";
-      }
+      // The registry never had it.
+      if (cause.field === "old_name") return this.#claim(claimId, owner, { ...change, old: null });
       const finding = cause.message.replace(`${cause.field}: `, "");
       const message = `${finding.charAt(0).toUpperCase()}${finding.slice(1)}.`;
       throw new NameRefused(message, { refusal: "INVALID_BY_POLICY", field, cause });
@@ -205,15 +292,17 @@ export class Stamps {
       for (const claim of await this.client.claims.list(this.database, only)) {
         const isOwn = claim.owner === document.owner;
         if (!this.collection.owns(claim.claimId, identity)) continue;
-        const swept = await this.#decideFor(claim.owner, [claim], isOwn ? 0 : GRACE_MS);
-        settled += swept.committed + swept.rolledBack;
+        await this.orSkip([], claim.owner, async () => {
+          const swept = await this.#decideFor(claim.owner, [claim], isOwn ? undefined : GRACE_MS);
+          settled += swept.committed + swept.rolledBack;
+        });
       }
       if (settled) return true;
     }
     return (await this.collection.read(document.key))?.stamp !== document.stamp;
   }
 
-  async #decideFor(owner: string, claims: readonly Claim[], graceMs: number): Promise<Swept> {
+  async #decideFor(owner: string, claims: readonly Claim[], graceMs?: number): Promise<Swept> {
     const key = await this.collection.keyFrom(owner);
     if (!key) {
       throw new WrongCollection(
@@ -221,15 +310,19 @@ export class Stamps {
           "give all programs the same fields of the key",
       );
     }
-    return this.#decide(key, claims, graceMs, await this.collection.read(key));
+    return this.#decide(key, claims, await this.collection.read(key), graceMs);
   }
 
-  /** Decides claims of one document. `found` was read after they were made or listed. */
+  /**
+   * Decides claims of one document. `found` was read after they were made or listed.
+   *
+   * @param graceMs Absent: the caller writes this document, so it is fenced at once, and stays.
+   */
   async #decide(
     key: Key,
     claims: readonly Claim[],
-    graceMs: number,
     found: Snapshot | null,
+    graceMs?: number,
   ): Promise<Swept> {
     const swept: Swept = { committed: 0, rolledBack: 0, open: 0 };
     const what = `a claim of the document ${ownerOf(key)}`;
@@ -243,6 +336,7 @@ export class Stamps {
     let open = claims;
     let document = found;
     for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
+      if (document && (await this.removeAbandoned(document, graceMs ?? Infinity))) document = null;
       if (!document) {
         await this.collection.confirm(idsOf(open), what);
         await settle("committed", idsOf(open.filter((each) => !each.name)));
@@ -273,12 +367,16 @@ export class Stamps {
   }
 }
 
+function isEmpty({ changes, others = {} }: Plan): boolean {
+  return !changes.length && !Object.keys(others).length;
+}
+
 function idsOf(claims: readonly Claim[]): string[] {
   return claims.map((each) => each.claimId);
 }
 
 /** Otherwise, the node would refuse the whole request instead of the name. */
-export function isSendable(label: string): boolean {
+function isSendable(label: string): boolean {
   return label.length <= LABEL_CHARS_MAX && !/\p{Surrogate}/u.test(label);
 }
 
@@ -290,10 +388,4 @@ function invalidName(field: string): InvalidRequest {
 /** Waits for work whose failure changes no result, because the next sweep does it. */
 async function orSweep(work: Promise<unknown>): Promise<void> {
   await work.catch((error) => console.warn(`names stay pending until the next sweep: ${error}`));
-}
-
-/** Returns the name in a field, or null. Only text that is not empty is one. */
-export function nameIn({ values }: Pick<Snapshot, "values">, field: string): string | null {
-  const value = values[field];
-  return typeof value === "string" && value ? value : null;
 }

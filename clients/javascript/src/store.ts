@@ -3,6 +3,9 @@
 /** The field of a document that has its stamp. */
 export const STAMP = "namestore_stamp";
 
+/** How the stamp of a document begins while its sign-up has not ended. */
+export const SIGN_UP = "new:";
+
 export type Document = Record<string, unknown>;
 
 /** The fields of a document's key, with their values. */
@@ -15,6 +18,12 @@ export interface Origin {
   key: readonly string[];
 }
 
+/** A field with a name, and the field with its scope unless that is part of the key. */
+export interface Guarded {
+  path: string;
+  scope: string | undefined;
+}
+
 /**
  * One collection. A store must keep what it has acknowledged, and make each operation atomic.
  *
@@ -23,16 +32,22 @@ export interface Origin {
 export interface Store {
   /** Asks the server. Throws `WrongCollection` or `InconsistentStore` if it cannot be used. */
   origin(): Promise<Origin>;
-  /** Returns these fields, as of the last acknowledged write. Null: there is no document. */
-  read(key: Key, fields: readonly string[]): Promise<Document | null>;
+  /** Returns these fields or all, as of the last acknowledged write. Null: there is no document. */
+  read(key: Key, fields?: readonly string[]): Promise<Document | null>;
   /** Returns the new document with its key. Null: the key exists, or the insert was repeated. */
   insert(document: Document): Promise<Document | null>;
-  /** Sets fields, or removes those that are null. Returns false if the condition failed. */
-  update(key: Key, stamp: string | null, values: Record<string, string | null>): Promise<boolean>;
+  /** Sets dotted paths, or removes those that are null. Returns false if the condition failed. */
+  update(key: Key, stamp: string | null, values: Document): Promise<boolean>;
   /** Returns false if the condition failed. */
   delete(key: Key, stamp: string | null): Promise<boolean>;
   /** Yields these fields of all documents. */
   scan(fields: readonly string[]): AsyncIterable<Document>;
+  /** Yields these fields of the documents with `SIGN_UP`, if that is cheap. Others may be among them. */
+  unfinished?(fields: readonly string[]): AsyncIterable<Document>;
+  /** Throws `ConfigError` unless the collection can have many documents without these fields. */
+  checkOptional?(paths: readonly string[]): Promise<void>;
+  /** Makes the store refuse other writers of these fields. Null undoes that for all fields. */
+  protect?(fields: readonly Guarded[] | null): Promise<void>;
   /** For stores with BSON: returns the value of a key from its text in an owner. */
   decode?(type: "oid" | "uuid", text: string): unknown;
 }

@@ -8,6 +8,8 @@ import { thrown, unique } from "./support.mjs";
 
 const { url, closed } = JSON.parse(process.env.NODES);
 const client = new Client(url, { timeoutMs: 60_000 });
+const warnings = [];
+console.warn = (text) => warnings.push(text);
 
 // `id` is the field of the key. `open(name)` returns a store, and `create(name)` its collection.
 const { id, open, create, insertRepeatedly } = await (process.env.MONGODB_URL
@@ -88,6 +90,12 @@ async function site() {
   };
 }
 
+async function setPolicy(namespace, policy) {
+  const [headers, body] = [{ "Content-Type": "application/json" }, JSON.stringify({ policy })];
+  const answer = await fetch(`${url}/v1/namespaces/${namespace}`, { method: "PUT", headers, body });
+  assert.ok(answer.ok, await answer.text());
+}
+
 async function crash() {
   throw new Error("crash");
 }
@@ -144,6 +152,109 @@ test("a slug is generated if it is empty, and replaced only if it is a whole SHA
   assert.deepEqual(await posts.set("p", { name: "" }), { name: "hi-3" });
 });
 
+test("a title that is no text is refused", async () => {
+  const { changed, user } = await site();
+  const posts = changed({ fields: { name: slug(user, { populateFrom: "title" }) } });
+  await thrown(posts.create({ [id]: "a", title: { en: "Hi" } }), "InvalidRequest", {
+    field: "title",
+  });
+  assert.equal((await posts.create({ [id]: "a", title: 1984 })).name, "1984");
+  assert.deepEqual(await posts.set("a", { name: "", title: "Farm" }), { name: "farm" });
+  assert.equal((await posts.find({ name: "farm" })).title, "Farm");
+});
+
+test("a name is unique within its scope, and moves with it", async () => {
+  const { changed, user, held } = await site();
+  await setPolicy(user, { scoped: true });
+  const pages = changed({ fields: { name: { namespace: user, scope: "site" } } });
+  for (const [key, scope] of Object.entries({ a: "a/b", b: 17, c: null })) {
+    assert.equal((await pages.create({ [id]: key, site: scope, name: "home" })).name, "home");
+  }
+  assert.deepEqual(await held(), { "a%2Fb/home": "a", "17/home": "b", "%/home": "c" });
+  await thrown(pages.set("a", { site: 17 }), "NameRefused");
+  await thrown(pages.set("a", { site: ["c"] }), "InvalidRequest", { field: "site" });
+  await pages.set("a", { site: "c" });
+  await pages.delete("b");
+  assert.deepEqual(await held(), { "c/home": "a", "%/home": "c" });
+  assert.equal((await pages.find({ name: "home", site: "c" }))[id], "a");
+  assert.equal((await pages.reconcile()).name.matching, 2);
+});
+
+test("a nested field can have a name, unless it is in a list", async () => {
+  const { changed, store, user, held } = await site();
+  const users = changed({ fields: { "local.email": user } });
+  const given = { [id]: "a", local: { email: "a@x", hash: "h" } };
+  assert.deepEqual(await users.create(given), given);
+  await users.create({ [id]: "b" });
+  await thrown(users.set("b", { "local.email": "a@x" }), "NameRefused");
+  await users.set("a", { "local.email": null });
+  await users.set("b", { "local.email": "a@x" });
+  for (const hidden of [[{ email: "a@x" }], { email: ["a@x"] }, new Map([["email", "a@x"]])]) {
+    await thrown(users.create({ [id]: "c", local: hidden }), "InvalidRequest");
+  }
+  await thrown(users.create({ [id]: "c", "local.email": "a@x" }), "InvalidRequest");
+  assert.deepEqual((await store.read({ [id]: "a" })).local, { hash: "h" });
+  assert.deepEqual(await held(), { "a@x": "b" });
+});
+
+test("a document is found by any spelling of the name that it has", async () => {
+  const { users, crashing, user } = await site();
+  await setPolicy(user, { preset: "username" });
+  await users.create({ [id]: "a", name: "Ann", city: "Oslo", age: 3 });
+  for (const name of ["ANN", "bob"]) await assert.rejects(crashing.set("a", { name }), /crash/);
+  const { name, city, age } = await users.find({ name: "aNN" });
+  assert.deepEqual([name, city, age], ["Ann", "Oslo", 3]);
+  for (const name of ["bob", "carol", "not valid", "\0", "", null]) {
+    assert.equal(await users.find({ name }), null);
+  }
+  await thrown(users.find({ name: { $ne: "" } }), "InvalidRequest");
+});
+
+test("a caller's write changes other fields together with the names", async () => {
+  const { users, changed, store, held } = await site();
+  await users.create({ [id]: "a", name: "ann" });
+  let calls = 0;
+  const write = async (key, stamp, values) => {
+    if (++calls === 1) await users.set("a", { name: "anna" }); // the same wish, without the city
+    return store.update(key, stamp, { ...values, city: `city ${calls}` });
+  };
+  await users.set("a", { name: "anna" }, { write: (...call) => write(...call) });
+  assert.equal((await users.find({ name: "anna" })).city, "city 2");
+  const alone = changed({ client: new Client(closed, { timeoutMs: 100 }) });
+  await alone.set("a", { name: "anna" }, { write });
+  await assert.rejects(users.set("a", { name: "al" }, { write: crash }), /crash/);
+  await assert.rejects(users.delete("a", { write: crash }), /crash/);
+  assert.deepEqual(await held(), { anna: "a" });
+});
+
+test("a namespace without a fitting policy gives one warning", async () => {
+  const { users, user, email } = await site();
+  await setPolicy(email, { scoped: true });
+  warnings.length = 0;
+  for (const name of ["ann", "Ann"]) await users.create({ [id]: name, name });
+  assert.equal(warnings.length, 2);
+  assert.match(warnings[0], new RegExp(`"${user}" of name has no policy`));
+  assert.match(warnings[1], /email has no scope/);
+});
+
+test("a database name belongs to one collection, and cannot change", async () => {
+  const { users, changed, database, held } = await site();
+  await users.create({ [id]: "a", name: "ann" });
+  const name = unique("other");
+  await create(name);
+  await open(name).insert({ [id]: "a", name: "bob" });
+  for (const [slip, message] of [
+    [changed({ database: unique() }), new RegExp(`set database: "${database}"`)],
+    [changed({ store: open(name) }), /its own database name/],
+  ]) {
+    await thrown(slip.create({ [id]: "c", name: "cid" }), "WrongCollection", { message });
+    await thrown(slip.delete("a"), "WrongCollection", { message });
+    await thrown(slip.sweep(), "WrongCollection", { message });
+    await thrown(slip.reconcile({ fix: true, release: true }), "WrongCollection", { message });
+  }
+  assert.deepEqual(await held(), { ann: "a" });
+});
+
 test("bad input changes nothing", async () => {
   const { users, changed, documents, held, user } = await site();
   await users.create({ [id]: "a", name: "ann" });
@@ -164,7 +275,7 @@ test("bad input changes nothing", async () => {
     await thrown(users.create({ [id]: unique(), name }), "NameRefused", refusal);
   }
   await thrown(changed({ fields: { [id]: user } }).set("a", {}), "ConfigError");
-  for (const fields of [{}, { name: "user:" }, { a: "x", b: "x" }, { "a.b": "x" }]) {
+  for (const fields of [{}, { name: "user:" }, { a: "x", b: "x" }, { "a.0": "x" }]) {
     assert.throws(() => changed({ fields }), { name: "ConfigError" });
   }
   assert.deepEqual([await documents(), await held()], [{ a: "ann" }, { ann: "a" }]);
@@ -210,7 +321,7 @@ test("a sweep spares young claims, and then fences a paused writer", async (t) =
       return store.update(...write);
     },
   });
-  await thrown(paused.create({ [id]: "a", name: "ann" }), "NameRefused");
+  await thrown(paused.create({ [id]: "a", name: "ann" }), "DocumentBusy");
   assert.deepEqual(swept, [
     { committed: 0, rolledBack: 0, open: 1 },
     { committed: 0, rolledBack: 1, open: 0 },
@@ -218,10 +329,39 @@ test("a sweep spares young claims, and then fences a paused writer", async (t) =
   assert.deepEqual([await documents(), await held()], [{ b: "ann" }, { ann: "b" }]);
 });
 
+test("a sweep whose fence comes too late commits the claim", async () => {
+  const { users, faulty, store, documents, held } = await site();
+  await users.create({ [id]: "a", name: "ann" });
+  let late;
+  const update = async (...write) => {
+    late ??= () => store.update(...write);
+    return crash();
+  };
+  await assert.rejects(faulty({ update }).set("a", { name: "anna" }), /crash/);
+  const sweeper = faulty({ update: async (...fence) => (await late()) && store.update(...fence) });
+  assert.deepEqual(await sweeper.sweep({ graceMs: 0 }), { committed: 1, rolledBack: 0, open: 0 });
+  assert.deepEqual([await documents(), await held()], [{ a: "anna" }, { anna: "a" }]);
+});
+
+test("a sign-up that failed or died can use its key again", async (t) => {
+  const advance = stopClock(t);
+  const { users, crashing, held } = await site();
+  await users.create({ [id]: "a", name: "ann" });
+  await thrown(users.create({ [id]: "b", name: "ann" }), "NameRefused");
+  await assert.rejects(crashing.create({ [id]: "b", name: "bob", attempt: 2 }), /crash/);
+  await thrown(users.create({ [id]: "b", name: "bob" }), "DocumentBusy");
+  await thrown(users.set("b", { name: "cid" }), "DocumentMissing");
+  advance(10_000);
+  await users.create({ [id]: "b", name: "bob", attempt: 3 });
+  assert.equal((await users.find({ name: "bob" })).attempt, 3);
+  assert.deepEqual(await held(), { ann: "a", bob: "b" });
+});
+
 test("a writer clears the claims of a crashed one, without a sweep", async (t) => {
   const advance = stopClock(t);
   const { users, crashing, held } = await site();
-  await assert.rejects(crashing.create({ [id]: "a", name: "ann" }), /crash/);
+  await users.create({ [id]: "a" });
+  await assert.rejects(crashing.set("a", { name: "ann" }), /crash/);
   await assert.rejects(crashing.create({ [id]: "b", name: "bob" }), /crash/);
   await users.set("a", { name: "ann" });
   await thrown(users.create({ [id]: "c", name: "bob" }), "NameRefused");
@@ -258,7 +398,6 @@ test("a late copy of an insert does not let a paused writer pass its fence", asy
     async update(key, stamp, values) {
       if (values.name) {
         await users.sweep({ graceMs: 0 });
-        await users.delete("a");
         await users.create({ [id]: "b", name: "ann" });
         await late();
       }
@@ -291,7 +430,10 @@ test("a missing collection and a copy free no name, unless the copy replaces the
   await create(name);
   await thrown(copy.sweep({ graceMs: 0 }), "WrongCollection", { message: /replaces/ });
   await open(name).insert(await store.read({ [id]: "a" }, [id, "name", "namestore_stamp"]));
-  await open(name).insert({ [id]: "nameless", namestore_stamp: `${await users.identity()}.0` });
+  await open(name).insert({
+    [id]: "nameless",
+    namestore_stamp: `${await users.identity()}.${"0".repeat(32)}`,
+  });
   await thrown(copy.delete("a"), "WrongCollection");
   await thrown(copy.reconcile({ fix: true }), "WrongCollection");
   assert.deepEqual(await held(), { ann: "a", bob: "b?" });
@@ -347,6 +489,44 @@ test("reconciling imports documents, and reports what it must not repair", async
   });
 });
 
+test("reconciling releases only the names of its collection that no document has", async () => {
+  const { users, store, held, user, database } = await site();
+  const remove = async (key) => store.delete(key, (await store.read(key)).namestore_stamp);
+  for (const name of ["ann", "bob", "cid"]) await users.create({ [id]: name, name });
+  await client.register(`${user}:dan`, { owner: "elsewhere" });
+  for (const name of ["bob", "cid"]) await remove({ [id]: name });
+  await store.insert({ [id]: "successor", name: "cid" });
+  await thrown(users.reconcile({ release: true }), "InvalidRequest");
+  const { differences } = (await users.reconcile({ fix: true, release: true })).name;
+  const found = differences.map(({ kind, fixed }) => `${kind} ${fixed}`);
+  assert.deepEqual(found, ["wrong owner false", "without a document true"]);
+  assert.deepEqual(await held(), { ann: "ann", cid: "cid", dan: "elsewhere" });
+  await thrown(users.create({ [id]: "e", name: "bob" }), "NameRefused", { refusal: "HELD_BACK" });
+
+  await remove({ [id]: "ann" });
+  await thrown(users.reconcile({ fix: true, release: true }), "InvalidRequest");
+  assert.equal((await client.lookup(`${user}:ann`)).database, database);
+});
+
+test("reconciling does not release a name that its document has taken again", async () => {
+  const { users, changed, store, held } = await site();
+  for (const name of ["ann", "bob"]) await users.create({ [id]: name, name });
+  const { namestore_stamp: stamp } = await store.read({ [id]: "bob" });
+  await store.update({ [id]: "bob" }, stamp, { name: "lost" });
+  async function late(target, init) {
+    if (init.method === "DELETE") {
+      await store.update({ [id]: "bob" }, (await store.read({ [id]: "bob" })).namestore_stamp, {
+        name: "bob",
+      });
+      await users.set("bob", { name: "b" }, { write: crash }).catch(() => {});
+    }
+    return fetch(target, init);
+  }
+  const slow = changed({ client: new Client(url, { fetch: late, timeoutMs: 60_000 }) });
+  await slow.reconcile({ fix: true, release: true });
+  assert.equal((await held()).bob, "bob");
+});
+
 test("reconciling takes an owner's reservation, but not its name in another collection", async () => {
   const { users, store, user } = await site();
   for (const name of ["ann", "bob"]) await store.insert({ [id]: name, name });
@@ -371,14 +551,27 @@ test("reconciling does not register a name that its document has just given up",
   assert.deepEqual(await held(), { anna: "a" });
 });
 
-test("a stored value that cannot be a name stops no import, rename or deletion", async () => {
-  const { users, store, held } = await site();
-  const existing = { a: "ann", b: 17, c: false, d: "x".repeat(100_000) };
+test("a damaged document stops no other work", async () => {
+  const { users, crashing, store, held, user, database } = await site();
+  const long = "x".repeat(300);
+  const existing = { a: "ann", b: 17, c: ["cid"], d: "x".repeat(100_000), [long]: "eve" };
   for (const [key, name] of Object.entries(existing)) await store.insert({ [id]: key, name });
-  await users.reconcile({ fix: true });
+  await store.insert({ [id]: "f", name: "fay", namestore_stamp: "what?" });
+  const identity = await users.identity();
+  await client.claims.claim(`${identity}.1`, { database, owner: "c", names: [`${user}:cid`] });
+  await client.claims.settle(database, { committed: [`${identity}.1`] });
+  await client.claims.claim(`${identity}.2`, { database, owner: "f", names: [`${user}:fae`] });
+  await users.create({ [id]: "g", name: "gus" });
+  await assert.rejects(crashing.set("g", { name: "guy" }), /crash/);
+
+  const result = { committed: 0, rolledBack: 1, open: 0 };
+  await thrown(users.sweep({ graceMs: 0 }), "DocumentsSkipped", { message: /damaged/, result });
+  const error = await users.reconcile({ fix: true, release: true }).catch((each) => each);
+  assert.deepEqual(error.documents.map(({ key }) => key).sort(), [`"${long}"`, "b", "c", "f"]);
+  assert.equal(error.result.name.matching, 1);
   await users.set("b", { name: "bob" });
-  await users.delete("c");
-  assert.deepEqual(await held(), { ann: "a", bob: "b" });
+  await users.delete("d");
+  assert.deepEqual(await held(), { ann: "a", bob: "b", cid: "c", fae: "f?", gus: "g" });
 });
 
 if (process.env.MONGODB_URL) {
@@ -393,6 +586,87 @@ if (process.env.MONGODB_URL) {
     await collection.rename("people");
     await thrown(users.create({ _id: "b", name: "bob" }), "WrongCollection");
     assert.deepEqual(await held(), { ann: "a" });
+  });
+
+  async function inMongodb(t, options) {
+    const { mongodb } = await import("namestore/mongodb");
+    const mongo = new (await import("mongodb")).MongoClient(process.env.MONGODB_URL);
+    t.after(() => mongo.close());
+    const { changed, held } = await site();
+    const collection = await mongo.db(unique("test_")).createCollection("users", options);
+    const store = mongodb(collection);
+    const using = (methods) => changed({ store: { ...store, ...methods } });
+    return { collection, store, users: using(), using, held };
+  }
+
+  test("a protected collection refuses other writers, also with a copy", async (t) => {
+    const { collection, users } = await inMongodb(t, { validator: { age: { $ne: 3 } } });
+    await collection.insertOne({ _id: "old", name: "old" });
+    await users.protect();
+    await users.create({ _id: "a", name: "ann" });
+    const stale = await collection.findOne({ _id: "a" });
+    await users.set("a", { name: "anna" });
+    for (const write of [
+      () => collection.insertOne({ name: "anna" }),
+      () => collection.insertOne({ age: 3 }),
+      () => collection.updateMany({}, { $set: { name: "anna" } }),
+      () => collection.replaceOne({ _id: "a" }, stale),
+      () => collection.updateOne({ _id: "a" }, { $set: stale }),
+      () => collection.insertOne({ ...stale, _id: "clone" }),
+    ]) {
+      await assert.rejects(write, { code: 121 });
+    }
+    await collection.updateMany({}, { $set: { city: "Oslo" } });
+    await users.unprotect();
+    assert.deepEqual((await collection.options()).validator, { age: { $ne: 3 } });
+  });
+
+  test("a document that fails the validator stops no sweep and no import", async (t) => {
+    const { collection, users, using, held } = await inMongodb(t);
+    await collection.insertMany([
+      { _id: "a", name: "ann" },
+      { _id: "c", name: "cid", country: "NO" },
+    ]);
+    await collection.db.command({ collMod: "users", validator: { country: { $exists: true } } });
+    await assert.rejects(users.set("a", { name: "anna" }), { code: 121 });
+    const dying = using({ update: crash, delete: crash });
+    await assert.rejects(dying.create({ _id: "b", name: "bob", country: "NO" }), /crash/);
+    for (const call of [
+      () => users.sweep({ graceMs: 0 }),
+      () => users.reconcile({ fix: true }),
+      () => users.protect(),
+    ]) {
+      await thrown(call, "DocumentsSkipped", { message: /call: a \(/ });
+    }
+    assert.deepEqual(await held(), { anna: "a?", cid: "c" });
+  });
+
+  test("a sign-up that MongoDB refuses, or that dies, leaves nothing", async (t) => {
+    const { collection, store, users, using, held } = await inMongodb(t);
+    await collection.createIndex({ name: 1 }, { unique: true, sparse: true });
+    await collection.insertOne({ _id: "old", name: "ann" });
+    await assert.rejects(users.create({ name: "ann" }), { code: 11000 });
+    assert.deepEqual([await collection.countDocuments(), await held()], [1, {}]);
+    const insert = async (document) => (await store.insert(document)) && crash();
+    await assert.rejects(using({ insert }).create({ name: "bob" }), /crash/);
+    const { FINISHED } = await import("namestore/mongodb");
+    assert.deepEqual(
+      [await collection.countDocuments(), await collection.countDocuments(FINISHED)],
+      [2, 1],
+    );
+    await users.sweep({ graceMs: 0 });
+    assert.equal(await collection.countDocuments(), 1);
+  });
+
+  test("a unique index in which sign-ups collide is refused, and the advised one is not", async (t) => {
+    for (const [key, options] of [[{ name: 1 }], [{ site: 1, name: 1 }, { sparse: true }]]) {
+      const { collection, users } = await inMongodb(t);
+      const name = await collection.createIndex(key, { unique: true, ...options });
+      const { message } = await users.create({ name: "ann" }).catch((error) => error);
+      await collection.dropIndex(name);
+      await collection.createIndex(...JSON.parse(`[${/createIndex\((.*)\)/.exec(message)[1]}]`));
+      await Promise.all([..."abcd"].map((each) => users.create({ site: 1, name: each })));
+    }
   });
 
   test("a key does not depend on how the application's client decodes values", async (t) => {

@@ -3,14 +3,13 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { Binary, Decimal128, Double, Long, MongoClient, ObjectId, UUID } from "mongodb";
-import { mongodb } from "namestore/mongodb";
+import { Binary, Decimal128, Double, Long, ObjectId, UUID } from "mongodb";
 import { Collection } from "../dist/collection.js";
 import { keyFrom, ownerOf } from "../dist/keys.js";
 import { slugCandidates } from "../dist/slugs.js";
 
 const examples = JSON.parse(readFileSync(new URL("../../../docs/documents.json", import.meta.url)));
-const store = mongodb(new MongoClient("mongodb://127.0.0.1").db().collection("never-connected"));
+const store = { decode: (type, text) => TYPES[type](text) };
 const TYPES = {
   string: String,
   int: BigInt,
@@ -56,13 +55,13 @@ test("all types of a whole number have one owner, and other values have none", (
 
 test("an origin has the documented identity", async () => {
   for (const { origin: text, identity } of examples.identities) {
-    const collection = new Collection({ origin: async () => ({ text, key: [] }) }, {}, []);
+    const collection = new Collection({ origin: async () => ({ text, key: [] }) }, [], []);
     assert.equal((await collection.identify()).identity, identity);
   }
 });
 
 test("Latin titles give the slugs that Python gives", () => {
   for (const [title, slugs] of Object.entries(JSON.parse(process.env.SLUGS))) {
-    assert.deepEqual(slugCandidates("", title).slice(0, slugs.length), slugs);
+    assert.deepEqual(slugCandidates("", () => title).slice(0, slugs.length), slugs);
   }
 });

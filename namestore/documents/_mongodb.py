@@ -1,0 +1,199 @@
+"""The store for MongoDB. Applications import it from `namestore.contrib.mongodb`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+from uuid import UUID
+
+from bson import Binary, CodecOptions, Decimal128, ObjectId, UuidRepresentation
+from pymongo import ReadPreference, WriteConcern
+from pymongo.asynchronous.collection import AsyncCollection
+from pymongo.collection import Collection
+from pymongo.errors import DuplicateKeyError, OperationFailure
+from pymongo.read_concern import ReadConcern
+
+from namestore.documents._store import SIGN_UP, STAMP, Document, Store, resolved
+from namestore.documents._validator import COPY, SEAL, SEAL_VALUE, check_index, set_rules
+from namestore.errors import ConfigError, InconsistentStore, WrongCollection
+
+#: The filter for the documents whose sign-up has ended. Add it to your queries.
+FINISHED: Mapping[str, Any] = {STAMP: {"$not": {"$regex": f"^{SIGN_UP}"}}}
+# Any other stamp begins with a hexadecimal digit. A partial index cannot use a regular expression.
+_UNFINISHED = {STAMP: {"$gte": SIGN_UP}}
+
+# Without a majority, a linearizable read and a write would wait for ever.
+_TIMEOUT_MS = 10_000
+# Keys must not depend on how an application decodes its documents.
+_CODEC: CodecOptions[Any] = CodecOptions(uuid_representation=UuidRepresentation.STANDARD)
+
+
+class MongoStore(Store):
+    """A collection in a replica set or a sharded cluster, for `namestore.documents`.
+
+    It uses the primary, the write concern "majority" and the read concern "linearizable", whatever
+    the client's settings are. It waits ten seconds for a majority, or the client's `timeoutMS`. It
+    needs the role `readWrite`, and for `protect` also `dbAdmin`.
+
+    Args:
+        collection: Of a `MongoClient` or an `AsyncMongoClient`.
+        key: The fields that identify a document: those of the shard key, if any, and "_id". They
+            must be at the top level, and never change. Every process must list them in one order.
+
+    Raises:
+        ConfigError: An argument is invalid.
+    """
+
+    def __init__(
+        self, collection: Collection[Any] | AsyncCollection[Any], key: Sequence[str] = ("_id",)
+    ) -> None:
+        if not issubclass(type(collection), Collection | AsyncCollection):
+            raise ConfigError("MongoStore needs a collection of PyMongo, such as client.shop.users")
+        self._key_fields = (key,) if isinstance(key, str) else tuple(key)
+        if "_id" not in self._key_fields or any("." in each for each in self._key_fields):
+            raise ConfigError(
+                f"key is {key!r}; list the fields of the shard key and '_id', all at the top level"
+            )
+        self.is_async = isinstance(collection, AsyncCollection)
+        self._inserts: Any = collection.with_options(
+            write_concern=WriteConcern("majority", _TIMEOUT_MS, j=True)
+        )
+        self._collection = self._inserts.with_options(
+            codec_options=_CODEC,
+            read_preference=ReadPreference.PRIMARY,
+            read_concern=ReadConcern("linearizable"),
+        )
+        self._local = self._collection.with_options(read_concern=ReadConcern("local"))
+
+    @property
+    def key_fields(self) -> Sequence[str]:
+        """See `Store`."""
+        return self._key_fields
+
+    async def origin(self) -> str:
+        """See `Store`."""
+        hello = await resolved(self._collection.database.command("hello"))
+        if not hello["isWritablePrimary"]:
+            raise InconsistentStore(
+                "this MongoDB server is not the primary; connect without directConnection"
+            )
+        if hello.get("msg") == "isdbgrid":
+            await self._check_shard_key()
+        elif "setName" not in hello:
+            raise InconsistentStore(
+                "a standalone MongoDB has no linearizable reads; start it with --replSet, and "
+                "initiate the replica set. One member is enough"
+            )
+        uuid = (await self._describe())["info"]["uuid"]
+        return f"mongodb/{hello.get('setName', '')}/{uuid.hex}/{','.join(self._key_fields)}"
+
+    async def _describe(self) -> Document:
+        """Returns the collection's UUID and options, or raises `WrongCollection`."""
+        database, name = self._collection.database, self._collection.name
+        listing: Any = await resolved(
+            database.command("listCollections", filter={"name": name}, codec_options=_CODEC)
+        )
+        found = listing["cursor"]["firstBatch"]
+        if not found or "uuid" not in found[0]["info"]:
+            raise WrongCollection(
+                f"{self._collection.full_name} is not a collection; check the connection and the "
+                f"name. If it is new, call create_collection({name!r}) once"
+            )
+        described: Document = found[0]
+        return described
+
+    async def _check_shard_key(self) -> None:
+        """Without the shard key, two shards can have a document for one key."""
+        sharded = self._collection.database.client.config.collections
+        with suppress(OperationFailure):  # most applications may not read the configuration
+            found = await resolved(sharded.find_one({"_id": self._collection.full_name}))
+            if found and not set(found["key"]) <= set(self._key_fields):
+                key = tuple(dict.fromkeys((*found["key"], "_id")))
+                raise ConfigError(f"the key lacks a field of the shard key; pass key={key}")
+
+    async def read(self, key: Document, fields: Sequence[str] | None) -> Document | None:
+        """See `Store`."""
+        cursor = self._collection.find(key, fields, limit=2, max_time_ms=_TIMEOUT_MS)
+        found: list[Document] = await resolved(cursor.to_list())
+        if len(found) > 1:  # a write could give one name to both
+            raise ConfigError(
+                f"two documents have the key {key}; list the fields of the shard key, as in "
+                "key=('region', '_id')"
+            )
+        return found[0] if found else None
+
+    async def scan(self, fields: Sequence[str]) -> list[Document]:
+        """See `Store`."""
+        collection = self._collection.with_options(read_concern=ReadConcern("majority"))
+        return list(await resolved(collection.find({}, fields).to_list()))
+
+    async def insert(self, document: Document) -> bool:
+        """See `Store`."""
+        await self._describe()  # an insert would create a collection that was dropped or renamed
+        uuids = [each for each in self._key_fields if isinstance(document[each], UUID)]
+        key = {each: Binary.from_uuid(document[each]) for each in uuids}  # as `_CODEC` does
+        copy = {STAMP: document.get(STAMP), SEAL: SEAL_VALUE}
+        try:
+            await resolved(self._inserts.insert_one({**document, **key, COPY: copy}))
+        except DuplicateKeyError as error:
+            if not set((error.details or {}).get("keyPattern", ())) <= set(self._key_fields):
+                raise  # another unique index of the application
+            return False
+        return True
+
+    async def update(self, key: Document, stamp: str | None, values: Document) -> bool:
+        """See `Store`."""
+        both = {each: value for path, value in values.items() for each in (path, f"{COPY}.{path}")}
+        both[f"{COPY}.{SEAL}"] = SEAL_VALUE
+        change = {
+            "$set": {path: value for path, value in both.items() if value is not None},
+            "$unset": {path: "" for path, value in both.items() if value is None},
+        }
+        result = await resolved(self._collection.update_one({**key, STAMP: stamp}, change))
+        return bool(result.matched_count)
+
+    async def delete(self, key: Document, stamp: str | None) -> bool:
+        """See `Store`."""
+        result = await resolved(self._collection.delete_one({**key, STAMP: stamp}))
+        return bool(result.deleted_count)
+
+    async def unfinished(self, fields: Sequence[str]) -> list[Document]:
+        """See `Store`."""
+        return list(await resolved(self._local.find(_UNFINISHED, fields).to_list()))
+
+    async def check_optional(self, paths: Sequence[str]) -> None:
+        """See `Store`."""
+        cursor: Any = await resolved(self._local.list_indexes())
+        indexes: list[Document] = await resolved(cursor.to_list())
+        for index in indexes:
+            check_index(index, paths)
+
+    async def protect(self, scopes: Mapping[str, str | None] | None) -> None:
+        """See `Store`."""
+        await set_rules(self._local, scopes, (await self._describe())["options"])
+        if scopes is not None:
+            index = {"name": "namestore_unfinished", "partialFilterExpression": _UNFINISHED}
+            await resolved(self._local.create_index(STAMP, **index))
+
+    def new_key(self) -> Document:
+        """See `Store`."""
+        return {"_id": ObjectId()}
+
+    def spell(self, value: object) -> str | None:
+        """See `Store`."""
+        match value:
+            case ObjectId():
+                return f"oid:{value}"
+            case Decimal128():
+                return super().spell(value.to_decimal())
+            case Binary() if value.subtype:
+                return super().spell(value.as_uuid()) if value.subtype == 4 else None
+        return super().spell(value)
+
+    def parse(self, text: str) -> object:
+        """See `Store`."""
+        kind, _, digits = text.partition(":")
+        return (
+            ObjectId(digits) if kind == "oid" and ObjectId.is_valid(digits) else super().parse(text)
+        )

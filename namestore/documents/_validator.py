@@ -1,0 +1,134 @@
+"""What makes MongoDB refuse other writers. See "Protection" in docs/documents.md.
+
+Invariant: JavaScript builds the same rules, so either language can repeat or undo the other's work.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from bson.raw_bson import RawBSONDocument
+
+from namestore.documents._store import STAMP, Document, resolved, skipped_error
+from namestore.errors import ConfigError
+
+# The field of a document that has the copies of its names, their scopes and its stamp.
+COPY = "namestore_copy"
+# The member of the copy that drivers do not write back as it is stored.
+SEAL = "namestore_seal"
+# {"symbol": ""}, with a value of BSON's type symbol. PyMongo reads that type, but cannot write it.
+SEAL_VALUE = RawBSONDocument(b"\x12\0\0\0\x0esymbol\0\x01\0\0\0\0\0")
+
+_LABEL = "namestore: only UniqueNames may write "
+_NAMED_MAX = 100
+
+
+async def set_rules(
+    collection: Any, scopes: Mapping[str, str | None] | None, present: Document
+) -> None:
+    """Replaces the rules for these fields in the validator. None removes all rules of namestore.
+
+    Args:
+        collection: Of PyMongo, with the concerns for writes.
+        scopes: The scope of each field.
+        present: The options of the collection.
+    """
+    before = _clauses_of(present.get("validator", {}))
+    theirs = [each for each in before if not str(each.get("$comment")).startswith(_LABEL)]
+    if scopes is None:
+        if len(theirs) < len(before):
+            await _install(collection, theirs)
+        return
+    is_enforced = (
+        present.get("validationLevel", "strict") == "strict"
+        and present.get("validationAction") != "warn"
+    )
+    if theirs and not is_enforced:
+        raise ConfigError(
+            f"the validator of {collection.full_name} lets some writes pass; use collMod to set "
+            "its validationLevel to 'strict' and its validationAction to 'error'"
+        )
+
+    rules = _rules_for(scopes)
+    unprepared = {"$nor": [{"$and": rules}]}
+    paths = filter(None, (STAMP, *scopes, *scopes.values()))
+    copies: dict[str, object] = {f"{COPY}.{path}": f"${path}" for path in paths}
+    copying = [{"$set": {**copies, f"{COPY}.{SEAL}": {"$literal": SEAL_VALUE}}}]
+    # MongoDB would end the whole update at a document that the other validator refuses.
+    writable = {"$and": [unprepared, *theirs]}
+
+    await resolved(collection.update_many(writable, copying))
+    if theirs:
+        invalid = {"$and": [unprepared, {"$nor": [{"$and": theirs}]}]}
+        if left := await resolved(collection.find(invalid, ["_id"], limit=_NAMED_MAX).to_list()):
+            error = ConfigError("it fails the collection's validator, so protect cannot write it")
+            raise skipped_error({str(each["_id"]): error for each in left})
+    if is_enforced and all(each in before for each in rules):
+        return
+    labels = [each["$comment"] for each in rules]
+    kept = [each for each in before if each.get("$comment") not in labels]
+    await _install(collection, kept + rules, validationLevel="strict", validationAction="error")
+    await resolved(collection.update_many(writable, copying))  # what others have changed meanwhile
+
+
+async def _install(collection: Any, clauses: Sequence[Document], **more: str) -> None:
+    validator = {"$and": clauses} if len(clauses) > 1 else next(iter(clauses), {})
+    command = {"collMod": collection.name, "validator": validator, **more}
+    await resolved(
+        collection.database.command(
+            {**command, "writeConcern": {"w": "majority"}}, codec_options=collection.codec_options
+        )
+    )
+
+
+def _clauses_of(validator: Document) -> list[Document]:
+    return validator["$and"] if [*validator] == ["$and"] else [validator] if validator else []
+
+
+def _rules_for(scopes: Mapping[str, str | None]) -> list[Document]:
+    def value(path: str) -> Document:
+        return {"$ifNull": [f"${path}", None]}
+
+    def is_absent(path: str) -> Document:
+        return {"$eq": [value(path), None]}
+
+    def is_copied(path: str) -> Document:
+        # Hashes, because a collection's collation can take two names for equal.
+        return {"$eq": [{"$toHashedIndexKey": value(each)} for each in (path, f"{COPY}.{path}")]}
+
+    def rule(path: str, *more: Document) -> Document:
+        return {"$comment": _LABEL + path, "$expr": {"$and": [is_copied(path), *more]}}
+
+    is_sealed = {"$eq": [{"$type": f"${COPY}.{SEAL}.symbol"}, "symbol"]}
+    return [
+        rule(STAMP, {"$or": [is_absent(COPY), is_sealed]}),
+        *(
+            rule(path, {"$or": [is_absent(path), is_copied(scope)]}) if scope else rule(path)
+            for path, scope in scopes.items()
+        ),
+    ]
+
+
+def check_index(index: Document, names: Sequence[str]) -> None:
+    """Raises `ConfigError` for a unique index in which documents without names would collide."""
+    paths = [*index["key"]]
+    own = [each for each in paths if each in names]
+    if not index.get("unique") or not own or "_id" in paths:
+        return
+    if index.get("sparse") and own == paths:
+        return
+    partial = index.get("partialFilterExpression", {})
+    conditions = (each.get(name) for each in (partial, *partial.get("$and", ())) for name in names)
+    if any(
+        isinstance(each, Mapping) and {"$exists", "$type", "$gt"} & {*each} for each in conditions
+    ):
+        return
+    right: dict[str, object] = {"partialFilterExpression": {**partial, own[0]: {"$exists": True}}}
+    right = {"unique": True} | (right if len(paths) > 1 or partial else {"sparse": True})
+    raise ConfigError(
+        f"sign-ups would collide in the unique index {index['name']}, because a new document has "
+        f'no {own[0]} at first; replace it in mongosh: dropIndex("{index["name"]}"), and then '
+        f"createIndex({json.dumps(index['key'])}, {json.dumps(right, default=str)})"
+    )
