@@ -56,6 +56,9 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: "24"
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
       - name: Add the address of the repository
         run: |
           repository="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
@@ -63,6 +66,7 @@ jobs:
           sed -i "s|](../../|]($repository/blob/$GITHUB_REF_NAME/|g" README.md
       - name: Build
         run: |
+          python -m pip install "../..[server]" # describes the HTTP API for the types
           npm install --ignore-scripts
           npm pack
       - name: Check that the tag is the version

@@ -22,12 +22,11 @@ from namestore._config import CallersConfig, TokenConfig
 from namestore.policy import PRESETS
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually
-from tests.support.javascript import npm_project
+from tests.support.javascript import check_types, npm_project, packed
 from tests.support.programs import run_program
 from tests.support.served_node import ServedNode, served_node
 from tests.support.servers import closed_port
 from tests.support.wheel import ROOT
-from tools.javascript_types import PACKAGE
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -83,13 +82,21 @@ await pages.set("a", { slug: "", tenant: 17 });
 await pages.set("a", { tenat: 17 });
 // @ts-expect-error
 await client.release("user:alice", {});
+// @ts-expect-error
+(await users.reconcile()).usernme;
+"""
+OLDER = """
+import type { Client } from "namestore";
+import { TestRegistry } from "namestore/testing";
+export const client: Client = new TestRegistry();
 """
 
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Path:
     packages = ("mongodb", "@aws-sdk/client-dynamodb", "@types/node@20", "esbuild", "workerd")
-    project = npm_project(tmp_path_factory.mktemp("project"), *packages)
+    tools = ("jest", "@types/jest", "publint", "@arethetypeswrong/cli")
+    project = npm_project(tmp_path_factory.mktemp("project"), *packages, *tools)
     for name, code in FILES.items():
         (project / name).write_text(code)
     (project / "tls").mkdir()
@@ -166,12 +173,27 @@ def test_tls_in_nodejs(project: Path, authority: Authority, tmp_path: Path) -> N
         run(project, "secure.mjs", NAMESTORE_URLS=node.http)
 
 
-def test_types_fit_the_real_drivers(project: Path) -> None:
-    (project / "typed.ts").write_text(TYPED)
-    tsc = PACKAGE / "node_modules" / ".bin" / "tsc"
-    options = ("--strict", "--noEmit", "--skipLibCheck", "--module", "nodenext")
-    done = run_program(tsc, *options, "typed.ts", cwd=project)
-    assert done.returncode == 0, done.stdout
+def test_the_code_passes_strict_types_and_misspelled_fields_do_not(project: Path) -> None:
+    """accounts.mjs and worker.mjs import modules that only Prisma and Cloudflare provide."""
+    files = {**FILES, "typed.mjs": TYPED}
+    del files["accounts.mjs"], files["worker.mjs"]
+    check_types(project / "typed", files, "--module", "nodenext")
+
+
+def test_types_are_found_with_the_older_resolution_of_modules(project: Path) -> None:
+    check_types(project / "older", {"typed.js": OLDER}, "--module", "commonjs")
+
+
+def test_jest_with_its_defaults(project: Path) -> None:
+    done = run_program(project / "node_modules/.bin/jest", "names.test.cjs", cwd=project)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("tool", ("attw", "publint --strict"))
+def test_the_linters_for_packages_find_nothing(project: Path, tool: str) -> None:
+    name, *options = tool.split()
+    done = run_program(project / "node_modules/.bin" / name, packed(), *options, cwd=project)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_sign_ups_in_workerd(

@@ -1,4 +1,4 @@
-"""The npm package: its lint, its generated types, and its own tests against real nodes."""
+"""The npm package: its lint, its tarball, and its own tests against real nodes."""
 
 from __future__ import annotations
 
@@ -20,13 +20,12 @@ from namestore._config import CallersConfig, TokenConfig
 from namestore.client.slugs import slug_candidates
 from tests.support.certificates import Authority
 from tests.support.cluster import running_cluster
-from tests.support.javascript import npm, npm_project, packed
+from tests.support.javascript import PACKAGE, npm, npm_project, packed
 from tests.support.mongodb import Mongod, ShardedCluster
 from tests.support.programs import run_program
 from tests.support.served_node import served_node
 from tests.support.servers import closed_port
 from tests.support.wheel import ROOT
-from tools.javascript_types import PACKAGE, TYPES, generated
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("tarball")]
 
@@ -94,10 +93,6 @@ def test_lint_finds_nothing() -> None:
     npm("run", "lint", cwd=PACKAGE)
 
 
-def test_types_are_those_of_the_http_api() -> None:
-    assert TYPES.read_text() == generated(), "run: python -m tools.javascript_types"
-
-
 def test_tarball_has_this_version_and_no_dependencies(tarball: Path) -> None:
     with tarfile.open(tarball) as archive:
         files = {name.removeprefix("package/") for name in archive.getnames()}
@@ -136,6 +131,10 @@ def test_client(nodes: dict[str, Any], authority: Authority, tmp_path: Path) -> 
         files = {"ca": authority.certificate, "cert": app.certificate, "key": app.key}
         more = {"other": other.http, "secure": {"url": node.http, **files}}
         run_tests("client.test.mjs", NODES=json.dumps(nodes | more, default=str))
+
+
+def test_a_node_and_the_registry_in_memory_pass_the_same_tests(nodes: dict[str, Any]) -> None:
+    run_tests("contract.test.mjs", NODES=json.dumps(nodes))
 
 
 @pytest.mark.full

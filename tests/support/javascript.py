@@ -4,22 +4,39 @@ from __future__ import annotations
 
 import fcntl
 import json
+import os
 import shutil
+import sys
+from collections.abc import Mapping
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
+from namestore.server.http.openapi import document
 from tests.support.programs import run_program
-from tools.javascript_types import PACKAGE, install_tools
+from tests.support.wheel import ROOT
+
+PACKAGE = ROOT / "clients" / "javascript"
 
 
 def npm(*arguments: object, cwd: Path) -> str:
-    """Runs npm, and returns its output."""
-    done = run_program("npm", *arguments, cwd=cwd, timeout=280)
+    """Runs npm, and returns its output. Its scripts find this Python."""
+    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+    done = run_program("npm", *arguments, cwd=cwd, env=os.environ | {"PATH": path}, timeout=280)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
+
+
+def _install_tools() -> None:
+    """Installs the package's development tools, unless they are up to date."""
+    done = PACKAGE / "node_modules" / ".installed"
+    wanted = (PACKAGE / "package.json").read_text()
+    if not done.exists() or done.read_text() != wanted:
+        options = ("--no-audit", "--no-fund", "--no-package-lock", "--prefer-offline")
+        npm("install", *options, cwd=PACKAGE)
+        done.write_text(wanted)
 
 
 @cache
@@ -31,14 +48,13 @@ def packed() -> Path:
     found = shutil.which("npm") and shutil.which("node") and run_program("node", "--version").stdout
     if not found or int(found[1:].partition(".")[0]) < 20:
         pytest.skip("needs Node.js 20 or newer, and npm")
-    sources = sorted(
-        each for each in (*PACKAGE.glob("*"), *PACKAGE.glob("src/*")) if each.is_file()
-    )
-    digest = sha256(b"".join(each.read_bytes() for each in sources)).hexdigest()
+    files = {*PACKAGE.glob("*"), *PACKAGE.glob("src/**/*")} - {PACKAGE / "src" / "openapi.ts"}
+    sources = b"".join(each.read_bytes() for each in sorted(files) if each.is_file())
+    digest = sha256(sources + json.dumps(document()).encode()).hexdigest()
     directory = PACKAGE / "build" / digest[:16]
     with (PACKAGE / "package.json").open() as lock:  # several processes run tests
         fcntl.flock(lock, fcntl.LOCK_EX)
-        install_tools()
+        _install_tools()
         if not any(directory.glob("*.tgz")):
             for stale in ("build", "dist"):
                 shutil.rmtree(PACKAGE / stale, ignore_errors=True)
@@ -61,3 +77,14 @@ def npm_project(directory: Path, *packages: str) -> Path:
     manifest.write_text(json.dumps(project))
     npm("install", "--no-audit", "--no-fund", "--prefer-offline", *packages, cwd=directory)
     return directory
+
+
+def check_types(directory: Path, files: Mapping[str, str], *options: str) -> None:
+    """Checks files of JavaScript as TypeScript, with `tsc --strict`, in a new directory."""
+    directory.mkdir()
+    for name, code in files.items():
+        (directory / f"{name.removesuffix('js')}ts").write_text(code)
+    tsc = PACKAGE / "node_modules" / ".bin" / "tsc"
+    options += ("--strict", "--noEmit", "--skipLibCheck", "--target", "es2022")
+    done = run_program(tsc, *options, *directory.iterdir(), cwd=directory, timeout=280)
+    assert done.returncode == 0, done.stdout

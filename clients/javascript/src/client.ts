@@ -67,10 +67,10 @@ export class Client {
 
   /**
    * @param urls The HTTP addresses of the nodes, as a list or separated by commas.
-   * @throws {ConfigError} A URL or an option is invalid.
+   * @throws {ConfigError} A URL or an option is invalid, or `urls` is an unset variable.
    */
-  constructor(urls: string | readonly string[], options: ClientOptions = {}) {
-    this.#transport = new Transport(urls, options);
+  constructor(urls: string | readonly string[] | undefined, options: ClientOptions = {}) {
+    this.#transport = new Transport(urls ?? [], options);
     this.claims = new ClaimCalls(this.#transport);
   }
 

@@ -46,7 +46,7 @@ export class Endpoints {
     urls: string | readonly string[],
     ask: (url: string, timeoutMs: number) => Promise<Outcome<"Status">>,
   ) {
-    const given: unknown[] = typeof urls === "string" ? urls.split(",") : [urls ?? []].flat();
+    const given: unknown[] = typeof urls === "string" ? urls.split(",") : [urls].flat();
     this.all = [...new Set(given.map(checked))].map((url) => new Endpoint(url));
     this.#ask = ask;
     if (!this.all.length) {

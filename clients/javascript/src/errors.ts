@@ -34,6 +34,11 @@ export class NamestoreError extends Error {
     this.reason = details.reason;
     this.field = details.field;
   }
+
+  /** What `JSON.stringify` shows: the message and the plain members, and never a record. */
+  toJSON(): { name: string; message: string } {
+    return { ...this, message: this.message };
+  }
 }
 
 interface Details {
@@ -57,8 +62,7 @@ export class NameRefused extends Refused {
   override name = "NameRefused";
   /** Why, such as `TAKEN` or `CONFUSABLE`. A newer node may send other values. */
   readonly refusal: Refusal;
-  /** The record that prevents the name, if there is one. Do not show it to your user. */
-  readonly record: NameRecord | undefined;
+  readonly #record: NameRecord | undefined;
 
   constructor(
     message: string,
@@ -66,7 +70,12 @@ export class NameRefused extends Refused {
   ) {
     super(message, details);
     this.refusal = details.refusal;
-    this.record = details.record;
+    this.#record = details.record;
+  }
+
+  /** The record that prevents the name, if there is one. Do not show it to your user. */
+  get record(): NameRecord | undefined {
+    return this.#record;
   }
 }
 

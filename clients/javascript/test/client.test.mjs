@@ -11,7 +11,6 @@ import { thrown, unique } from "./support.mjs";
 const { url, other, closed, secure } = JSON.parse(process.env.NODES);
 const alias = url.replace("127.0.0.1", "localhost"); // a second endpoint of the same cluster
 const names = new Client(url, { timeoutMs: 60_000 });
-const owner = "ann";
 
 /** Returns a `fetch` that lets `onWrite` handle the requests that have an Idempotency-Key. */
 const writes =
@@ -39,59 +38,6 @@ function untilFailure(t) {
   };
   return { timeoutMs: 60_000, fetch: (target, init) => fetch(target, init).catch(late) };
 }
-
-test("a name is registered, looked up, renamed and released", async () => {
-  const [name, next] = [`room:a/b?c#d%2F $& ü:rename`, unique("room:")];
-  const record = await names.register(name, { owner, payload: btoa("x") });
-  assert.deepEqual(await names.lookup(name), record);
-  assert.deepEqual([record.name, record.owner, record.payload], [name, owner, "eA=="]);
-  await thrown(names.release(name, { owner: "bob" }), "Refused", { reason: "NOT_OWNER" });
-  const stale = { owner, createRevision: "999999" };
-  await thrown(names.release(name, stale), "Refused", { reason: "STALE_FENCE" });
-  await thrown(names.rename(name, next, stale), "Refused", { reason: "STALE_FENCE" });
-  assert.equal((await names.rename(name, next, { owner })).name, next);
-  assert.equal(await names.lookup(name), null);
-  await names.release(next, { owner });
-  await thrown(names.release(next, { owner }), "Refused", { reason: "NAME_NOT_FOUND" });
-});
-
-test("one of many callers gets a name, and the others a sentence", async () => {
-  const name = unique("room:");
-  const calls = Array.from({ length: 10 }, (_, n) => names.register(name, { owner: `o${n}` }));
-  const refused = (await Promise.allSettled(calls)).flatMap(({ reason }) => reason ?? []);
-  assert.equal(refused.length, 9);
-  const { refusal, message, record } = refused[0];
-  assert.deepEqual([refusal, message, record.name], ["TAKEN", "This name is already taken.", name]);
-});
-
-test("checks and suggestions register nothing", async () => {
-  await names.register("room:hall");
-  const results = await names.checkMany(["room:hall", "room:hall2", "no namespace"]);
-  assert.deepEqual(
-    results.map(({ refusal }) => refusal),
-    ["TAKEN", undefined, "INVALID_BY_POLICY"],
-  );
-  assert.deepEqual(await names.suggest("room:hall", { count: 1 }), ["room:hall2"]);
-  assert.equal((await names.check("room:hall2")).available, true);
-});
-
-test("a reservation ends unless it is confirmed", async () => {
-  const name = unique("room:");
-  const { createTime, expireTime } = await names.register(name, { owner, ttlMs: 90_500 });
-  assert.equal(Date.parse(expireTime) - Date.parse(createTime), 90_500);
-  assert.equal((await names.confirm(name, { owner })).expireTime, undefined);
-});
-
-test("only a generated slug or a whole SHA is replaced", async () => {
-  const post = async (options) => (await names.registerSlug("paste:", options)).name.slice(6);
-  const sha = await post();
-  assert.match(sha, /^[0-9a-f]{40}$/);
-  assert.notEqual(await post({ slug: sha }), sha);
-  assert.match(await post({ short: true }), /^[0-9a-f]{7}$/);
-  assert.equal(await post({ title: "A & B" }), "a-b");
-  assert.equal(await post({ title: "A + B" }), "a-b-2");
-  await thrown(post({ slug: "a-b" }), "NameRefused");
-});
 
 test("a list has all pages", async () => {
   const all = Array.from({ length: 1001 }, (_, n) => `many:${n}`);
@@ -181,13 +127,6 @@ test("a write that reached no node was not applied", async (t) => {
     const call = new Client(urls, options).register("room:a");
     await thrown(call, "Unavailable", { message: new RegExp(closed) });
   }
-});
-
-test("a pending name is refused at once", async () => {
-  const name = unique("room:");
-  await names.claims.claim("c1", { database: "eu", owner, names: [name] });
-  await thrown(names.release(name, { owner }), "Refused", { reason: "CHANGE_UNDER_WAY" });
-  assert.deepEqual(await names.claims.settle("eu", { rolledBack: ["c1", "c2"] }), ["c1"]);
 });
 
 test("the client does not write while its endpoints belong to two clusters", async (t) => {

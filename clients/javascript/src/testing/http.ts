@@ -1,0 +1,230 @@
+/** Answers the requests of a `Client` as a node does. See docs/guides/http.md. */
+
+import { type Call, type NameRecord, type Problem, ROUTES, routeOf } from "../api.js";
+import type { FetchInit } from "../attempt.js";
+import { slugCandidates } from "../slugs.js";
+import type { Spelled } from "./policies.js";
+import type { State } from "./state.js";
+
+const TAKEN = { refusal: "TAKEN", message: "This name is already taken." } as const;
+
+/** The path's name or id, the parameters and the body of a request. */
+interface Given {
+  id: string;
+  names: string[];
+  owner?: string;
+  payload?: string;
+  ttl?: string;
+  createRevision?: string;
+  modRevision?: string;
+  toName?: string;
+  oldName?: string;
+  database?: string;
+  committed?: string[];
+  rolledBack?: string[];
+  prefix?: string;
+  slug?: string;
+  title?: string;
+  short?: string;
+  name?: string;
+  count?: string;
+}
+
+class Failure {
+  readonly problem: Problem;
+
+  constructor(status: number, reason: Problem["reason"], detail: string, more = {}) {
+    this.problem = { title: reason, status, reason, detail, retry: "never", ...more };
+  }
+}
+
+// Each call of the client is here, or this does not compile. With one URL, it asks for no status.
+const CALLS: Record<Exclude<Call, "Status">, (state: State, given: Given) => object> = {
+  Register: (state, given) => register(state, [given.id], given, "name"),
+
+  RegisterSlug(state, given) {
+    const { prefix, slug = "", title = "", short } = given;
+    const isShort = slug ? short === "true" : short === "true" || title;
+    const sha = () => (crypto.randomUUID() + crypto.randomUUID()).replace(/-/g, "").slice(0, 40);
+    const slugs = slugCandidates(slug, () => title);
+    const mustBeWhole = !isShort && !title && slugs.length > 1;
+    const tried = mustBeWhole ? [slug || sha(), sha()] : slugs;
+    const names = tried.map((each) => prefix + each);
+    return register(state, names, given, "name");
+  },
+
+  Confirm(state, given) {
+    const { expireTime, ...permanent } = owned(state, given);
+    return expireTime ? state.put(permanent) : permanent;
+  },
+
+  Rename(state, given) {
+    const to = firstAllowed(state, [given.toName ?? ""], "to_name", () => true);
+    const from = owned(state, given);
+    if (to.name === from.name) return state.put({ ...from, displayName: to.displayName });
+    firstAllowed(state, [to.name], "to_name", (name) => !state.record(name));
+    state.remove(from.name);
+    const { owner, payload, database, movingFrom, expireTime } = from;
+    return state.add(to, {
+      owner,
+      payload,
+      database,
+      movingFrom,
+      ...(expireTime && { expireTime }),
+    });
+  },
+
+  Release(state, given) {
+    state.remove(owned(state, given).name);
+    return { released: true };
+  },
+
+  Claim(state, { id, names, oldName, owner = "", database = "" }) {
+    const row = { owner, database };
+    const old = oldName ? wellFormed(state, oldName, "old_name").name : "";
+    const isFree = (name: string) => state.mayClaim(name, old, row);
+    const taken = names.length ? firstAllowed(state, names, "names", isFree) : undefined;
+    return { claimed: true, record: state.claim(id, row, taken, old) };
+  },
+
+  Settle(state, { database, committed = [], rolledBack = [] }) {
+    const settled = [];
+    for (const id of [...committed, ...rolledBack]) {
+      const claim = state.claims.get(id);
+      if (!claim || claim.database !== database) continue;
+      state.settle(claim, committed.includes(id));
+      settled.push(id);
+    }
+    return { settled };
+  },
+
+  ListClaims(state, { database, owner, names }) {
+    const wanted = names.map((each) => state.spell(each).name);
+    const claims = [...state.claims.values()]
+      .filter((each) => each.database === database && (!owner || each.owner === owner))
+      .filter(
+        (each) => !wanted.length || [each.name, each.oldName].some((n) => wanted.includes(n)),
+      );
+    return { claims, nextPageToken: "" };
+  },
+
+  Lookup: (state, { id }) => found(state, id),
+
+  List(state, { prefix = "", owner }) {
+    const start = state.spell(prefix).name;
+    const isWanted = (each: NameRecord) =>
+      each.name.startsWith(start) && (!owner || each.owner === owner);
+    return { records: state.records().filter(isWanted), nextPageToken: "" };
+  },
+
+  GetNamespace: (state, { id }) => ({
+    name: id,
+    policyVersion: state.policies.has(id) ? "1" : "0",
+    policy: state.policies.get(id),
+  }),
+
+  Check: (state, { names }) => ({ results: names.map((each) => check(state, each)) }),
+
+  Suggest(state, { name = "", count = "3" }) {
+    const numbers = Array.from({ length: name.includes("@") ? 0 : 100 }, (_, n) => n + 2);
+    const results = numbers.map((number) => check(state, name + number));
+    return { results: results.filter((each) => each.available).slice(0, Number(count)) };
+  },
+};
+
+export function answer(state: State, url: string, init: FetchInit): Response {
+  const { pathname, searchParams } = new URL(url);
+  searchParams.delete("timeout");
+  const [call, id] = route(init.method, pathname);
+  const given: Given = {
+    id,
+    ...Object.fromEntries(searchParams),
+    names: searchParams.getAll("names"),
+    createRevision: searchParams.get("create_revision") ?? undefined,
+    modRevision: searchParams.get("mod_revision") ?? undefined,
+    ...JSON.parse(init.body ?? "{}"),
+  };
+  const mark = call === "Claim" ? call : init.headers["Idempotency-Key"];
+  const key = mark && `${mark} ${id}`;
+  const request = JSON.stringify([call, given]);
+  try {
+    const earlier = state.answered.get(key ?? "");
+    if (earlier && earlier.request !== request) {
+      throw new Failure(422, "REQUEST_ID_REUSED", "another request has used this key or id");
+    }
+    const answer = earlier?.answer ?? CALLS[call](state, given);
+    if (key) state.answered.set(key, { request, answer });
+    return Response.json(answer);
+  } catch (error) {
+    if (!(error instanceof Failure)) throw error;
+    return Response.json(error.problem, { status: error.problem.status });
+  }
+}
+
+/** Returns the call, and the name or id in its path. */
+function route(method: string, path: string): [keyof typeof CALLS, string] {
+  for (const call of Object.keys(ROUTES) as (keyof typeof CALLS)[]) {
+    const route = routeOf(call);
+    const match = new RegExp(`^${route.path.replace(/\{\w+\}/, "([^/:]*)")}$`).exec(path);
+    if (match && route.method === method) return [call, decodeURIComponent(match[1] ?? "")];
+  }
+  throw new Error(`the registry in memory does not serve ${method} ${path}`);
+}
+
+function register(state: State, names: string[], given: Given, field: string): NameRecord {
+  const { owner = "", payload = "", ttl } = given;
+  const name = firstAllowed(state, names, field, (each) => !state.record(each));
+  return state.add(name, { owner, payload }, ttl ? 1000 * Number.parseFloat(ttl) : undefined);
+}
+
+/** Returns the first name that is valid and free. Otherwise throws the refusal of the first. */
+function firstAllowed(
+  state: State,
+  names: string[],
+  field: string,
+  isFree: (name: string) => boolean,
+): Spelled {
+  const all = names.map((each) => wellFormed(state, each, field));
+  const granted = all.find(({ name, finding }) => !finding && isFree(name));
+  if (granted) return granted;
+  const { name, finding } = all.find((each) => !each.finding) ?? (all[0] as Spelled);
+  if (!finding) throw new Failure(409, "TAKEN", name, { ...TAKEN, record: state.record(name) });
+  throw new Failure(422, "INVALID_BY_POLICY", finding, invalid(finding));
+}
+
+function check(state: State, text: string) {
+  const { name, finding } = state.spell(text);
+  const refusal = finding ? invalid(finding) : state.record(name) && TAKEN;
+  return { name, available: !refusal, message: "", inWay: "", policyReason: "", ...refusal };
+}
+
+function invalid(finding: string) {
+  const message = `${finding.charAt(0).toUpperCase()}${finding.slice(1)}.`;
+  return { refusal: "INVALID_BY_POLICY", message };
+}
+
+function wellFormed(state: State, text: string, field: string): Spelled {
+  const spelled = state.spell(text);
+  if (!spelled.isMalformed) return spelled;
+  throw new Failure(400, "INVALID_NAME", spelled.finding ?? "", { field });
+}
+
+function found(state: State, text: string): NameRecord {
+  const record = state.record(wellFormed(state, text, "name").name);
+  if (record) return record;
+  throw new Failure(404, "NAME_NOT_FOUND", `${text} is not registered`);
+}
+
+/** Returns the record that a request may change. */
+function owned(state: State, given: Given): NameRecord {
+  const { id, owner = "" } = given;
+  const record = found(state, id);
+  for (const fence of ["createRevision", "modRevision"] as const) {
+    if (given[fence] && given[fence] !== record[fence]) {
+      throw new Failure(409, "STALE_FENCE", `${id} has another ${fence}`);
+    }
+  }
+  if (record.owner !== owner) throw new Failure(409, "NOT_OWNER", `${id} has another owner`);
+  if (record.pending) throw new Failure(409, "CHANGE_UNDER_WAY", `${id} is pending`);
+  return record;
+}

@@ -1,0 +1,80 @@
+/** The part of a policy that the registry in memory has. See docs/policies.md. */
+
+import { ConfigError } from "../errors.js";
+
+/** A policy as the HTTP API takes it, with only these settings. */
+export interface TestPolicy {
+  preset: "username" | "slug" | "email";
+  /** Each name has a scope and a slash before its label. */
+  scoped?: boolean;
+}
+
+export type Policies = ReadonlyMap<string, TestPolicy>;
+
+/** A name with its namespace, as it is compared and as it is shown. */
+export interface Spelled {
+  name: string;
+  displayName: string;
+  /** Why it is not granted. Undefined: it is allowed. */
+  finding?: string | undefined;
+  /** True if it is no name under any policy. */
+  isMalformed?: boolean;
+}
+
+const LABEL_BYTES_MAX = 512;
+
+const PRESETS = {
+  username: {
+    pattern: /^(?=.*\p{L})(?![.-])[\p{L}\p{M}\p{Nd}_.'-]{3,30}$/u,
+    rule: "use 3 to 30 letters, digits and _ . ' -, with a letter, and no dot or hyphen first",
+  },
+  slug: {
+    pattern: /^(?=.*[\p{L}\p{Nd}])(?![.-])[\p{L}\p{M}\p{Nd}_.-]{1,200}$/u,
+    rule: "use 1 to 200 letters, digits and _ . -, and no dot or hyphen first",
+  },
+  email: {
+    pattern: /^[^\s@]+@[^\s@.]+(\.[^\s@.]+)+$/u,
+    rule: "write an email address, such as ann@example.org",
+  },
+};
+
+export function checkedPolicies(given: Record<string, TestPolicy>): Policies {
+  const policies = new Map(Object.entries(given));
+  for (const [field, policy] of policies) {
+    if (!Object.hasOwn(PRESETS, policy?.preset)) {
+      const message = `the policy of ${field} must have a preset: ${Object.keys(PRESETS).join(", ")}`;
+      throw new ConfigError(message, { field });
+    }
+    const lacking = Object.keys(policy).find((key) => key !== "preset" && key !== "scoped");
+    if (lacking) {
+      throw new ConfigError(
+        `the registry in memory lacks the setting ${lacking}; it has only preset and scoped. ` +
+          "Test other rules with a node: namestore-server --dev",
+        { field },
+      );
+    }
+  }
+  return policies;
+}
+
+export function spell(policies: Policies, displayName: string): Spelled {
+  const text = displayName.normalize("NFC");
+  const [, namespace = "", rest = ""] = /^([a-z][a-z0-9-]{0,31}):(.*)$/s.exec(text) ?? [];
+  const isTooLong = new TextEncoder().encode(rest).length > LABEL_BYTES_MAX;
+  if (!rest || isTooLong || /[\p{Cc}\p{Cs}\p{Cn}]/u.test(rest)) {
+    const finding = `a name is a namespace, a colon, and 1 to ${LABEL_BYTES_MAX} bytes of text`;
+    return { name: text, displayName, finding, isMalformed: true };
+  }
+  const policy = policies.get(namespace);
+  if (!policy) return { name: text, displayName };
+  const scope = policy.scoped ? rest.slice(0, rest.indexOf("/") + 1) : "";
+  const label = rest.slice(scope.length).toLowerCase();
+  const name = `${namespace}:${scope}${label}`;
+  if (policy.scoped && scope.length < 2) {
+    return { name, displayName, finding: "write a scope and a slash before the name" };
+  }
+  const { pattern, rule } = PRESETS[policy.preset];
+  // Wide characters count twice towards the least length.
+  const wide = label.length === 2 ? label.replace(/[\u2e80-\ud7a3]/g, "$&$&") : label;
+  return { name, displayName, finding: pattern.test(wide) ? undefined : rule };
+}

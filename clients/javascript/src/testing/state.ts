@@ -1,0 +1,189 @@
+/**
+ * The names and claims of the registry in memory. It follows `namestore/core/claims.py`.
+ *
+ * Invariant: a name is pending while one of its marks is not settled.
+ */
+
+import type { NameRecord, OpenClaim } from "../api.js";
+import { type Policies, type Spelled, spell } from "./policies.js";
+
+/** A document, or a holder without a database. */
+export interface Row {
+  owner: string;
+  database: string;
+}
+
+/** What a claim does to one name. */
+interface Mark extends Row {
+  claimId: string;
+  /** The spelling that the row takes. Undefined: it gives the name up. */
+  takes: string | undefined;
+  committed: boolean;
+}
+
+interface Holding {
+  record: NameRecord;
+  /** The record before the first mark. Undefined: the name was free. */
+  before?: NameRecord | undefined;
+  marks: Mark[];
+}
+
+export class State {
+  readonly claims = new Map<string, OpenClaim>();
+  /** The requests that were answered, by their idempotency key. */
+  readonly answered = new Map<string, { request: string; answer: object }>();
+  readonly #holdings = new Map<string, Holding>();
+  #revision = 0;
+
+  constructor(readonly policies: Policies) {}
+
+  clear(): void {
+    for (const each of [this.claims, this.answered, this.#holdings]) each.clear();
+  }
+
+  spell(text: string): Spelled {
+    return spell(this.policies, text);
+  }
+
+  /** Returns the record of a canonical name. */
+  record(name: string): NameRecord | undefined {
+    const record = this.#holdings.get(name)?.record;
+    if (!record?.expireTime || Date.parse(record.expireTime) > Date.now()) return record;
+    this.remove(name);
+    return undefined;
+  }
+
+  records(): NameRecord[] {
+    return [...this.#holdings.keys()].sort().flatMap((name) => this.record(name) ?? []);
+  }
+
+  add({ name, displayName }: Spelled, fields: Partial<NameRecord>, ttlMs?: number): NameRecord {
+    const now = Date.now();
+    const revision = String(++this.#revision);
+    const record: NameRecord = {
+      ...{ name, displayName, owner: "", payload: "", database: "", movingFrom: "" },
+      ...{ createRevision: revision, modRevision: revision, pending: false },
+      createTime: new Date(now).toISOString(),
+      ...(ttlMs && { expireTime: new Date(now + ttlMs).toISOString() }),
+      ...fields,
+    };
+    this.#holdings.set(name, { record, marks: [] });
+    return record;
+  }
+
+  /** Replaces the record of a name that is held. */
+  put(changed: NameRecord): NameRecord {
+    const record = { ...changed, modRevision: String(++this.#revision) };
+    this.#holding(record.name).record = record;
+    return record;
+  }
+
+  remove(name: string): void {
+    this.#holdings.delete(name);
+  }
+
+  /** Returns whether a row that gives up the canonical name `old` may claim `name`. */
+  mayClaim(name: string, old: string, { owner }: Row): boolean {
+    const record = this.record(name);
+    if (!record) return true;
+    if (record.expireTime) return owner !== "" && record.owner === owner;
+    const rows = possibleRows(this.#holding(name));
+    const isOwn = name === old && this.#mayGiveUp(old, owner);
+    return rows.every((row) => isOwn && row.owner === owner);
+  }
+
+  /** Marks a name for which `mayClaim` holds, and the old one. Returns the new name's record. */
+  claim(
+    claimId: string,
+    row: Row,
+    taken: Spelled | undefined,
+    old: string,
+  ): NameRecord | undefined {
+    const name = taken?.name ?? "";
+    const oldName = this.#mayGiveUp(old, row.owner) ? old : "";
+    const mark = { ...row, claimId, takes: undefined, committed: false };
+    let granted: NameRecord | undefined;
+    if (taken) {
+      const former = this.record(oldName);
+      const payload = former?.owner === row.owner ? former.payload : "";
+      if (!this.record(name)) this.add(taken, { ...row, payload, pending: true });
+      const holding = this.#mark(name, { ...mark, takes: taken.displayName });
+      granted = held(holding.record, row.owner, taken.displayName, possibleRows(holding));
+    }
+    if (oldName && oldName !== name) this.#mark(oldName, mark);
+    if (name || oldName) {
+      const createTime = new Date().toISOString();
+      this.claims.set(claimId, { claimId, ...row, name, oldName, createTime });
+    }
+    return granted;
+  }
+
+  settle({ claimId, name, oldName }: OpenClaim, committed: boolean): void {
+    this.claims.delete(claimId);
+    for (const each of new Set([name, oldName].filter(Boolean))) {
+      const holding = this.#holding(each);
+      holding.marks = holding.marks.flatMap((mark) => {
+        if (mark.claimId !== claimId) return mark;
+        return committed ? { ...mark, committed } : [];
+      });
+      if (holding.marks.every((mark) => mark.committed)) this.#finish(holding);
+    }
+  }
+
+  #finish(holding: Holding): void {
+    const { record, before, marks } = holding;
+    const rows = possibleRows(holding);
+    const last = marks.findLast((mark) => mark.takes);
+    Object.assign(holding, { before: undefined, marks: [] });
+    const settled = { ...record, pending: false };
+    if (before && !marks.length) {
+      this.put({ ...settled, ...(before.expireTime && { expireTime: before.expireTime }) });
+    } else if (rows.length) {
+      this.put(held(settled, last?.owner ?? record.owner, last?.takes ?? record.displayName, rows));
+    } else {
+      this.remove(record.name);
+    }
+  }
+
+  #mark(name: string, mark: Mark): Holding {
+    const holding = this.#holding(name);
+    const { expireTime: _, ...permanent } = holding.record;
+    if (!holding.record.pending) holding.before = holding.record;
+    holding.marks.push(mark);
+    this.put({ ...permanent, pending: true });
+    return holding;
+  }
+
+  #mayGiveUp(name: string, owner: string): boolean {
+    const record = this.record(name);
+    if (!record || record.expireTime) return false;
+    return [record, ...this.#holding(name).marks].some((each) => each.owner === owner);
+  }
+
+  #holding(name: string): Holding {
+    return this.#holdings.get(name) as Holding;
+  }
+}
+
+/** Returns the rows that may have a name, however its open claims end. Oldest first. */
+function possibleRows({ record, before, marks }: Holding): Row[] {
+  const first = record.pending ? before : record;
+  const databases = [...(record.movingFrom ? [record.movingFrom] : []), record.database];
+  const wasHeld = first && !first.expireTime;
+  let rows = wasHeld ? databases.map((database) => ({ owner: record.owner, database })) : [];
+  for (const { owner, database, takes, committed } of marks) {
+    if (!takes && !committed) continue;
+    const isSame = (row: Row) => row.owner === owner && row.database === database;
+    rows = rows.filter((row) => (row.owner !== owner || row.database) && (takes || !isSame(row)));
+    if (takes && !rows.some(isSame)) rows.push({ owner, database });
+  }
+  return rows;
+}
+
+/** Returns a record with this owner and spelling, and with the databases of the owner's rows. */
+function held(record: NameRecord, owner: string, displayName: string, rows: Row[]): NameRecord {
+  const databases = rows.filter((row) => row.owner === owner).map((row) => row.database);
+  const database = databases.pop() ?? "";
+  const payload = owner === record.owner ? record.payload : "";
+  return { ...record, owner, displayName, payload, database, movingFrom: databases[0] ?? "" };
+}

@@ -1,0 +1,246 @@
+// The same tests for a real node and for the registry in memory.
+// tests/javascript/test_package.py starts the node, and runs this file.
+
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { inspect } from "node:util";
+import { Client } from "namestore";
+import { TestRegistry } from "namestore/testing";
+import { putPolicies, thrown, unique } from "./support.mjs";
+
+const { url } = JSON.parse(process.env.NODES);
+const POLICIES = {
+  person: { preset: "username" },
+  address: { preset: "email" },
+  article: { preset: "slug" },
+  page: { preset: "slug", scoped: true },
+};
+await putPolicies(url, POLICIES);
+const node = new Client(url, { timeoutMs: 60_000 });
+const memory = new TestRegistry(POLICIES);
+const owner = "ann";
+
+for (const [kind, names] of Object.entries({ node, memory })) {
+  describe(kind, () => {
+    test("a name is registered, looked up, renamed and released", async () => {
+      const [name, next] = [`room:a/b?c#d%2F $& ü:rename`, unique("room:")];
+      const record = await names.register(name, { owner, payload: btoa("x") });
+      assert.deepEqual(await names.lookup(name), record);
+      assert.deepEqual([record.name, record.owner, record.payload], [name, owner, "eA=="]);
+      await thrown(names.release(name, { owner: "bob" }), "Refused", { reason: "NOT_OWNER" });
+      const stale = { owner, createRevision: "999999" };
+      await thrown(names.release(name, stale), "Refused", { reason: "STALE_FENCE" });
+      await thrown(names.rename(name, next, stale), "Refused", { reason: "STALE_FENCE" });
+      const changed = names.release(name, { owner, modRevision: "999999" });
+      await thrown(changed, "Refused", { reason: "STALE_FENCE" });
+      assert.equal((await names.rename(name, next, { owner })).name, next);
+      assert.equal(await names.lookup(name), null);
+      await names.release(next, { owner });
+      await thrown(names.release(next, { owner }), "Refused", { reason: "NAME_NOT_FOUND" });
+    });
+
+    test("one of many callers gets a name, and the others a sentence", async () => {
+      const name = unique("room:");
+      const calls = Array.from({ length: 10 }, (_, n) => names.register(name, { owner: `o${n}` }));
+      const refused = (await Promise.allSettled(calls)).flatMap(({ reason }) => reason ?? []);
+      assert.equal(refused.length, 9);
+      const { refusal, message, record } = refused[0];
+      assert.deepEqual(
+        [refusal, message, record.name],
+        ["TAKEN", "This name is already taken.", name],
+      );
+    });
+
+    test("checks and suggestions register nothing", async () => {
+      await names.register("room:hall");
+      const results = await names.checkMany(["room:hall", "room:hall2", "no namespace"]);
+      assert.deepEqual(
+        results.map(({ refusal }) => refusal),
+        ["TAKEN", undefined, "INVALID_BY_POLICY"],
+      );
+      assert.deepEqual(await names.suggest("room:hall", { count: 1 }), ["room:hall2"]);
+      assert.equal((await names.check("room:hall2")).available, true);
+    });
+
+    test("a reservation ends unless it is confirmed", async () => {
+      const name = unique("room:");
+      const { createTime, expireTime } = await names.register(name, { owner, ttlMs: 90_500 });
+      assert.equal(Date.parse(expireTime) - Date.parse(createTime), 90_500);
+      assert.equal((await names.confirm(name, { owner })).expireTime, undefined);
+    });
+
+    test("only a generated slug or a whole SHA is replaced", async () => {
+      const post = async (options) => (await names.registerSlug("paste:", options)).name.slice(6);
+      const sha = await post();
+      assert.match(sha, /^[0-9a-f]{40}$/);
+      assert.notEqual(await post({ slug: sha }), sha);
+      assert.match(await post({ short: true }), /^[0-9a-f]{7}$/);
+      assert.equal(await post({ title: "A & B" }), "a-b");
+      assert.equal(await post({ title: "A + B" }), "a-b-2");
+      await thrown(post({ slug: "a-b" }), "NameRefused");
+    });
+
+    test("a pending name is refused at once", async () => {
+      const name = unique("room:");
+      await names.claims.claim("c1", { database: "eu", owner, names: [name] });
+      await thrown(names.release(name, { owner }), "Refused", { reason: "CHANGE_UNDER_WAY" });
+      assert.deepEqual(await names.claims.settle("eu", { rolledBack: ["c1", "c2"] }), ["c1"]);
+    });
+
+    test("a write that is repeated with its key is applied once", async () => {
+      const [name, idempotencyKey] = [unique("room:"), unique()];
+      const record = await names.register(name, { idempotencyKey });
+      assert.deepEqual(await names.register(name, { idempotencyKey }), record);
+      const other = names.register(name, { idempotencyKey, owner });
+      await thrown(other, "InvalidRequest", { reason: "REQUEST_ID_REUSED" });
+    });
+
+    test("all spellings are one name, and the first one is shown", async () => {
+      const spellings = [
+        ["person:Zoé", "person:zoe\u0301", "person:zoé"],
+        ["room:e\u0301", "room:é", "room:é"],
+        ["person:王伟", "person:王伟", "person:王伟"],
+        ["address:Ann@Example.org", "address:ann@EXAMPLE.org", "address:ann@example.org"],
+        ["article:Hello", "article:HELLO", "article:hello"],
+        ["page:Acme/Home", "page:Acme/HOME", "page:Acme/home"],
+      ];
+      for (const [first, second, name] of spellings) {
+        await names.register(first);
+        await thrown(names.register(second), "NameRefused", { refusal: "TAKEN" });
+        const record = await names.lookup(second);
+        assert.deepEqual([record.name, record.displayName], [name, first]);
+      }
+      await names.register("page:acme/home");
+    });
+
+    test("a namespace has its policy, or none", async () => {
+      assert.equal((await names.policy("page")).scoped, true);
+      assert.equal(await names.policy("room"), null);
+    });
+
+    test("a preset refuses other characters and lengths", async () => {
+      const invalid = {
+        person: ["al", "a".repeat(31), "a b c", "12345", "-ann", "ann@x"],
+        address: ["ann", "ann@example", "a b@example.org", "a@b@example.org"],
+        article: ["a b", ".git", "a/b", "a".repeat(201)],
+        page: ["home", "/home", "acme/a b"],
+      };
+      const refusal = "INVALID_BY_POLICY";
+      for (const [namespace, labels] of Object.entries(invalid)) {
+        for (const name of labels.map((label) => `${namespace}:${label}`)) {
+          await thrown(names.register(name), "NameRefused", { refusal });
+          const claim = { database: "eu", owner, names: [name] };
+          await thrown(names.claims.claim(unique(), claim), "NameRefused", { refusal });
+          assert.equal((await names.check(name)).refusal, refusal);
+          assert.equal(await names.lookup(name), null);
+        }
+      }
+      for (const name of ["Room:a", "room:", "room:a\n", `room:${"é".repeat(257)}`]) {
+        await thrown(names.register(name), "InvalidRequest", { reason: "INVALID_NAME" });
+      }
+    });
+
+    test("a refusal as JSON or in a log has its message, and not the holder", async () => {
+      const name = unique("room:");
+      await names.register(name, { owner: "secret-key" });
+      const error = await names.register(name).catch((error) => error);
+      assert.deepEqual(JSON.parse(JSON.stringify(error)), {
+        name: "NameRefused",
+        message: "This name is already taken.",
+        reason: "TAKEN",
+        refusal: "TAKEN",
+      });
+      assert.doesNotMatch(JSON.stringify({ ...error }) + inspect(error), /secret-key/);
+      assert.equal(error.record.owner, "secret-key");
+    });
+  });
+}
+
+test("random calls get the same answers from both", async () => {
+  let seed = 1;
+  const draw = (choices) => {
+    seed = (seed * 48271) % 2147483647;
+    return choices[seed % choices.length];
+  };
+  // Times and revisions differ.
+  const stable = (key, value) =>
+    /Revision$|^createTime$/.test(key) ? undefined : key === "expireTime" ? "set" : value;
+  const outcome = (call) =>
+    call.then(
+      (result) => JSON.parse(JSON.stringify(result ?? null, stable)),
+      ({ name, reason, record }) => [name, reason, record?.owner],
+    );
+  const byId = (claims) => claims.sort((a, b) => a.claimId.localeCompare(b.claimId));
+
+  for (let round = 0; round < Number(process.env.ROUNDS ?? 10); round++) {
+    const prefix = `address:${unique("r")}`;
+    const [eu, us] = [unique("eu"), unique("us")];
+    const anyName = () => `${prefix}${draw(["a", "A", "b", "c"])}@example.org`;
+    const history = [];
+    for (let step = 0; step < 40; step++) {
+      const [name, other, owner] = [anyName(), anyName(), draw(["ann", "ann", "bob"])];
+      const database = draw([eu, eu, eu, us]);
+      const open = (await memory.claims.list(database)).map((each) => each.claimId);
+      const settle = [
+        "settle",
+        database,
+        { [draw(["committed", "rolledBack"])]: [draw([...open, "none"])] },
+      ];
+      const claim = (more) => ["claim", `${prefix.slice(8)}.${step}`, { database, owner, ...more }];
+      const [method, ...given] = draw([
+        ["register", name, { owner, ttlMs: draw([undefined, 600_000]), payload: "eA==" }],
+        ["rename", name, other, { owner }],
+        [draw(["release", "confirm"]), name, { owner }],
+        claim({ names: [name, other] }),
+        claim({ names: [name], oldName: other }),
+        claim({ oldName: name }),
+        ...[settle, settle, settle],
+      ]);
+      history.push(JSON.stringify([method, ...given]));
+      const [real, imitated] = await Promise.all(
+        [node, memory].map(async (names) => {
+          const answer = await outcome((names[method] ? names : names.claims)[method](...given));
+          const records = [];
+          for await (const each of names.list(prefix)) records.push(each);
+          const claims = names.claims.list(database).then(byId);
+          return [answer, await outcome(Promise.resolve(records)), await outcome(claims)];
+        }),
+      );
+      assert.deepEqual(
+        imitated,
+        real,
+        `${history.join("\n")}\n${JSON.stringify([imitated, real])}`,
+      );
+    }
+  }
+});
+
+test("the registry in memory lacks the rules that it lists", async () => {
+  const refusals = [];
+  for (const names of [node, memory]) {
+    await names.register("person:paypal");
+    await names.register("person:former", { owner });
+    await names.release("person:former", { owner });
+    const people = ["paypa1", "admin", "former"].map((label) => `person:${label}`);
+    const results = await names.checkMany([...people, "person:bоb", "address:a..b@example.org"]);
+    refusals.push(results.map((each) => each.refusal));
+  }
+  assert.deepEqual(refusals, [
+    ["CONFUSABLE", "RESERVED_WORD", "HELD_BACK", "INVALID_BY_POLICY", "INVALID_BY_POLICY"],
+    Array(5).fill(undefined),
+  ]);
+  for (const policy of [{ preset: "username", reserved: ["acme"] }, "username"]) {
+    assert.throws(() => new TestRegistry({ user: policy }), { name: "ConfigError" });
+  }
+});
+
+test("clearing removes names and claims, and a reservation ends with the clock", async (t) => {
+  const names = new TestRegistry();
+  await names.register("room:a", { ttlMs: 60_000 });
+  await names.claims.claim("c", { database: "eu", owner, names: ["room:b"] });
+  const later = Date.now() + 60_000;
+  t.mock.method(Date, "now", () => later);
+  assert.equal(await names.lookup("room:a"), null);
+  names.clear();
+  assert.deepEqual([await names.lookup("room:b"), await names.claims.list("eu")], [null, []]);
+});
