@@ -23,6 +23,7 @@ def one_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]
 @pytest.fixture(scope="session")
 def both_languages(tmp_path_factory: pytest.TempPathFactory) -> Programs:
     """The worker in JavaScript uses the packed package, and the drivers from npm."""
-    project = npm_project(tmp_path_factory.mktemp("worker"), "mongodb", "@aws-sdk/client-dynamodb")
+    packages = ("mongodb", "mongoose", "@aws-sdk/client-dynamodb")
+    project = npm_project(tmp_path_factory.mktemp("worker"), *packages)
     worker = shutil.copy(Path(__file__).with_name("worker.mjs"), project)
     return {**PYTHON, "javascript": ["node", "--no-warnings", worker]}

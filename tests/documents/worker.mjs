@@ -1,12 +1,14 @@
 // An application in JavaScript that takes jobs from workers.py. worker.py is its twin.
+// With the argument "mongoose", it signs up, renames and deletes through the plugin.
 
 import { createInterface } from "node:readline";
-import { Client, OutcomeUnknown, UniqueNames } from "namestore";
+import { Client, DocumentMissing, OutcomeUnknown, UniqueNames } from "namestore";
 
-const settings = JSON.parse(process.argv[2]);
+const settings = JSON.parse(process.argv.at(-1));
 const { fields } = settings;
 const client = new Client(settings.urls, { timeoutMs: 1000 * settings.timeout_seconds });
 const { store, parse } = await connect();
+const throughPlugin = process.argv[2] === "mongoose" && (await connectMongoose());
 const instances = new Map();
 const replies = new Map();
 
@@ -23,6 +25,44 @@ async function connect() {
   return { store: dynamodb(new DynamoDB(), settings.dynamodb), parse: JSON.parse };
 }
 
+/** Returns a function that makes the calls of one job, whose driver asks before each request. */
+async function connectMongoose() {
+  const { default: mongoose } = await import("mongoose");
+  const { uniqueNames } = await import("namestore/mongoose");
+  await mongoose.connect(settings.mongodb, { autoCreate: false, autoIndex: false });
+  const { db } = mongoose.connection;
+
+  return (database, claims, step) => {
+    function collection(name) {
+      const [real, stepping] = [db.collection(name), db.collection(name)];
+      const steps = { findOne: "read", insertOne: "insert", updateOne: "update", deleteOne: "delete" };
+      for (const [method, what] of Object.entries(steps)) {
+        stepping[method] = (...args) => step(what, () => real[method](...args));
+      }
+      stepping.find = (...args) => ({ toArray: () => step("read", () => real.find(...args).toArray()) });
+      return stepping;
+    }
+    const connection = mongoose.connection.useDb(db.databaseName);
+    connection.db = Object.assign(Object.create(db), { collection });
+    const schema = new mongoose.Schema({ tenant: String, username: String, email: String });
+    schema.plugin(uniqueNames, { client: unbound(claims), database, fields, key: settings.key });
+    const User = connection.model("User", schema, settings.collection);
+    const one = (count) => count || Promise.reject(new DocumentMissing("no document matches"));
+    const refusal = (error) => Promise.reject(Object.values(error.errors ?? {})[0]?.reason ?? error);
+    return {
+      create: (document) => User.create(document).catch(refusal),
+      set: (key, names) => User.updateOne(key, names).then((r) => one(r.matchedCount), refusal),
+      delete: (key) => User.deleteOne(key).then((result) => one(result.deletedCount)),
+    };
+  };
+}
+
+/** Returns a client that binds no database to a collection. */
+function unbound(claims) {
+  const nothing = async () => null;
+  return { claims, lookup: nothing, register: nothing, policy: nothing };
+}
+
 function usersOf(database) {
   if (!instances.has(database)) {
     instances.set(database, forTenant(database, store, client.claims));
@@ -37,8 +77,7 @@ function forTenant(database, shared, claims) {
       if (each.tenant.startsWith(database)) yield each;
     }
   }
-  const nothing = async () => null;
-  const client = { claims, lookup: nothing, register: nothing, policy: nothing };
+  const client = unbound(claims);
   return new UniqueNames({ client, store: { ...shared, unfinished }, database, fields });
 }
 
@@ -69,13 +108,12 @@ async function run({ job, database, call, names, stepwise }, key) {
 
   const unknown = new OutcomeUnknown("no answer", { idempotencyKey: "" });
   const reset = Object.assign(new Error("no answer"), { name: "ConnectionError" });
-  const users = stepwise
-    ? forTenant(
-        database,
-        stepping(store, ["origin", "read", "insert", "update", "delete"], reset),
-        stepping(client.claims, ["claim", "settle", "list"], unknown),
-      )
-    : usersOf(database);
+  const claims = stepping(client.claims, ["claim", "settle", "list"], unknown);
+  const steps = ["origin", "read", "insert", "update", "delete"];
+  let users;
+  if (!stepwise) users = usersOf(database);
+  else if (throughPlugin) users = throughPlugin(database, claims, (...two) => step(...two, reset));
+  else users = forTenant(database, stepping(store, steps, reset), claims);
   const calls = {
     create: () => users.create({ ...key, ...names }),
     set: () => users.set(key, names),

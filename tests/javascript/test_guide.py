@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import os
-import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -22,16 +19,14 @@ from namestore._config import CallersConfig, TokenConfig
 from namestore.policy import PRESETS
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually
-from tests.support.javascript import check_types, npm_project, packed
+from tests.support.javascript import Guide, check_types, npm_project, packed, url_of
 from tests.support.programs import run_program
 from tests.support.served_node import ServedNode, served_node
 from tests.support.servers import closed_port
-from tests.support.wheel import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
-GUIDE = (ROOT / "docs" / "guides" / "javascript.md").read_text()
-FILES = dict(re.findall(r"(?ms)^```js\n// (\S+)\n(.*?)^```$", GUIDE))
+GUIDE = Guide("javascript.md")
 # Only the rights that the guide names.
 RIGHTS = ("register:user:", "change:user:", "read:user:", "claim:edge-users:")
 RIGHTS += ("register:namestore:", "read:namestore:")
@@ -97,8 +92,7 @@ def project(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> P
     packages = ("mongodb", "@aws-sdk/client-dynamodb", "@types/node@20", "esbuild", "workerd")
     tools = ("jest", "@types/jest", "publint", "@arethetypeswrong/cli")
     project = npm_project(tmp_path_factory.mktemp("project"), *packages, *tools)
-    for name, code in FILES.items():
-        (project / name).write_text(code)
+    GUIDE.write(project)
     (project / "tls").mkdir()
     shutil.copy(authority.certificate, project / "tls")
     return project
@@ -107,9 +101,7 @@ def project(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> P
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[ServedNode]:
     with served_node(tmp_path / "node") as node:
-        eventually(lambda: httpx.get(f"{node.http}/readyz").is_success, "the node is ready", 60)
-        for path, body in re.findall(r"curl -X PUT http://[\d.:]+(\S+) --json '(.*)'", GUIDE):
-            httpx.put(node.http + path, json=json.loads(body), timeout=60).raise_for_status()
+        GUIDE.put_policies(node.http)
         yield node
 
 
@@ -125,27 +117,17 @@ def secure_node(directory: Path, authority: Authority, *, needs_certificate: boo
     )
 
 
-def run(project: Path, name: str, **variables: str) -> str:
-    """Runs a file, checks that it prints what its comments show, and returns the output."""
-    done = run_program("node", name, cwd=project, env=os.environ | variables)
-    assert (done.returncode, done.stderr) == (0, "")
-    if shown := re.findall(r"console\.log.*; // (.*)", FILES[name]):
-        assert done.stdout.splitlines() == shown
-    return done.stdout
-
-
 def test_a_sign_up_takes_at_most_15_lines() -> None:
-    assert len(FILES["users.mjs"].splitlines()) <= 15
+    assert len(GUIDE.files["users.mjs"].splitlines()) <= 15
 
 
 def test_documents_in_nodejs(project: Path, node: ServedNode, mongodb: Any) -> None:
     users = mongodb.new_collection()
     users.database.create_collection("posts")
     users.database.create_collection("pages")
-    url = re.sub(r"/?(\?|$)", rf"/{users.database.name}\1", mongodb.url, count=1)
-    variables = {"NAMESTORE_URLS": node.http, "MONGODB_URL": url}
+    variables = {"NAMESTORE_URLS": node.http, "MONGODB_URL": url_of(mongodb, users)}
     users.insert_many([{"_id": 1, "username": "Bobby"}, {"_id": 2, "username": "admin"}])
-    assert run(project, "set-up.mjs", **variables) == (
+    assert GUIDE.run(project, "set-up.mjs", **variables) == (
         "missing user:admin int:2 'admin' is a reserved word; choose another.\n"
     )
     with NameStore(node.endpoint, timeout=60) as names:
@@ -156,12 +138,12 @@ def test_documents_in_nodejs(project: Path, node: ServedNode, mongodb: Any) -> N
         users.insert_one({"username": "Bobby"})
 
     for name in ("try.mjs", "posts.mjs", "pages.mjs"):
-        run(project, name, **variables)
+        GUIDE.run(project, name, **variables)
     assert users.count_documents({}) == 2
 
 
 def test_client_in_nodejs(project: Path, node: ServedNode) -> None:
-    run(project, "names.mjs", NAMESTORE_URLS=node.http)
+    GUIDE.run(project, "names.mjs", NAMESTORE_URLS=node.http)
 
 
 def test_tls_in_nodejs(project: Path, authority: Authority, tmp_path: Path) -> None:
@@ -170,12 +152,12 @@ def test_tls_in_nodejs(project: Path, authority: Authority, tmp_path: Path) -> N
     shutil.copy(app.key, project / "tls" / "app.key")
     (project / "sign-up.token").write_text("app-token")
     with secure_node(tmp_path, authority, needs_certificate=True) as node:
-        run(project, "secure.mjs", NAMESTORE_URLS=node.http)
+        GUIDE.run(project, "secure.mjs", NAMESTORE_URLS=node.http)
 
 
 def test_the_code_passes_strict_types_and_misspelled_fields_do_not(project: Path) -> None:
     """accounts.mjs and worker.mjs import modules that only Prisma and Cloudflare provide."""
-    files = {**FILES, "typed.mjs": TYPED}
+    files = {**GUIDE.files, "typed.mjs": TYPED}
     del files["accounts.mjs"], files["worker.mjs"]
     check_types(project / "typed", files, "--module", "nodenext")
 

@@ -5,16 +5,20 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import re
 import shutil
 import sys
 from collections.abc import Mapping
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
+import httpx
 import pytest
 
 from namestore.server.http.openapi import document
+from tests.support.eventually import eventually
 from tests.support.programs import run_program
 from tests.support.wheel import ROOT
 
@@ -88,3 +92,34 @@ def check_types(directory: Path, files: Mapping[str, str], *options: str) -> Non
     options += ("--strict", "--noEmit", "--skipLibCheck", "--target", "es2022")
     done = run_program(tsc, *options, *directory.iterdir(), cwd=directory, timeout=280)
     assert done.returncode == 0, done.stdout
+
+
+def url_of(mongodb: Any, collection: Any) -> str:
+    """Returns the URL of a server with the database of a collection."""
+    return re.sub(r"/?(\?|$)", rf"/{collection.database.name}\1", mongodb.url, count=1)
+
+
+class Guide:
+    """A guide whose blocks of JavaScript begin with the name of their file."""
+
+    def __init__(self, name: str) -> None:
+        self.text = (ROOT / "docs" / "guides" / name).read_text()
+        self.files = dict(re.findall(r"(?ms)^```js\n// (\S+)\n(.*?)^```$", self.text))
+
+    def write(self, project: Path) -> None:
+        for name, code in self.files.items():
+            (project / name).write_text(code)
+
+    def put_policies(self, url: str) -> None:
+        """Sends the guide's policies to a node."""
+        eventually(lambda: httpx.get(f"{url}/readyz").is_success, "the node is ready", 60)
+        for path, body in re.findall(r"curl -X PUT http://[\d.:]+(\S+) --json '(.*)'", self.text):
+            httpx.put(url + path, json=json.loads(body), timeout=60).raise_for_status()
+
+    def run(self, project: Path, name: str, **variables: str) -> str:
+        """Runs a file, checks that it prints what its comments show, and returns the output."""
+        done = run_program("node", name, cwd=project, env=os.environ | variables)
+        assert (done.returncode, done.stderr) == (0, "")
+        if shown := re.findall(r"console\.log.*; // (.*)", self.files[name]):
+            assert done.stdout.splitlines() == shown
+        return done.stdout

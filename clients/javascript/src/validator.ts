@@ -106,19 +106,33 @@ function rulesFor(fields: readonly Guarded[]): Document[] {
   ];
 }
 
-/** Throws `ConfigError` for a unique index in which documents without names would collide. */
-export function checkIndex(index: Document, names: readonly string[]): void {
+/**
+ * Returns the options with which documents without names do not collide in an index, and the
+ * first name in it. Undefined: they do not collide.
+ */
+export function repairOf(
+  index: Document,
+  names: readonly string[],
+): { field: string; options: Document } | undefined {
   const paths = Object.keys(index.key);
   const field = paths.find((each) => names.includes(each));
-  if (!index.unique || !field || paths.includes("_id")) return;
-  if (index.sparse && paths.every((each) => names.includes(each))) return;
+  if (!index.unique || !field || paths.includes("_id")) return undefined;
+  if (index.sparse && paths.every((each) => names.includes(each))) return undefined;
   const filter = index.partialFilterExpression ?? {};
   const needsName = (each: Document) =>
     names.some((name) => each[name]?.$exists || each[name]?.$type || "$gt" in Object(each[name]));
-  if ([filter, ...(filter.$and ?? [])].some(needsName)) return;
+  if ([filter, ...(filter.$and ?? [])].some(needsName)) return undefined;
   const partialFilterExpression = { ...filter, [field]: { $exists: true } };
   const isSimple = paths.length === 1 && !index.partialFilterExpression;
-  const right = { unique: true, ...(isSimple ? { sparse: true } : { partialFilterExpression }) };
+  return { field, options: isSimple ? { sparse: true } : { partialFilterExpression } };
+}
+
+/** Throws `ConfigError` for a unique index in which documents without names would collide. */
+export function checkIndex(index: Document, names: readonly string[]): void {
+  const repair = repairOf(index, names);
+  if (!repair) return;
+  const { field } = repair;
+  const right = { unique: true, ...repair.options };
   throw new ConfigError(
     `sign-ups would collide in the unique index ${index.name}, because a new document has no ` +
       `${field} at first; replace it: dropIndex("${index.name}"), and then ` +

@@ -1,0 +1,149 @@
+/**
+ * The plugin for Mongoose. See docs/guides/mongoose.md.
+ *
+ * It works at a model's collection, below the middleware: setters, validators and hooks have run.
+ */
+
+import type { Document, Model, Query, Schema } from "mongoose";
+import type { UniqueNames } from "./documents.js";
+import { ConfigError } from "./errors.js";
+import { NameField, need, type Scoped } from "./fields.js";
+import { COPY, STAMP, UNFINISHED_INDEX } from "./mongodb.js";
+import { intercept } from "./mongoose/methods.js";
+import { type PluginOptions, Writer } from "./mongoose/writer.js";
+import { checkKeys } from "./transport.js";
+import { repairOf } from "./validator.js";
+
+export type { PluginOptions };
+
+type Keys<Raw> = Extract<keyof Raw, string>;
+type Texts<Raw> = { [Key in Keys<Raw>]: string extends Raw[Key] ? Key : never }[Keys<Raw>];
+
+declare module "mongoose" {
+  interface Model<TRawDocType> {
+    /** Returns the model's `UniqueNames`. Only a model with the plugin `uniqueNames` has it. */
+    names(): UniqueNames<
+      Texts<TRawDocType> | `${Keys<TRawDocType>}.${string}`,
+      Exclude<Keys<TRawDocType>, Texts<TRawDocType>>
+    >;
+  }
+}
+
+// All models of a collection share one object for it, and so they share one writer.
+const writers = new WeakMap<object, Writer>();
+
+/**
+ * Keeps the names in a model's documents unique, also across databases, wherever a process dies.
+ *
+ *     schema.plugin(uniqueNames, { client, database: "eu-users", fields: { username: "user" } });
+ *
+ * A write throws Mongoose's `ValidationError` if a name is refused, `InvalidRequest` if it cannot
+ * be made safely, and the other errors of `UniqueNames`. After `RegistryUnavailable`, a retry is
+ * safe. `Model.names()` returns the `UniqueNames`; call its `sweep` once a minute.
+ *
+ * @throws {ConfigError} An option is invalid. `mongoose.model` throws it if the schema lacks a field.
+ */
+export function uniqueNames(schema: Schema, options: PluginOptions): void {
+  checkKeys(options ?? {}, ["client", "database", "fields", "key", "replaces"], ConfigError);
+  need(options?.fields, "fields", 'an object such as { username: "user" }');
+  if (schema.path(STAMP)) {
+    throw new ConfigError("the schema has the plugin already; give all names in one fields");
+  }
+  const entries = Object.entries<string | Scoped>(options.fields);
+  const fields = entries.map(([path, given]) => new NameField(path, given));
+  const type = String(schema.get("typeKey"));
+  schema.add({
+    [STAMP]: { [type]: String, select: false },
+    [COPY]: { [type]: Object, select: false },
+  });
+  indexesOf(schema).push(structuredClone(UNFINISHED_INDEX));
+
+  const prepared = new WeakSet<object>();
+  const writerOf = (model: Model<unknown>): Writer => {
+    if (!model.collection) {
+      throw new ConfigError(
+        "a subdocument cannot have the plugin; give it to the schema of the model, with fields " +
+          'such as { "local.email": "email" }',
+      );
+    }
+    const { collection } = model;
+    const present = writers.get(collection);
+    if (present && prepared.has(model)) return present;
+    prepare(model.schema, fields);
+    if (present && textOf(present.options) !== textOf(options)) {
+      throw new ConfigError(
+        `two models of the collection ${collection.name} give the plugin different options; ` +
+          "give both the same",
+      );
+    }
+    const writer = present?.options === options ? present : new Writer(model, options);
+    prepared.add(model);
+    writers.set(collection, writer);
+    if (!present) intercept(collection, () => writers.get(collection) as Writer);
+    return writer;
+  };
+
+  schema.static("names", function () {
+    return writerOf(this).names;
+  });
+  schema.on("init", writerOf);
+  // A schema that was merged into another loses its listeners, but keeps its hooks.
+  schema.pre(/^(find|update|delete|replace|count|distinct)/, function (this: Query<0, 0>) {
+    writerOf(this.model);
+  });
+  schema.pre(/^(insertMany|bulkWrite)$/, function (this: Model<unknown>) {
+    writerOf(this);
+  });
+  const saving = (document: object) => writerOf(document.constructor as Model<unknown>).saving;
+  schema.pre("save", function () {
+    saving(this).add(this);
+  });
+  schema.post("save", (document) => {
+    saving(document).delete(document);
+  });
+  schema.post("save", { errorHandler: true }, async function () {
+    if (!this.$isSubdocument) saving(this).delete(this);
+  });
+}
+
+/** Checks the fields, and adapts a schema to the moment in which a new document has no names. */
+function prepare(schema: Schema, fields: readonly NameField[]): void {
+  const names = fields.map(({ path }) => path);
+  for (const { path, scope, title, isSlug } of fields) {
+    const type = schema.path(path);
+    need(type?.instance === "String", path, "a field of the schema, with the type String");
+    for (const each of [scope, title]) {
+      if (each) need(schema.path(each), each, "a field of the schema");
+    }
+    const { unique, index } = type.options;
+    if ((unique || Object(index).unique) && !Object(index).partialFilterExpression) {
+      type.sparse(true);
+    }
+    const [required, message] = [type.options.required].flat();
+    if (isSlug && required === true) {
+      function unlessGenerated(this: Document) {
+        const value = this.get(type.path);
+        return value !== "" && !(this.isNew && !value);
+      }
+      type.required(false).required(unlessGenerated as never, message);
+    }
+  }
+  for (const [key, options] of indexesOf(schema)) {
+    const repair = repairOf({ ...options, key }, names);
+    if (!repair) continue;
+    delete options.sparse;
+    Object.assign(options, repair.options);
+  }
+}
+
+/**
+ * Returns the list that `schema.index` adds to. In Mongoose 8.19, that method and `schema.indexes`
+ * turn the text index of a field into an ordinary one.
+ */
+function indexesOf(schema: Schema): ReturnType<Schema["indexes"]> {
+  return Object(schema)._indexes;
+}
+
+function textOf({ database, fields, key, replaces }: PluginOptions): string {
+  return JSON.stringify([database, fields, key, replaces]);
+}

@@ -1,0 +1,460 @@
+// The plugin, with real Mongoose, MongoDB and a node. tests/javascript/test_mongoose.py runs this.
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import mongoose from "mongoose";
+import mongooseDelete from "mongoose-delete";
+import { Client, slug } from "namestore";
+import { uniqueNames } from "namestore/mongoose";
+import { TestRegistry } from "namestore/testing";
+import passportLocalMongoose from "passport-local-mongoose";
+import { putPolicies, thrown, unique } from "./support.mjs";
+
+const { Schema } = mongoose;
+const { MONGODB_URL, NAMESTORE_URLS } = process.env;
+const POLICIES = {
+  user: { preset: "username" },
+  email: { preset: "email" },
+  post: { preset: "slug" },
+  page: { preset: "slug", scoped: true },
+};
+await putPolicies(NAMESTORE_URLS, POLICIES);
+const connection = mongoose.createConnection(MONGODB_URL, { dbName: unique("d") });
+after(() => connection.close());
+const node = new Client(NAMESTORE_URLS, { timeoutMs: 60_000 });
+const TAKEN = "This name is already taken.";
+
+// Runs once, before the next claim is sent.
+let beforeClaim;
+const client = new Client(NAMESTORE_URLS, {
+  timeoutMs: 60_000,
+  async fetch(url, init) {
+    if (beforeClaim && init.method === "PUT" && url.includes("/claims/")) {
+      const work = beforeClaim;
+      beforeClaim = undefined;
+      await work();
+    }
+    return fetch(url, init);
+  },
+});
+
+function schemaOf(definition, fields = { username: "user" }, { plugin, ...options } = {}) {
+  const given = { client, database: unique("d"), fields, ...plugin };
+  return new Schema(definition, options).plugin(uniqueNames, given);
+}
+
+/** Returns a model with a new, protected collection. */
+async function modelOf(schema) {
+  const model = connection.model(unique("M"), schema);
+  await model.init();
+  await model.names().protect();
+  return model;
+}
+
+const raw = (model) => connection.db.collection(model.collection.name);
+const name = () => unique("u");
+
+/** Asserts which names are held for good. All others are free. */
+async function held(expected, namespace = "user") {
+  for (const [label, isHeld] of Object.entries(expected)) {
+    const record = await node.lookup(`${namespace}:${label}`);
+    assert.equal(record && !record.pending, isHeld || null, label);
+  }
+}
+
+async function refusedAt(call, path, kind = "TAKEN") {
+  const error = await call.then(assert.fail, (error) => error);
+  assert.ok(error instanceof mongoose.Error.ValidationError, error);
+  assert.deepEqual([Object.keys(error.errors), error.errors[path].kind], [[path], kind]);
+  return error;
+}
+
+const userSchema = schemaOf(
+  {
+    username: { type: String, required: true, unique: true, trim: true },
+    email: { type: String, lowercase: true, unique: true },
+    password: String,
+    age: { type: Number, min: 13 },
+    phone: { type: String, unique: true, sparse: true },
+    visits: { type: Number, default: 0 },
+    tags: [String],
+  },
+  { username: "user", email: "email" },
+  { timestamps: true },
+);
+userSchema.pre("save", function () {
+  if (this.isModified("password")) this.password = `hash of ${this.password}`;
+});
+const User = await modelOf(userSchema);
+const Other = await modelOf(schemaOf({ username: String }));
+
+test("a sign-up runs setters, hooks, validators and timestamps", async () => {
+  const username = name();
+  await thrown(User.create({ username, age: 3 }), "ValidationError");
+  await thrown(User.create({ age: 30 }), "ValidationError");
+  const email = `${username}@example.org`;
+  const given = { username: ` ${username} `, email: email.toUpperCase(), password: "x" };
+  const { id } = await User.create(given);
+  const { _id, createdAt, updatedAt, ...rest } = await User.findById(id).lean();
+  assert.deepEqual(rest, { username, email, password: "hash of x", visits: 0, tags: [], __v: 0 });
+  assert.ok(createdAt && updatedAt);
+  assert.equal((await node.lookup(`user:${username}`)).owner, `oid:${id}`);
+});
+
+test("a refusal is a ValidationError at its field, and the document can be saved again", async () => {
+  const [username, free] = [name(), name()];
+  const holder = await Other.create({ username });
+  const user = new User({ username: username.toUpperCase() });
+  const error = await refusedAt(user.save(), "username");
+  assert.equal(JSON.parse(JSON.stringify(error)).errors.username.message, TAKEN);
+  assert.doesNotMatch(JSON.stringify(error), new RegExp(holder.id));
+  assert.equal(await raw(User).findOne({ _id: user._id }), null);
+  await user.set({ username: free }).save();
+
+  await refusedAt(user.set({ username, age: 20 }).save(), "username");
+  await refusedAt(
+    User.updateOne({ _id: user }, { email: "no", age: 21 }),
+    "email",
+    "INVALID_BY_POLICY",
+  );
+  await refusedAt(User.findByIdAndUpdate(user, { username, age: 22 }), "username");
+  assert.equal((await User.findById(user)).age, undefined);
+  await user.set({ username: free }).save();
+  assert.equal((await User.findById(user)).age, 20);
+});
+
+test("sign-ups at the same time do not collide in unique indexes", async () => {
+  const schema = schemaOf({ username: String, site: Number });
+  const Member = await modelOf(schema.index({ site: 1, username: 1 }, { unique: true }));
+  for (const model of [User, Member]) {
+    await model.create([1, 2, 3, 4].map(() => ({ username: name(), site: 1 })));
+    assert.deepEqual(await model.diffIndexes(), { toDrop: [], toCreate: [] });
+  }
+});
+
+test("an older unique index is refused, with the way to replace it", async () => {
+  const collection = unique("c");
+  await connection.db.collection(collection).createIndex({ username: 1 }, { unique: true });
+  const schema = schemaOf({ username: { type: String, unique: true } }, undefined, { collection });
+  const Old = connection.model(collection, schema);
+  await thrown(Old.create({ username: name() }), "ConfigError", { message: /dropIndex/ });
+  await Old.syncIndexes();
+  await Old.create({ username: name() });
+});
+
+test("each way to rename takes the new name, frees the old one, and returns what it usually does", async () => {
+  const [first, second, third, fourth] = [name(), name(), name(), name()];
+  const user = await User.create({ username: first, email: `${first}@example.org` });
+  user.tags.push("a");
+  await user.set({ username: second, email: undefined }).save();
+  const update = { username: third, $inc: { visits: 1 }, $set: { "tags.$": "b" } };
+  const result = await User.updateOne({ username: second, tags: "a" }, update);
+  assert.deepEqual([result.matchedCount, result.modifiedCount], [1, 1]);
+  const before = await User.findByIdAndUpdate(user, { username: fourth }).lean();
+  assert.deepEqual([before.username, before.visits, before.tags], [third, 1, ["b"]]);
+  assert.ok(!("email" in before || "namestore_copy" in before));
+  await held({ [first]: false, [second]: false, [third]: false, [fourth]: true });
+  await held({ [`${first}@example.org`]: false }, "email");
+
+  const options = { returnDocument: "after", includeResultMetadata: true };
+  const rename = (filter) => User.findOneAndUpdate(filter, { username: first }, options);
+  assert.equal((await rename({ username: second })).value, null);
+  assert.equal((await User.updateOne({ username: second }, { username: first })).matchedCount, 0);
+  await User.findByIdAndUpdate(user, { username: first }, { explain: true });
+  await held({ [first]: false });
+  assert.equal((await rename({ username: fourth })).value.username, first);
+});
+
+test("a rename and the other fields are one write", async () => {
+  const [old, next, phone] = [name(), name(), name()];
+  await User.create({ username: name(), phone });
+  const user = await User.create({ username: old });
+  await assert.rejects(user.set({ username: next, phone }).save(), { code: 11000 });
+  assert.equal((await User.findById(user)).username, old);
+  await held({ [old]: true, [next]: false });
+});
+
+test("a write whose filter stops matching during its claim changes nothing", async () => {
+  const [old, next] = [name(), name()];
+  const { _id } = await User.create({ username: old });
+  beforeClaim = () => User.updateOne({ _id }, { visits: 1 });
+  assert.equal((await User.updateOne({ _id, visits: 0 }, { username: next })).matchedCount, 0);
+  beforeClaim = () => User.updateOne({ _id }, { visits: 2 });
+  assert.equal((await User.deleteMany({ _id, visits: 1 })).deletedCount, 0);
+  beforeClaim = () => User.updateOne({ _id }, { visits: 3 });
+  const options = { includeResultMetadata: true };
+  const found = await User.findOneAndUpdate({ _id, visits: 2 }, { username: next }, options);
+  assert.equal(found.value, null);
+  await held({ [old]: true, [next]: false });
+});
+
+test("a rename that meets another is repeated, and its operators are applied once", async () => {
+  const [old, other, next] = [name(), name(), name()];
+  const { _id } = await User.create({ username: old });
+  beforeClaim = () => User.updateOne({ _id }, { username: other });
+  await User.updateOne({ _id }, { username: next, $inc: { visits: 1 } });
+  assert.equal((await User.findById(_id)).visits, 1);
+  await held({ [old]: false, [other]: false, [next]: true });
+});
+
+test("a stale document keeps the new name, and optimistic concurrency refuses its rename", async () => {
+  const Strict = await modelOf(
+    schemaOf({ username: String }, undefined, { optimisticConcurrency: true }),
+  );
+  const [next, late] = [name(), name()];
+  const stale = await Strict.create({ username: name() });
+  await (await Strict.findById(stale)).set({ username: next }).save();
+  await thrown(stale.set({ username: late }).save(), "VersionError");
+  await held({ [next]: true, [late]: false });
+
+  const user = await User.create({ username: name() });
+  await User.updateOne({ _id: user }, { username: late });
+  await user.set({ age: 30 }).save();
+  assert.equal((await User.findById(user)).username, late);
+});
+
+test("a collation does not lead a write to another key", async () => {
+  const Keyed = await modelOf(schemaOf({ _id: String, username: String, rank: Number }));
+  await raw(Keyed).insertMany([
+    { _id: "ann", rank: 2 },
+    { _id: "ANN", rank: 1 },
+  ]);
+  const [username, collation] = [name(), { locale: "en", strength: 2 }];
+  beforeClaim = () => raw(Keyed).updateOne({ _id: "ann" }, { $set: { rank: 0 } });
+  const options = { collation, sort: { rank: 1 }, returnDocument: "after" };
+  const { _id } = await Keyed.findOneAndUpdate({}, { username }, options);
+  assert.equal((await node.lookup(`user:${username}`)).owner, _id);
+});
+
+test("each way to delete frees the names", async () => {
+  const all = [name(), name(), name(), name(), name()];
+  const [a, b, c] = await User.create(all.map((username) => ({ username })));
+  assert.equal((await a.deleteOne()).deletedCount, 1);
+  assert.equal((await User.deleteOne({ _id: a })).deletedCount, 0);
+  assert.equal((await User.findByIdAndDelete(b)).username, b.username);
+  assert.equal(await User.findByIdAndDelete(b), null);
+  const rest = { username: { $in: all }, _id: { $ne: c } };
+  assert.equal((await User.deleteMany(rest)).deletedCount, 2);
+  await held(Object.fromEntries(all.map((each) => [each, each === c.username])));
+});
+
+test("what cannot be safe is refused, also without protect", async () => {
+  const Open = connection.model(
+    unique("M"),
+    schemaOf({ username: String, bio: String, region: String }, undefined, {
+      plugin: { key: ["region", "_id"] },
+    }),
+  );
+  const user = await Open.create({ username: name(), region: "eu" });
+  const before = await raw(Open).find().toArray();
+  const [filter, update] = [{ _id: user._id }, { username: "other" }];
+  const pipeline = (stage) => Open.updateOne(filter, [stage], { updatePipeline: true });
+  const inTransaction = (work) => connection.transaction((session) => work({ session }));
+  const calls = [
+    [/updateMany cannot change username/, () => Open.updateMany({}, update)],
+    [/upsert/, () => Open.updateOne(update, { bio: "x" }, { upsert: true })],
+    [/upsert/, () => Open.findOneAndUpdate(update, { bio: "x" }, { upsert: true })],
+    [/insertMany/, () => Open.insertMany([update])],
+    [/replaceOne/, () => Open.replaceOne(filter, update)],
+    [/findOneAndReplace/, () => Open.findOneAndReplace(filter, update)],
+    [/bulkWrite cannot change/, () => Open.bulkWrite([{ updateOne: { filter, update } }])],
+    [/bulkWrite cannot have deleteOne/, () => Open.bulkWrite([{ deleteOne: { filter } }])],
+    [/bulkWrite cannot have insertOne/, () => Open.bulkSave([new Open(update)])],
+    [/\$rename/, () => Open.updateOne(filter, { $rename: { bio: "username" } })],
+    [/\$max/, () => Open.updateOne(filter, { $max: update })],
+    [/pipeline/, () => pipeline({ $set: { username: "$bio" } })],
+    [/pipeline/, () => pipeline({ $unset: "username" })],
+    [/\$project/, () => pipeline({ $project: { bio: 1 } })],
+    [/namestore_stamp/, () => Open.updateOne(filter, { namestore_stamp: "" })],
+    [/write region/, () => Open.updateOne(filter, { region: "us" })],
+    [/transaction/, () => inTransaction((options) => new Open(update).save(options))],
+    [/transaction/, () => inTransaction((options) => Open.updateOne(filter, update, options))],
+    [/transaction/, () => inTransaction((options) => Open.deleteOne(filter, options))],
+    [/transaction/, () => inTransaction((options) => Open.deleteMany({ bio: "?" }, options))],
+  ];
+  for (const [message, call] of calls) await thrown(call(), "InvalidRequest", { message });
+  assert.deepEqual(await raw(Open).find().toArray(), before);
+
+  await Open.updateMany({}, { bio: "a" });
+  await pipeline({ $set: { bio: { $concat: ["$bio", "b"] } } });
+  assert.equal((await Open.findOne()).bio, "ab");
+  await Open.bulkSave([user.set({ bio: "c" })]);
+  await inTransaction((options) => Open.updateOne({ bio: "c" }, { bio: "d" }, options));
+  assert.equal((await Open.findOne()).bio, "d");
+});
+
+test("no query finds a sign-up that has not ended, or the copies of the names", async () => {
+  const Member = await modelOf(schemaOf({ username: String, bio: { type: String, text: true } }));
+  let seen;
+  beforeClaim = async () => {
+    const streamed = [];
+    for await (const each of Member.find().cursor()) streamed.push(each);
+    const bulk = await Member.bulkWrite([{ updateMany: { filter: {}, update: { bio: "x" } } }]);
+    seen = [
+      await raw(Member).countDocuments(),
+      (await Member.find()).length + streamed.length + (await Member.distinct("bio")).length,
+      (await Member.aggregate([{ $limit: 5 }])).length + (await Member.countDocuments()),
+      (await Member.updateMany({}, { bio: "x" })).matchedCount + bulk.matchedCount,
+      (await Member.deleteMany({})).deletedCount,
+      (await Member.exists({})) ?? (await Member.findOneAndUpdate({}, { bio: "x" })),
+    ];
+  };
+  const { _id, username } = await Member.create({ username: name(), bio: "hello" });
+  assert.deepEqual(seen, [1, 0, 0, 0, 0, null]);
+  const found = await Member.aggregate([{ $match: { $text: { $search: "hello" } } }]);
+  assert.deepEqual(found, [{ _id, username, bio: "hello", __v: 0 }]);
+});
+
+test("an update with an unchanged name needs no registry", async () => {
+  let isDown = false;
+  const fails = (...given) => (isDown ? Promise.reject(new Error("down")) : fetch(...given));
+  const flaky = new Client(NAMESTORE_URLS, { fetch: fails, timeoutMs: 60_000 });
+  const Member = await modelOf(
+    schemaOf({ username: String, bio: String }, undefined, { plugin: { client: flaky } }),
+  );
+  const { _id, username } = await Member.create({ username: name() });
+  isDown = true;
+  await Member.updateOne({ _id }, { username, bio: "x" });
+  assert.equal((await Member.findById(_id)).bio, "x");
+});
+
+for (const kind of ["nested", "subdocument"]) {
+  test(`a name is changed through its parent: ${kind}`, async () => {
+    const inner = { email: String, hash: String, slug: String };
+    const local = kind === "nested" ? inner : new Schema(inner);
+    const fields = { "local.email": "email", "local.slug": slug("post") };
+    const Member = await modelOf(schemaOf({ local }, fields));
+    const [a, b, c] = [name(), name(), name()].map((each) => `${each}@example.org`);
+    const user = await Member.create({ local: { email: a, hash: "1" } });
+    assert.deepEqual([user.local.slug.length, user.modifiedPaths()], [7, []]);
+    await refusedAt(Member.create({ local: { email: a } }), "local.email");
+    await user.set({ local: { email: b, hash: "2", slug: "" } }).save();
+    assert.deepEqual([user.local.slug.length, user.modifiedPaths()], [7, []]);
+    assert.equal((await Member.findOne()).local.slug, user.local.slug);
+    await Member.updateOne({}, { local: { email: b, hash: "3" } });
+    const { email, hash } = (await Member.findOne()).local;
+    assert.deepEqual([email, hash], [b, "3"]);
+    await held({ [a]: false, [b]: true }, "email");
+    await Member.updateOne({}, { local: { email: "", hash: "4" } });
+    await Member.updateOne({}, { local: { email: "", hash: "5" } });
+    await user.set("local.email", c).save();
+    await held({ [b]: false, [c]: true }, "email");
+    await Member.updateOne({}, { $unset: { local: 1 } });
+    await held({ [c]: false }, "email");
+  });
+}
+
+test("a slug is generated, and the document and its hooks have it", async () => {
+  const schema = new Schema({ title: String, slug: { type: String, required: true } });
+  const seen = [];
+  schema.post("save", (post) => void seen.push(post.slug));
+  const fields = { slug: slug("post", { populateFrom: "title" }) };
+  const Post = await modelOf(schema.plugin(uniqueNames, { client, database: unique(), fields }));
+  const [title, next] = [name(), name()];
+  await Post.create({ title });
+  const post = await Post.create({ title });
+  await post.set({ title: next }).save();
+  await post.set({ title: `${next} b`, slug: "" }).save();
+  assert.deepEqual(seen, [title, `${title}-2`, `${title}-2`, `${next}-b`]);
+  assert.deepEqual([post.isModified(), (await Post.findById(post)).title], [false, `${next} b`]);
+  await refusedAt(post.set({ slug: null }).save(), "slug", "required");
+});
+
+test("a name moves with its scope, in documents whose keys are UUIDs", async () => {
+  const _id = { type: Schema.Types.UUID, default: () => crypto.randomUUID() };
+  const definition = { _id, site: Schema.Types.ObjectId, slug: { type: String, immutable: true } };
+  const Page = await modelOf(schemaOf(definition, { slug: slug("page", { scope: "site" }) }));
+  const [a, b, c] = [1, 2, 3].map(() => new mongoose.Types.ObjectId());
+  const [page] = await Page.create([a, b].map((site) => ({ site, slug: "home" })));
+  await refusedAt(page.set({ site: b }).save(), "slug");
+  await page.set({ site: c }).save();
+  await held({ [`${a}/home`]: false, [`${c}/home`]: true }, "page");
+  await thrown(Page.updateMany({}, { site: a }), "InvalidRequest");
+  assert.match((await Page.create({ site: a })).slug, /^[0-9a-f]{7}$/);
+});
+
+test("passport-local-mongoose signs up and logs in", async () => {
+  const plugin = passportLocalMongoose.default ?? passportLocalMongoose;
+  const Account = await modelOf(schemaOf({}).plugin(plugin, { iterations: 1 }));
+  const username = name();
+  await Promise.all(
+    [username, name(), name()].map((each) => Account.register({ username: each }, "pw")),
+  );
+  await refusedAt(Account.register({ username: username.toUpperCase() }, "pw"), "username");
+  const { user } = await Account.authenticate()(username, "pw");
+  await user.changePassword("pw", "new");
+  assert.equal((await Account.authenticate()(username, "pw")).user, false);
+  assert.equal((await Account.authenticate()(username, "new")).user.username, username);
+});
+
+test("with mongoose-delete, a document keeps its name until it is really deleted", async () => {
+  const schema = schemaOf({ username: String }).plugin(mongooseDelete, { overrideMethods: "all" });
+  const Member = await modelOf(schema);
+  const username = name();
+  const user = await Member.create({ username });
+  await user.delete();
+  await Member.restore({ username });
+  assert.equal((await Member.aggregate([{ $match: { username } }])).length, 1);
+  await Member.delete({ username });
+  assert.equal(await Member.findOne({ username }), null);
+  await refusedAt(Member.create({ username }), "username");
+  await Member.deleteMany({ deleted: true });
+  await held({ [username]: false });
+});
+
+test("discriminators, and schemas that are cloned or merged, keep the plugin", async () => {
+  const { username } = await Other.create({ username: name() });
+  const base = () => schemaOf({ username: String });
+  const models = [
+    User.discriminator("Admin", new Schema({ level: Number })),
+    connection.model(unique("M"), base().clone()),
+    connection.model(unique("M"), new Schema({ bio: String }).add(base())),
+  ];
+  for (const model of models) await refusedAt(model.create({ username }), "username");
+  const Merged = connection.model(unique("M"), new Schema({}).add(base()));
+  await thrown(Merged.updateMany({}, { username }), "InvalidRequest");
+});
+
+test("a mistake in the options is refused", async () => {
+  const modelWith = (...given) => connection.model(unique("M"), schemaOf(...given));
+  const wrong = (call, message) => assert.throws(call, { name: "ConfigError", message });
+  wrong(() => modelWith({ username: String }, { usernme: "user" }), /usernme must be a field/);
+  wrong(() => modelWith({ username: [String] }), /type String/);
+  wrong(() => modelWith({ a: String }, { a: slug("post", { populateFrom: "titel" }) }), /titel/);
+  wrong(() => schemaOf({}, undefined, { plugin: { databse: "a" } }), /databse/);
+  wrong(() => schemaOf({}).plugin(uniqueNames, { fields: { a: "a" } }), /already/);
+  const collection = Other.collection.name;
+  wrong(() => modelWith({ username: String }, undefined, { collection }), /two models/);
+  const Parent = connection.model(
+    unique("M"),
+    new Schema({ child: schemaOf({ username: String }) }),
+  );
+  await thrown(Parent.create({ child: { username: "a" } }), "ConfigError", {
+    message: /subdocument/,
+  });
+});
+
+test("calls wait for the connection, and go on after it has been opened again", async (t) => {
+  const [late, dbName] = [mongoose.createConnection(), unique("d")];
+  t.after(() => late.close());
+  const plugin = { client: new TestRegistry(POLICIES) };
+  const Member = late.model(
+    "Member",
+    schemaOf({ username: String, bio: String }, undefined, { plugin }),
+  );
+  const calls = [
+    Member.create({ username: "alice" }),
+    Member.names().protect(),
+    Member.find({ bio: "?" }).exec(),
+    Member.aggregate([{ $match: { bio: "?" } }]).exec(),
+    Member.updateOne({ bio: "?" }, { bio: "x" }).exec(),
+    Member.deleteOne({ bio: "?" }).exec(),
+  ];
+  await new Promise(setImmediate);
+  await Promise.all([...calls, late.openUri(MONGODB_URL, { dbName })]);
+  await late.close();
+  await late.openUri(MONGODB_URL, { dbName });
+  await refusedAt(Member.create({ username: "Alice" }), "username");
+  await Member.updateOne({}, { username: "alina" });
+  assert.equal((await Member.names().find({ username: "ALINA" })).username, "alina");
+});
