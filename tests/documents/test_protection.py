@@ -169,7 +169,7 @@ def test_beanie_cannot_bring_an_old_name_back(site: Site, mongodb: ReplicaSet) -
             await account.save()
             with pytest.raises(OperationFailure, match="failed validation"):
                 await account.replace()
-            site.users.set(key, username="alina")
+            await asyncio.to_thread(site.users.set, key, username="alina")
             with pytest.raises(OperationFailure, match="failed validation"):
                 await account.save()
             await account.set({Account.bio: "Hello."})

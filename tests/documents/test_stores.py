@@ -36,9 +36,11 @@ def offline_store(*key: str) -> MongoStore:
         return MongoStore(client.shop.users, key=key)
 
 
-def assert_sweep_finds(names: MemoryStore, store: Store, key: dict[str, Any], owner: str) -> None:
+def assert_sweep_finds(
+    names: MemoryStore, store: Store, key: dict[str, Any], owner: str, database: str = "eu"
+) -> None:
     """A sweep gets from the owner back to the document. Otherwise it would free the name."""
-    users, update = UniqueNames(names, store, **SETTINGS), store.update
+    users, update = UniqueNames(names, store, **SETTINGS | {"database": database}), store.update
 
     async def then_fail(*arguments: Any) -> bool:
         names.fail_next("unavailable")
@@ -255,7 +257,7 @@ def test_a_sweep_finds_every_kind_of_key_in_dynamodb(
         with pytest.raises(errors.InvalidRequest):
             UniqueNames(namestore, store, **SETTINGS).delete(key)
     store = DynamoStore(dynamodb.new_table(id="B"))
-    assert_sweep_finds(namestore, store, {"id": b"\0\xff"}, "bytes:00ff")
+    assert_sweep_finds(namestore, store, {"id": b"\0\xff"}, "bytes:00ff", database="us")
 
 
 def test_all_reads_of_dynamodb_are_consistent(dynamodb: DynamoDB, namestore: MemoryStore) -> None:

@@ -12,7 +12,7 @@ const warnings = [];
 console.warn = (text) => warnings.push(text);
 
 // `id` is the field of the key. `open(name)` returns a store, and `create(name)` its collection.
-const { id, open, create, insertRepeatedly } = await (process.env.MONGODB_URL
+const { id, open, create, insertPlainly, insertRepeatedly } = await (process.env.MONGODB_URL
   ? onMongodb()
   : onDynamodb());
 
@@ -25,6 +25,7 @@ async function onMongodb() {
     id: "_id",
     open: (name) => mongodb(db.collection(name)),
     create: (name) => db.createCollection(name),
+    insertPlainly: (name, item) => db.collection(name).insertOne(item),
     insertRepeatedly: async (store, item) => (await store.insert(item)) && store.insert(item),
   };
 }
@@ -44,6 +45,7 @@ async function onDynamodb() {
       failures = 1;
       return store.insert(item);
     },
+    insertPlainly: (name, item) => dynamodb(db, name).insert(item),
     open: (name) => dynamodb(db, name),
     create: (TableName) =>
       db.createTable({
@@ -554,7 +556,8 @@ test("reconciling does not register a name that its document has just given up",
 test("a damaged document stops no other work", async () => {
   const { users, crashing, store, held, user, database } = await site();
   const long = "x".repeat(300);
-  const existing = { a: "ann", b: 17, c: ["cid"], d: "x".repeat(100_000), [long]: "eve" };
+  const existing = { a: "ann", b: 17, c: ["cid"], d: "x".repeat(100_000) };
+  await insertPlainly(database, { [id]: long, name: "eve" });
   for (const [key, name] of Object.entries(existing)) await store.insert({ [id]: key, name });
   await store.insert({ [id]: "f", name: "fay", namestore_stamp: "what?" });
   const identity = await users.identity();
