@@ -173,8 +173,10 @@ class MongoStore(Store):
         """See `Store`."""
         await set_rules(self._local, scopes, (await self._describe())["options"])
         if scopes is not None:
-            index = {"name": "namestore_unfinished", "partialFilterExpression": _UNFINISHED}
-            await resolved(self._local.create_index(STAMP, **index))
+            name = "namestore_unfinished"
+            await resolved(
+                self._local.create_index(STAMP, name=name, partialFilterExpression=_UNFINISHED)
+            )
 
     def new_key(self) -> Document:
         """See `Store`."""

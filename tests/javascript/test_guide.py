@@ -80,6 +80,8 @@ await client.release("user:alice", {});
 // @ts-expect-error
 (await users.reconcile()).usernme;
 """
+# Cloudflare's tools generate this from the settings of a Worker.
+CLOUDFLARE = 'declare module "cloudflare:workers" { export const env: Record<string, string> }'
 OLDER = """
 import type { Client } from "namestore";
 import { TestRegistry } from "namestore/testing";
@@ -156,10 +158,10 @@ def test_tls_in_nodejs(project: Path, authority: Authority, tmp_path: Path) -> N
 
 
 def test_the_code_passes_strict_types_and_misspelled_fields_do_not(project: Path) -> None:
-    """accounts.mjs and worker.mjs import modules that only Prisma and Cloudflare provide."""
-    files = {**GUIDE.files, "typed.mjs": TYPED}
-    del files["accounts.mjs"], files["worker.mjs"]
-    check_types(project / "typed", files, "--module", "nodenext")
+    files = {**GUIDE.files, "typed.mjs": TYPED, "cloudflare.d.js": CLOUDFLARE}
+    files.pop("accounts.mjs", None)
+    del files["worker.mjs"]  # it has its types in a comment, so it stays JavaScript
+    check_types(project / "typed", files, "--module", "nodenext", "--checkJs", "../worker.mjs")
 
 
 def test_types_are_found_with_the_older_resolution_of_modules(project: Path) -> None:
