@@ -159,7 +159,6 @@ def test_tls_in_nodejs(project: Path, authority: Authority, tmp_path: Path) -> N
 
 def test_the_code_passes_strict_types_and_misspelled_fields_do_not(project: Path) -> None:
     files = {**GUIDE.files, "typed.mjs": TYPED, "cloudflare.d.js": CLOUDFLARE}
-    files.pop("accounts.mjs", None)
     del files["worker.mjs"]  # it has its types in a comment, so it stays JavaScript
     check_types(project / "typed", files, "--module", "nodenext", "--checkJs", "../worker.mjs")
 

@@ -60,6 +60,8 @@ export class Refused extends NamestoreError {
 /** A name was not granted. `message` is a sentence for your user, and hides the holder. */
 export class NameRefused extends Refused {
   override name = "NameRefused";
+  /** The field of the document. After a call of `Client`, it is `name`. */
+  declare readonly field: string;
   /** Why, such as `TAKEN` or `CONFUSABLE`. A newer node may send other values. */
   readonly refusal: Refusal;
   readonly #record: NameRecord | undefined;
@@ -68,7 +70,7 @@ export class NameRefused extends Refused {
     message: string,
     details: Details & { refusal: Refusal; record?: NameRecord | undefined },
   ) {
-    super(message, details);
+    super(message, { ...details, field: details.field ?? "name" });
     this.refusal = details.refusal;
     this.#record = details.record;
   }

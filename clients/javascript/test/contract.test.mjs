@@ -148,6 +148,7 @@ for (const [kind, names] of Object.entries({ node, memory })) {
         name: "NameRefused",
         message: "This name is already taken.",
         reason: "TAKEN",
+        field: "name",
         refusal: "TAKEN",
       });
       assert.doesNotMatch(JSON.stringify({ ...error }) + inspect(error), /secret-key/);
