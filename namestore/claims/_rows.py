@@ -13,7 +13,7 @@ from enum import Enum
 from typing import Any
 
 from namestore import errors
-from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, slug_candidates
+from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, Slugify, slug_candidates
 from namestore.client.values import CheckResult, NotGranted, reason_from
 from namestore.core.policy import details_in
 from namestore.rpc.refusals import Refusal, sentence
@@ -50,7 +50,9 @@ def label_of(value: str, scope: Values) -> str:
     return "".join(f"{spelled(each).translate(_ESCAPES) or '%'}/" for each in scope) + value
 
 
-def candidates(row: object, value: str | None, source: str | None, length: int | None) -> list[str]:
+def candidates(
+    row: object, value: str | None, source: str | None, length: int | None, slugify: Slugify | None
+) -> list[str]:
     """Returns the slugs to try for a row whose slug is new or empty, best first.
 
     Args:
@@ -58,11 +60,17 @@ def candidates(row: object, value: str | None, source: str | None, length: int |
         value: Its slug.
         source: The attribute with the title. None: an empty slug becomes a short SHA.
         length: The length of the column, if it has one.
+        slugify: The application's function from a title to a slug, if it has one.
     """
     title = str((source and getattr(row, source)) or "")
     length_max = length or TITLE_SLUG_CHARS_MAX
     return slug_candidates(
-        value, title=title, seed=os.urandom(16), short=True, length_max=length_max
+        value,
+        title=title,
+        seed=os.urandom(16),
+        short=True,
+        length_max=length_max,
+        make_slug=slugify,
     )
 
 

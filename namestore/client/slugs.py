@@ -8,10 +8,15 @@ from __future__ import annotations
 import hashlib
 import re
 import unicodedata
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain, count, islice
 
 from anyascii import anyascii
+
+from namestore.errors import ConfigError
+
+# An application's own function from a title to a slug.
+Slugify = Callable[[str], str]
 
 ABBREVIATION_DIGITS_MIN = 7
 SHA_DIGITS = 40
@@ -47,6 +52,7 @@ def slug_candidates(
     short: bool = False,
     attempts: int = ATTEMPTS,
     length_max: int = TITLE_SLUG_CHARS_MAX,
+    make_slug: Slugify | None = None,
 ) -> list[str]:
     """Returns the slugs to try, in order. The same arguments always give the same slugs.
 
@@ -59,12 +65,19 @@ def slug_candidates(
         short: Try 7 digits of a SHA, then 8 and so on, instead of all 40.
         attempts: The maximum number of candidates.
         length_max: The maximum length of a slug from a title, in characters; at least 16.
+        make_slug: Replaces `slugify`.
+
+    Raises:
+        ConfigError: `make_slug` did not return a text.
     """
     if slug and is_chosen(slug):
         return [slug]
     shas = (hashlib.sha1(b"%b/%d" % (seed, n), usedforsecurity=False).hexdigest() for n in count())
     generated: Iterator[str] = shas
-    if words := slugify(title):
+    words = title and (make_slug or slugify)(title)
+    if not isinstance(words, str):
+        raise ConfigError(f"slugify returned {words!r}; return a text, which may be empty")
+    if words:
         generated = _from_title(words, shas, length_max)
     elif short:
         lengths = range(ABBREVIATION_DIGITS_MIN, SHA_DIGITS + 1)

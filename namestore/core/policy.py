@@ -523,6 +523,11 @@ PRESETS: Mapping[str, Policy] = MappingProxyType(
             characters="[:alpha:][:digit:]_.-",
             safe_start=True,
             length_max=200,
+            # Routes that sites have beside their pages, as in /posts/new.
+            reserved=(
+                *("add", "create", "delete", "edit", "new", "update"),
+                *("admin", "api", "feed", "login", "logout", "rss", "search"),
+            ),
             hold_back=_HALF_THE_TIME_HELD,
             redirect_after_rename=True,
             index_owners=True,

@@ -10,7 +10,7 @@ from numbers import Number
 from typing import Any
 
 from namestore.claims._rows import SLUG_CHARS_MIN, label_of
-from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, slug_candidates
+from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, Slugify, slug_candidates
 from namestore.core.names import NAMESPACE
 from namestore.documents._store import Document
 from namestore.errors import ConfigError, InvalidRequest
@@ -43,6 +43,7 @@ class Slug:
         populate_from: The field with the title. Without a usable title, the slug is a short SHA.
         length_max: The maximum length of a slug from a title, in characters; at least 16.
         scope: As for `Scoped`. None: the slugs are unique in the whole namespace.
+        slugify: A function that turns the title into a slug. None: transliterate it to ASCII.
     """
 
     namespace: str
@@ -50,6 +51,7 @@ class Slug:
     populate_from: str | None = None
     length_max: int = TITLE_SLUG_CHARS_MAX
     scope: str | None = None
+    slugify: Slugify | None = None
 
 
 class NameField:
@@ -109,7 +111,12 @@ class NameField:
         if self._slug and (generates or re.fullmatch("[0-9a-f]{40}", labels[0])):
             title, length = self._title_in(values), self._slug.length_max
             labels = slug_candidates(
-                label, title=title, seed=os.urandom(16), short=True, length_max=length
+                label,
+                title=title,
+                seed=os.urandom(16),
+                short=True,
+                length_max=length,
+                make_slug=self._slug.slugify,
             )
         return [self.prefix_in(values) + each for each in labels]
 

@@ -322,6 +322,8 @@ def email_form(policy: Policy) -> EmailForm:
     - A local part that is not ASCII (RFC 6531) must be a valid username.
     - Quoted local parts, comments, address literals and domains of a single label are refused. They
       do not occur in sign-ups, and each is another way to write the same address.
+    - So is `=?`, which begins an encoded word (RFC 2047). Mail libraries decode
+      `=?x?q?ann?=@example.org` to `ann@example.org`.
 
     Returns:
         A function of a label. It raises `InvalidName` if the label is not an email address.
@@ -351,6 +353,7 @@ def email_form(policy: Policy) -> EmailForm:
         domain = canonical_domain(domain)
         domain = aliases.get(domain, domain)
         local = _canonical_local(local)
+        _check_not_encoded(local)
         free = bool(any_dots & {domain, EVERY_DOMAIN})
         if not free:
             _check_dots(local)
@@ -358,6 +361,7 @@ def email_form(policy: Policy) -> EmailForm:
             local = local.partition("+")[0]
         if dotless & {domain, EVERY_DOMAIN}:
             local = local.replace(".", "")
+            _check_not_encoded(local)  # the canonical form must be valid, too
         canonical = f"{local}@{domain}"
         if not local:
             raise bad_form("EMAIL_ADDRESS", f"{shown(label)} has only a tag before the @")
@@ -424,6 +428,12 @@ def _canonical_local(local: str) -> str:
             limit=LOCAL_BYTES_MAX,
         )
     return canonical
+
+
+def _check_not_encoded(local: str) -> None:
+    if "=?" in local:
+        rule = "=? begins an encoded word; write the address as plain text"
+        raise invalid_character(local, local.index("=?") + 1, rule)
 
 
 def _check_dots(local: str) -> None:

@@ -98,6 +98,13 @@ def test_a_slug_is_generated_when_its_row_enters(names: MemoryStore) -> None:
     assert (first.slug, held(names)) == ("hello-2", ["post:hello", "post:hello-2"])
 
 
+def test_a_slug_comes_from_the_function_of_its_field_and_is_no_route() -> None:
+    slugs = [Draft.objects.create(title=each, stars=10).slug for each in ("Für", "FÜR", "New")]
+    assert slugs == ["fuer", "fuer-2", "new-2"]
+    field = Draft._meta.get_field("slug")
+    assert field.clone().slugify is field.slugify  # as in a migration
+
+
 def test_the_columns_of_a_condition_are_guarded(names: MemoryStore) -> None:
     jane = Person.objects.create(username="jane")
     with pytest.raises(InvalidRequest):

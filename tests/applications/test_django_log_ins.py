@@ -33,6 +33,10 @@ def test_any_spelling_of_the_present_name_logs_in() -> None:
     assert run_tests("cases") == 9
 
 
+def test_addresses_generated_names_and_remote_users() -> None:
+    assert run_tests("accounts") == 11
+
+
 @pytest.mark.full
 def test_a_lock_out_holds_for_all_spellings() -> None:
     pytest.importorskip("axes")

@@ -29,6 +29,7 @@ APPLICATIONS: dict[str, tuple[str, dict[str, Any] | None]] = {
     "import_export": ("import_export", {"apps": ["import_export"]}),
     "model_utils": ("model_utils", {"apps": []}),
     "modeltranslation": ("modeltranslation", {"apps": ["modeltranslation"], **LANGUAGES}),
+    "oidc": ("mozilla_django_oidc", {"apps": ["django.contrib.sessions"], **USERS}),
     "parler": ("parler", {"apps": ["parler"], **LANGUAGES}),
     "pgbulk": ("pgbulk", {"apps": []}),
     "pghistory": ("pghistory", {"apps": ["pghistory", "pgtrigger"]}),

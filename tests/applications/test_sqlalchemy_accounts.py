@@ -50,7 +50,11 @@ class Draft(Base):
     title: Mapped[str] = mapped_column(sa.Text)
     state: Mapped[State] = mapped_column(default=State.DRAFT)
     slug: Mapped[str] = unique_slug(
-        "post", sa.String(50), populate_from="title", condition=lambda r: r.state == State.PUBLIC
+        "post",
+        sa.String(50),
+        populate_from="title",
+        slugify=lambda title: title.lower().replace("ü", "ue"),
+        condition=lambda r: r.state == State.PUBLIC,
     )
 
 
@@ -127,6 +131,13 @@ def test_a_slug_is_generated_when_its_row_enters(session: Session, names: Memory
     for each in (second, first):
         save(session, each, state=State.PUBLIC)
     assert (first.slug, held(names)) == ("hello-2", ["post:hello", "post:hello-2"])
+
+
+def test_a_slug_comes_from_the_function_of_its_column_and_is_no_route(session: Session) -> None:
+    drafts = [
+        save(session, Draft(title=each, state=State.PUBLIC)) for each in ("Für", "FÜR", "New")
+    ]
+    assert [each.slug for each in drafts] == ["fuer", "fuer-2", "new-2"]
 
 
 def test_the_columns_of_a_condition_are_guarded(session: Session, names: MemoryStore) -> None:

@@ -242,3 +242,10 @@ def test_scoped_names_conflict_only_within_their_scope(names: NameStore) -> None
     assert names.register_slug("post:cy/", owner="cy", slug="Hi")
     names.release("post:ann/HELLO", "ann")
     assert names.lookup("post:ann/hello") is None
+
+
+def test_routes_and_the_keys_of_javascript_are_reserved(names: NameStore) -> None:
+    for name in ("username:__proto__", "username:constructor", "slug:new", "slug:Edit"):
+        assert names.check(name).refusal is Refusal.RESERVED_WORD
+    assert names.check("username:proto")
+    assert names.register_slug("slug:", title="Create").name == "slug:create-2"

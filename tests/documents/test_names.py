@@ -156,6 +156,11 @@ def test_the_policy_decides_and_the_document_keeps_its_spelling(site: Site) -> N
     assert site.names.lookup("user:alice").display_name == "user:aLiCe"
 
 
+def test_a_slug_comes_from_the_function_of_the_application(site: Site) -> None:
+    slug = Slug("post", populate_from="title", slugify=lambda title: title.replace("ü", "ue"))
+    assert site.open(fields={"slug": slug}).create({"_id": "1", "title": "für"})["slug"] == "fuer"
+
+
 def test_slugs_are_generated_unless_they_are_chosen(site: Site) -> None:
     posts = site.open(fields={"slug": Slug("post", populate_from="title")})
     slugs = [posts.create({"_id": key, "title": "Hi there"})["slug"] for key in "12"]

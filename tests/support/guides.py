@@ -16,8 +16,9 @@ def code_in(guide: str, word: str) -> str:
     return str(code)
 
 
-def settings_in(guide: str, name: str) -> dict[str, Any]:
-    """Returns a setting of Django as a guide shows it."""
+def settings_in(guide: str, word: str, name: str | None = None) -> dict[str, Any]:
+    """Returns the setting `name`, by default `word`, from the block that contains the word."""
+    name = name or word
     found: dict[str, Any] = {}
-    exec(code_in(guide, name), found)  # noqa: S102  (ours)
+    exec(code_in(guide, word), found)  # noqa: S102  (ours)
     return {name: found[name]}

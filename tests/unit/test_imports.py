@@ -52,7 +52,7 @@ with embedded.open(sys.argv[1]) as names:
 assert not {"grpc", "starlette", "uvicorn"} & sys.modules.keys()
 """
 # They import Django's models of users.
-NEED_A_PROJECT = ("namestore.contrib.django.allauth", "namestore.contrib.django.auth")
+NEED_A_PROJECT = tuple(f"namestore.contrib.django.{each}" for each in ("allauth", "auth", "forms"))
 IN_A_PROJECT = """
 import sys, django
 from importlib import import_module

@@ -341,7 +341,8 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       if (isSame && !generates) return [];
       const label = field.labelIn(after);
       if (label === null && !generates) return [{ field, old, candidates: [] }];
-      const labels = isSlug ? slugCandidates(label ?? "", () => field.titleIn(after)) : [label];
+      const title = () => field.titleIn(after);
+      const labels = isSlug ? slugCandidates(label ?? "", title, field.slugify) : [label];
       return [{ field, old, candidates: labels.map((each) => field.prefixIn(after) + each) }];
     });
     return { changes, others: Object.fromEntries(others.map((path) => [path, given[path]])) };

@@ -18,6 +18,7 @@ export interface Scoped<Scope extends string = string> {
 /** A field that has a slug. See `slug`. */
 export interface Slug<Other extends string = string> extends Scoped<Other> {
   readonly populateFrom: Other | undefined;
+  readonly slugify?: ((title: string) => string) | undefined;
 }
 
 /**
@@ -27,14 +28,16 @@ export interface Slug<Other extends string = string> extends Scoped<Other> {
  * @param options `populateFrom` is the field with the title. "Hello, World!" gives hello-world,
  *   then hello-world-2 to -9, then hello-world- with a short SHA. Accents and scripts other than
  *   Latin are dropped. Without a title, the slug is a SHA of 7 digits, or more if they are taken.
+ *   `slugify` is your own function from the title to a slug, to which a number may be added.
  *   For `scope`, see `Scoped`.
  */
 export function slug<const Other extends string = never>(
   namespace: string,
-  options: { populateFrom?: Other; scope?: Other } = {},
+  options: { populateFrom?: Other; scope?: Other; slugify?: (title: string) => string } = {},
 ): Slug<NoInfer<Other>> {
-  checkKeys(options, ["populateFrom", "scope"], ConfigError);
-  return { namespace, populateFrom: options.populateFrom, scope: options.scope };
+  checkKeys(options, ["populateFrom", "scope", "slugify"], ConfigError);
+  const { populateFrom, scope, slugify } = options;
+  return { namespace, populateFrom, scope, slugify };
 }
 
 /** One field with a name. Its methods take the values of a document by their dotted paths. */
@@ -43,6 +46,7 @@ export class NameField {
   readonly scope: string | undefined;
   /** The field that a slug is generated from. */
   readonly title: string | undefined;
+  readonly slugify: Slug["slugify"];
   readonly isSlug: boolean;
 
   /** @throws {ConfigError} The description is invalid. */
@@ -51,8 +55,10 @@ export class NameField {
     given: string | Scoped | Slug,
   ) {
     const options: Partial<Slug> = typeof given === "object" ? { ...given } : { namespace: given };
-    checkKeys(options, ["namespace", "scope", "populateFrom"], ConfigError);
-    const { namespace, scope, populateFrom } = options;
+    checkKeys(options, ["namespace", "scope", "populateFrom", "slugify"], ConfigError);
+    const { namespace, scope, populateFrom, slugify } = options;
+    const canSlugify = populateFrom && typeof slugify === "function";
+    need(slugify === undefined || canSlugify, "slugify", "a function, and needs populateFrom");
     const isNamespace = matches(namespace, NAMESPACE) && namespace !== "namestore";
     need(isNamespace, path, 'given a namespace of its own, without colon, such as "user"');
     for (const each of [path, scope ?? path, populateFrom ?? path]) {
@@ -61,6 +67,7 @@ export class NameField {
     this.namespace = namespace as string;
     this.scope = scope;
     this.title = populateFrom;
+    this.slugify = slugify;
     this.isSlug = "populateFrom" in options;
   }
 

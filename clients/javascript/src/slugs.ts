@@ -4,6 +4,7 @@
  * Invariant: a slug that its author chose is never replaced, unless it is a whole SHA.
  */
 
+import { ConfigError } from "./errors.js";
 import { hex } from "./keys.js";
 
 const ATTEMPTS = 16;
@@ -25,9 +26,13 @@ const SPELLINGS: Record<string, string> = {
 };
 
 /** Returns the slugs to try, best first. An empty `slug` is generated. */
-export function slugCandidates(slug: string, title: () => string): string[] {
+export function slugCandidates(slug: string, title: () => string, makeSlug = slugify): string[] {
   if (slug && !/^[0-9a-f]{40}$/.test(slug)) return [slug];
-  const words = slugify(title());
+  const text = title();
+  const words: unknown = text && makeSlug(text);
+  if (typeof words !== "string") {
+    throw new ConfigError(`slugify returned ${words}; return a string, which may be empty`);
+  }
   const candidates = slug ? [slug] : [];
   if (words) {
     const numbers = [2, 3, 4, 5, 6, 7, 8, 9];
@@ -56,9 +61,10 @@ function slugify(title: string): string {
 
 function endingIn(words: string, suffix: string): string {
   const room = TITLE_CHARS_MAX - suffix.length;
-  if (words.length <= room) return words + suffix;
-  const end = words.lastIndexOf("-", room);
-  return words.slice(0, end > 0 ? end : room) + suffix;
+  const characters = [...words]; // so that no surrogate pair is cut
+  if (characters.length <= room) return words + suffix;
+  const end = characters.lastIndexOf("-", room);
+  return characters.slice(0, end > 0 ? end : room).join("") + suffix;
 }
 
 /** Returns 40 hexadecimal digits. Hashing random bytes would not make them more random. */

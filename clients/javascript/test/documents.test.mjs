@@ -154,6 +154,14 @@ test("a slug is generated if it is empty, and replaced only if it is a whole SHA
   assert.deepEqual(await posts.set("p", { name: "" }), { name: "hi-3" });
 });
 
+test("a slug comes from the function of the application", async () => {
+  const { changed, user } = await site();
+  const slugify = (title) => title.match(/.ü./)?.[0].replace("ü", "ue");
+  const posts = changed({ fields: { name: slug(user, { populateFrom: "title", slugify }) } });
+  assert.equal((await posts.create({ [id]: "a", title: "für" })).name, "fuer");
+  await thrown(posts.create({ [id]: "b", title: "other" }), "ConfigError");
+});
+
 test("a title that is no text is refused", async () => {
   const { changed, user } = await site();
   const posts = changed({ fields: { name: slug(user, { populateFrom: "title" }) } });

@@ -9,6 +9,15 @@ from namestore.claims import name_options
 from namestore.contrib.django.connections import client
 from namestore.contrib.django.lookups import database_of, get_by_name
 from namestore.contrib.django.moves import move
+from namestore.contrib.django.wishes import available_name
 from namestore.contrib.django.writes import bypass
 
-__all__ = ["bypass", "client", "database_of", "get_by_name", "move", "name_options"]
+__all__ = [
+    "available_name",
+    "bypass",
+    "client",
+    "database_of",
+    "get_by_name",
+    "move",
+    "name_options",
+]

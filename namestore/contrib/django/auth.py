@@ -16,13 +16,15 @@ from unicodedata import normalize
 from asgiref.sync import sync_to_async
 from django.contrib.auth import backends, get_backends, get_user_model
 from django.core.exceptions import ObjectDoesNotExist
+from django.db import IntegrityError, router, transaction
 from django.http import HttpRequest
 from django.views.decorators.debug import sensitive_variables
 
+from namestore.contrib.django.fields import all_rows
 from namestore.contrib.django.lookups import database_of, finder, get_by_name, name_field
 from namestore.errors import NamestoreError
 
-__all__ = ["ModelBackend", "lockout_key"]
+__all__ = ["ModelBackend", "RemoteUserBackend", "lockout_key"]
 
 # The attribute of a request with the key of each name that `lockout_key` was asked for.
 _KEYS = "namestore_lockout_keys"
@@ -59,7 +61,7 @@ class ModelBackend(backends.ModelBackend):
             return None
         name, user = str(typed), None
         # Not the manager's `get_by_natural_key`: a collation can match old names and look-alikes.
-        with _despite_errors(), suppress(ObjectDoesNotExist):
+        with despite_errors(), suppress(ObjectDoesNotExist):
             user = get_by_name(model, name, field=field)
         if user is not None and not _was_counted(request, getattr(user, field)):
             user = None  # as when the registry was down for the key, and is back now
@@ -68,7 +70,7 @@ class ModelBackend(backends.ModelBackend):
         elif user.check_password(password) and self.user_can_authenticate(user):
             return user
         elif getattr(user, field) == name:
-            with _despite_errors():
+            with despite_errors():
                 database_of(model, name, field=field)  # the call that any other name has cost
         return None
 
@@ -82,6 +84,56 @@ class ModelBackend(backends.ModelBackend):
     ) -> Any:
         """Runs `authenticate` in a thread."""
         return await sync_to_async(self.authenticate)(request, username, password, **kwargs)
+
+
+class RemoteUserBackend(backends.RemoteUserBackend):
+    """Django's `RemoteUserBackend`, but the remote user `bob` is the existing user `Bob`.
+
+    Use it only if all spellings of a name are the same person to the server in front. A name that
+    the registry refuses, such as a look-alike, does not log in. While the registry is down, every
+    name but an exact one raises `RegistryUnavailable`.
+    """
+
+    def clean_username(self, username: str) -> str:
+        """Returns the name as the user's row has it. In a subclass, call this last."""
+        user = self._find(username)
+        return username if user is None else str(user.get_username())
+
+    def authenticate(self, request: HttpRequest | None, remote_user: str) -> Any:  # type: ignore[override]
+        """Returns the active user with this name, who may be new, or None."""
+        if not remote_user:
+            return None
+        name = self.clean_username(remote_user)
+        user, created = self._find(name), False
+        if user is None and self.create_unknown_user:
+            user, created = self._create(name)
+        if user is None:
+            return None
+        user = self.configure_user(request, user, created=created)
+        return user if self.user_can_authenticate(user) else None
+
+    async def aauthenticate(self, request: HttpRequest | None, remote_user: str) -> Any:  # type: ignore[override]
+        """Runs `authenticate` in a thread."""
+        return await sync_to_async(self.authenticate)(request, remote_user)
+
+    def _find(self, name: str) -> Any:
+        model: Any = get_user_model()
+        with suppress(ObjectDoesNotExist):
+            return get_by_name(model, name, field=model.USERNAME_FIELD)
+        return None
+
+    def _create(self, name: str) -> tuple[Any, bool]:
+        """Not `get_or_create`: a collation can match look-alikes."""
+        model: Any = get_user_model()
+        field, using = model.USERNAME_FIELD, router.db_for_write(model)
+        # A deactivated user can be outside the field's condition, and must not get a new account.
+        if not all_rows(model, using).filter(**{f"{field}__iexact": name}).exists():
+            try:
+                with transaction.atomic(using):
+                    return model._default_manager.create(**{field: name}), True
+            except IntegrityError as error:
+                _log.warning("a remote user was not created: %s", error)
+        return self._find(name), False  # another request may have been faster
 
 
 @sensitive_variables()
@@ -120,11 +172,11 @@ def lockout_key(request: HttpRequest, credentials: Mapping[str, Any] | None = No
 def _key(model: Any, fields: list[str], name: str) -> str:
     stored, canonical = [], []
     for field in fields:
-        with _despite_errors(), suppress(ObjectDoesNotExist):
+        with despite_errors(), suppress(ObjectDoesNotExist):
             stored.append(getattr(get_by_name(model, name, field=field), field))
             if stored[-1] == name:
                 database_of(model, name, field=field)  # the call that any other name has cost
-        with _despite_errors():
+        with despite_errors():
             canonical.append(finder(name_field(model, field)).canonical(name))
     return next(filter(None, (*stored, *canonical)), normalize("NFKC", name).lower())
 
@@ -136,8 +188,9 @@ def _was_counted(request: HttpRequest | None, stored: str) -> bool:
 
 
 @contextmanager
-def _despite_errors() -> Iterator[None]:
+def despite_errors() -> Iterator[None]:
+    """Logs an error of the registry, and ends the block."""
     try:
         yield
     except NamestoreError as error:
-        _log.warning("only exact names can log in: %s", error)
+        _log.warning("only exact names find their users: %s", error)

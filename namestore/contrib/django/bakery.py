@@ -8,7 +8,7 @@ from string import digits
 
 from django.apps import apps
 
-from namestore.contrib.django.fields import name_fields
+from namestore.contrib.django.fields import UniqueEmailField, name_fields
 
 _LENGTH = 12
 
@@ -21,7 +21,13 @@ def add_generators() -> None:
 
     for model in apps.get_models():
         for field in name_fields(model):
-            default_mapping.setdefault(type(field), _name)
+            default_mapping.setdefault(
+                type(field), _address if isinstance(field, UniqueEmailField) else _name
+            )
+
+
+def _address() -> str:
+    return f"{_name(None)}@example.org"
 
 
 def _name(max_length: int | None) -> str:

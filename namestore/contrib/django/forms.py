@@ -1,16 +1,28 @@
-"""The widget of the live check: see docs/guides/django-forms.md."""
+"""The widget of the live check, and the form that resets a password."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django import forms
 from django.utils.translation import gettext_lazy
 
 from namestore.contrib.django.refusals import UNAVAILABLE
 
-__all__ = ["NameInput"]
+if TYPE_CHECKING:
+    from namestore.contrib.django.password_reset import PasswordResetForm
+
+__all__ = ["NameInput", "PasswordResetForm"]
+
+
+def __getattr__(name: str) -> Any:
+    """Imports the form late, so that a project without `django.contrib.auth` can use the widget."""
+    if name != "PasswordResetForm":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from namestore.contrib.django.password_reset import PasswordResetForm
+
+    return PasswordResetForm
 
 
 class NameInput(forms.TextInput):

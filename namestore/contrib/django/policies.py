@@ -10,9 +10,16 @@ from django.core.exceptions import ImproperlyConfigured
 
 from namestore.client.sync_client import NameStore
 from namestore.contrib.django.connections import client, policies
-from namestore.contrib.django.fields import UniqueNameField, name_fields
+from namestore.contrib.django.fields import (
+    UniqueEmailField,
+    UniqueNameField,
+    UniqueSlugField,
+    name_fields,
+)
 from namestore.errors import NamestoreError
 from namestore.policy import Policy, policy_to
+
+_PRESETS = {UniqueEmailField: "email", UniqueSlugField: "slug", UniqueNameField: "username"}
 
 
 def differences(current: Policy | None, wanted: Policy) -> list[str]:
@@ -52,7 +59,7 @@ def check_fields(app_configs: Any = None, **_: Any) -> list[checks.CheckMessage]
 
 def _check_field(field: UniqueNameField, policy: Policy | None) -> checks.CheckMessage | None:
     if policy is None:
-        preset = "slug" if hasattr(field, "populate_from") else "username"
+        preset = next(name for kind, name in _PRESETS.items() if isinstance(field, kind))
         return checks.Warning(
             f"The namespace {field.namespace!r} has no policy in the settings. Without one, "
             "'Alice' and 'alice' are two names, and the registry accepts '<script>'.",

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.utils.text import slugify
-
-from namestore.client.values import CheckResult
+from namestore.contrib.django.errors import RegistryUnavailable
 from namestore.contrib.django.fields import UniqueNameField
-from namestore.contrib.django.suggestions import available, numbered, suggestions
-from namestore.core.policy import PolicyReason
-from namestore.errors import OutcomeUnknown, Unavailable
+from namestore.contrib.django.wishes import available_name
+from namestore.errors import Refused
 
 __all__ = ["get_username"]
 
@@ -20,10 +17,8 @@ def get_username(
 ) -> dict[str, str] | None:
     """Replaces `social_core.pipeline.user.get_username`, and picks a name that is available.
 
-    It prefers the name that the original step chooses. Next come that name shortened, without
-    unusual characters or with a number, and last a neutral one, such as `user482913`. A reserved
-    word and an email address get no number. It reserves nothing. For an existing user, it makes no
-    call.
+    It passes the name that the original step chooses to `available_name`. For an existing user, it
+    makes no call.
 
     Raises:
         social_core.exceptions.AuthException: The registry did not answer, or refuses all of these
@@ -44,27 +39,10 @@ def get_username(
     if not isinstance(field, UniqueNameField):
         return chosen
     try:
-        found = _available(field, chosen["username"])
-    except (Unavailable, OutcomeUnknown) as error:
-        raise AuthException(backend, field.error_messages["unavailable"]) from error
-    if not found:
-        raise AuthException(backend, f"the registry refuses each name that was tried for {field}")
-    return {"username": found[0]}
-
-
-def _available(field: UniqueNameField, wanted: str) -> list[str]:
-    """Returns names that a new user can have, the best first."""
-    plain = [] if "@" in wanted else [slugify(wanted)]  # an address must not become public
-    for label in filter(field.is_valid, dict.fromkeys([wanted, *plain])):
-        (refusal,) = field.refusals([label], None)
-        if refusal is not None and (limit := _characters_max(refusal)) and "@" not in label:
-            return _available(field, label[: min(limit, len(label) - 1)])
-        if found := [label] if refusal is None else suggestions(field, label, refusal, None):
-            return found
-    return available(field, sorted(numbered(field, "user"), key=len, reverse=True), None)
-
-
-def _characters_max(refusal: CheckResult) -> int:
-    """Returns the policy's limit if a name is refused as too long, or else 0."""
-    details = refusal.policy_details
-    return details.limit if details and refusal.policy_reason is PolicyReason.TOO_LONG else 0
+        return {
+            "username": available_name(users.user_model(), chosen["username"], field=field.name)
+        }
+    except RegistryUnavailable as error:
+        raise AuthException(backend, error.for_users) from error
+    except Refused as error:
+        raise AuthException(backend, error.message) from error

@@ -20,6 +20,7 @@ from namestore.claims._rows import (
     shared_owner_warning,
     spelled,
 )
+from namestore.client.slugs import Slugify
 from namestore.contrib.sqlalchemy._conditions import Condition
 from namestore.contrib.sqlalchemy._connection import KEY
 from namestore.core.names import NAMESPACE
@@ -63,6 +64,7 @@ def unique_slug(
     namespace: str,
     *args: Any,
     populate_from: str | None = None,
+    slugify: Slugify | None = None,
     owner_field: str | None = None,
     scope: str | None = None,
     condition: Callable[[Any], Any] | None = None,
@@ -73,8 +75,13 @@ def unique_slug(
     The slug comes from the attribute `populate_from`: hello, hello-2 and so on. Without that, or if
     the title has no letter or digit, the slug is a short SHA. It stays when the title changes. The
     column must have room for 16 characters.
+
+    `slugify` is a function that turns the title into a slug, to which a number may be added. None:
+    transliterate the title to ASCII.
     """
-    own = _Options(namespace, owner_field, scope, condition, populate_from or "")
+    if slugify is not None and not (populate_from and callable(slugify)):
+        raise ConfigError("slugify must be a function, and needs populate_from")
+    own = _Options(namespace, owner_field, scope, condition, populate_from or "", slugify)
     return _column(own, args, options)
 
 
@@ -85,6 +92,7 @@ class _Options:
     scope: str | None
     condition: Callable[[Any], Any] | None
     populate_from: str | None = None  # None: not a slug
+    slugify: Slugify | None = None
     needs_index: bool = False  # a unique one for the rows inside the condition
     table: sa.Table | None = None  # where the column was mapped; a copy of the column keeps this
 
@@ -221,7 +229,7 @@ class Field:
         """Returns the values that the column may get, best first."""
         if (source := self.options.populate_from) is None:
             return [value] if value else []
-        return candidates(target, value, source, _length(self.columns[0]))
+        return candidates(target, value, source, _length(self.columns[0]), self.options.slugify)
 
     def as_stored(self, values: Sequence[Any]) -> list[Any]:
         """Returns values for `columns` as a query will return them. PostgreSQL converts texts."""

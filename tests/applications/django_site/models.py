@@ -85,12 +85,20 @@ class Person(models.Model):
     alias = UniqueNameField(namespace="user", max_length=60, null=True, blank=True)
 
 
+def german(title: str) -> str:
+    return title.lower().replace("ü", "ue")
+
+
 class Draft(models.Model):
     id = models.UUIDField(primary_key=True, default=uuid4)
     stars = models.DecimalField(max_digits=3, decimal_places=1, db_default=0)
     title = models.TextField()
     slug = UniqueSlugField(
-        namespace="post", populate_from="title", condition=models.Q(stars__gt=9), unique=False
+        namespace="post",
+        populate_from="title",
+        slugify=german,
+        condition=models.Q(stars__gt=9),
+        unique=False,
     )
 
 

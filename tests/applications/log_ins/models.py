@@ -5,7 +5,7 @@ from uuid import uuid4
 from django.contrib.auth.base_user import AbstractBaseUser, BaseUserManager
 from django.db import models
 
-from namestore.contrib.django.fields import UniqueNameField
+from namestore.contrib.django.fields import UniqueEmailField, UniqueNameField
 
 
 class Visible(BaseUserManager):
@@ -18,7 +18,7 @@ class Visible(BaseUserManager):
 
 class User(AbstractBaseUser):
     id = models.UUIDField(primary_key=True, default=uuid4)
-    email = UniqueNameField(namespace="email", max_length=50)
+    email = UniqueEmailField(namespace="email", max_length=50)
     handle = UniqueNameField(namespace="user", max_length=30)
     is_active = models.BooleanField(default=True)
     is_hidden = models.BooleanField(default=False)

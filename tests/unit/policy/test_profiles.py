@@ -350,7 +350,7 @@ def test_marks_of_real_languages_are_accepted(label: str) -> None:
         ("ann@example.org", "ann@example.org"),
         ("Ann.B@Example.ORG", "ann.b@example.org"),
         ("ann+news@example.org", "ann+news@example.org"),
-        ("a!#$%&'*+/=?^_`{|}~-b@x.org", "a!#$%&'*+/=?^_`{|}~-b@x.org"),
+        ("a!#$%&'*+/?=^_`{|}~-b@x.org", "a!#$%&'*+/?=^_`{|}~-b@x.org"),
         ("a@b\u00fccher.example", "a@b\u00fccher.example"),
         ("a@xn--bcher-kva.example", "a@b\u00fccher.example"),
         ("a@XN--BCHER-KVA.example", "a@b\u00fccher.example"),
@@ -389,6 +389,11 @@ def test_an_address_is_lowercased_and_its_domain_is_decoded(label: str, canonica
         ({"dotless": ("*",), "tag": ("*",)}, "ann.+news@example.org", "ann@example.org"),
         ({"tag": ("*",)}, "ann.+news@example.org", None),  # a tag hides no dot
         ({"tag": ("*",)}, "+news@example.org", None),
+        ({}, "=?x?q?ann?=@example.org", None),  # an encoded word
+        ({}, "b.\uff1d?utf-8?q?ann?=@example.org", None),
+        ({"tag": ("*",)}, "ann+=?x?q?b?=@example.org", None),
+        ({"dotless": ("*",)}, "=.?x?q?ann?=@example.org", None),
+        ({}, "a=b?c@example.org", "a=b?c@example.org"),
         ({"any_dots": ("docomo.ne.jp",)}, "a..b.@docomo.ne.jp", "a..b.@docomo.ne.jp"),
         ({"any_dots": ("docomo.ne.jp",)}, "a..b@example.org", None),
         (
