@@ -302,6 +302,11 @@ class DatabaseConfig:
         """Whether a standby that is promoted has every commit."""
         return self.failover == "lossless"
 
+    @property
+    def needs_standby(self) -> bool:
+        """Whether a commit counts only if it has waited for a synchronous standby."""
+        return self.is_lossless and not self.durable_storage
+
 
 @dataclass(frozen=True, slots=True)
 class ClusterConfig:

@@ -14,9 +14,9 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from math import inf
 from queue import Empty, LifoQueue
 from typing import Any
@@ -127,14 +127,42 @@ class Connection:
             Failed: It failed, took too long, or caused a warning. If it was a commit, only
                 `sqlstate` can show that nothing was changed.
         """
+        with self._round_trip() as driver:
+            cursor = driver.execute(statement, values, binary=values is not None)
+            while cursor.nextset():
+                pass
+            return cursor.fetchall() if cursor.rownumber is not None else []
+
+    def commit_and_ask(
+        self, statement: str, values: Mapping[str, Any], question: str
+    ) -> tuple[list[Any], list[Any]]:
+        """Commits a statement, and then runs a query in the same session, in one round trip.
+
+        Returns the rows of both. Raises as `run` does.
+        """
+        with self._round_trip() as driver, driver.cursor(binary=True) as first:
+            try:
+                with driver.pipeline():
+                    first.execute(statement, values)
+                    # BEGIN takes over the transaction of the statement. If it came first, an error
+                    # would leave that transaction open.
+                    driver.execute("BEGIN")
+                    driver.execute("COMMIT")
+                    second = driver.execute(question)
+            except psycopg.Error as error:
+                if first.pgresult is None:
+                    raise
+                self.close()  # the error may have come after the commit, so its code says nothing
+                raise Failed(str(_failed(error))) from None
+            return first.fetchall(), second.fetchall()
+
+    @contextmanager
+    def _round_trip(self) -> Iterator[psycopg.Connection[Any]]:
         if self._driver is None:
             raise Failed("the connection was lost")
         self._warning, self._deadline = "", time.monotonic() + STATEMENT_S_MAX
         try:
-            cursor = self._driver.execute(statement, values, binary=values is not None)
-            while cursor.nextset():
-                pass
-            rows = cursor.fetchall() if cursor.rownumber is not None else []
+            yield self._driver
         except psycopg.Error as error:
             is_late = time.monotonic() > self._deadline
             if error.sqlstate not in CONFLICTS or self._driver.closed:
@@ -146,7 +174,6 @@ class Connection:
         if self._warning:
             # If its wait for a standby is cancelled, PostgreSQL reports success, with a warning.
             raise Failed(self._warning)
-        return rows
 
     def roll_back(self) -> None:
         """Ends the transaction. Closes the connection if that fails."""

@@ -26,6 +26,11 @@ _TIMELINE = (
     "greatest((pg_control_recovery()).min_recovery_end_timeline, "
     "(pg_control_checkpoint()).timeline_id)"
 )
+# Without senders of the log, PostgreSQL ignores the names of its standbys.
+HAS_STANDBY = (
+    "(current_setting('synchronous_standby_names') <> '' "
+    "AND current_setting('max_wal_senders') <> '0')"
+)
 _HAS_STREAMED = "pg_last_wal_receive_lsn() IS NOT NULL"
 # SQLSTATE classes with which a managed service refuses a function (PostgreSQL, appendix A).
 _NOT_OFFERED = ("0A", "42", "55", "P0", "XX")
@@ -119,6 +124,6 @@ def _questions(timeline: str, has_streamed: str) -> Questions:
         NOT pg_is_in_recovery() AND {settings("default_transaction_read_only")} = 'off',
         (NOT ({has_streamed}) AND {settings("restore_command")} <> '')
             OR concat({settings(*_TARGETS)}) <> '',
-        {settings("synchronous_standby_names")} <> '', json_build_array({settings(*_SAFE)})
+        {HAS_STANDBY}, json_build_array({settings(*_SAFE)})
     )"""
     return Questions(system, timeline, facts)

@@ -116,11 +116,14 @@ class State:
         Raises:
             InvalidRequest: The commands need too many round trips.
             Overtaken: Two other commits happened in between, so more are likely to follow.
+            Failed: Also if the commit would lack the standby that it needs.
         """
         tokens = set()
 
         def fetch(keys: Collection[bytes], spans: Mapping[Span, int]) -> Fetched:
             fetched = self._fetch(connection, keys, spans)
+            if self._hosts.lacks_standby(fetched.head.server):
+                raise Failed("it has no synchronous standby")
             tokens.add(fetched.head.token)
             if len(tokens) > 2:
                 raise Overtaken
@@ -137,7 +140,9 @@ class State:
 
     def commit(self, connection: Connection, head: Head, applied: Applied) -> bool:
         """Stores the changes. Returns False, without effect, if another node was faster."""
-        is_done = self.tables.commit(connection, head, applied.changes)
+        # Without a standby, only `close_registry` gets here, whose commit grants nothing.
+        needs_standby = self._hosts.config.needs_standby and head.server.has_standby
+        is_done = self.tables.commit(connection, head, applied.changes, needs_standby=needs_standby)
         if is_done:
             # The commit may have waited for long, and a newer primary may be known by now.
             self._hosts.check(connection, head.server)

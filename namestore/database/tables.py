@@ -30,7 +30,7 @@ from typing import Any, NamedTuple
 from namestore.core.keys import META_KEY
 from namestore.core.values import StateMeta, decode_meta, encode_meta
 from namestore.database.connections import Connection, Failed
-from namestore.database.servers import Questions, Server
+from namestore.database.servers import HAS_STANDBY, Questions, Server
 from namestore.errors import ConfigError, StorageError
 
 # The version of the tables. The state has its own, in its metadata.
@@ -47,6 +47,9 @@ _CREATE_ATTEMPTS = 3
 # A long transaction is worth a warning once `head` has this size: some thousand old versions.
 _BLOATED_BYTES = 1024 * 1024
 _LONG_TRANSACTION_AGE = 100  # in transactions
+
+# When a session has last read the settings, if they make its commits wait for a standby.
+_WAITS_SINCE = f"CASE WHEN {HAS_STANDBY} THEN extract(epoch FROM pg_conf_load_time()) END"
 
 Row = tuple[bytes, bytes]
 
@@ -223,7 +226,7 @@ class Tables:
                 DELETE FROM {state}
                 WHERE k = ANY(%(removed)b::bytea[]) AND EXISTS (SELECT 1 FROM moved) RETURNING 1
             )
-            SELECT count(*) FROM moved
+            SELECT count(*)
         """
 
     # -- the state -------------------------------------------------------------------------------
@@ -249,9 +252,17 @@ class Tables:
         return Fetched(head, {row[1]: row[2] for row in rows if row[0] == -1}, found)
 
     def commit(
-        self, connection: Connection, head: Head, changes: Mapping[bytes, bytes | None]
+        self,
+        connection: Connection,
+        head: Head,
+        changes: Mapping[bytes, bytes | None],
+        *,
+        needs_standby: bool = False,
     ) -> bool:
-        """Writes the changes of an entry. Returns False, without effect, if `head` is outdated."""
+        """Writes the changes of an entry. Returns False, without effect, if `head` is outdated.
+
+        With `needs_standby`, it raises `Failed` after a commit that a standby may lack.
+        """
         stored = {key: value for key, value in changes.items() if value is not None}
         meta, stored[META_KEY] = stored[META_KEY], secrets.token_bytes(16)
         values = {
@@ -265,7 +276,16 @@ class Tables:
             "values": list(stored.values()),
             "removed": [key for key, value in changes.items() if value is None],
         }
-        return bool(connection.run(self._commit, values)[0][0])
+        if not needs_standby or self._dialect is _COCKROACH:
+            return bool(connection.run(f"{self._commit} FROM moved", values)[0][0])
+        # When its standbys are removed from the settings, PostgreSQL ends the wait of a commit
+        # without a warning. So the settings must be the same before and after the commit.
+        [(is_done, before)], [(after,)] = connection.commit_and_ask(
+            f"{self._commit}, {_WAITS_SINCE} FROM moved", values, f"SELECT {_WAITS_SINCE}"
+        )
+        if is_done and (before is None or before != after):
+            raise Failed("a commit may not have waited for a synchronous standby")
+        return bool(is_done)
 
     def begin_snapshot(self, connection: Connection) -> Head:
         """Begins a transaction for `get` and `scan`. On CockroachDB it may be slightly outdated."""

@@ -101,7 +101,8 @@ def test_check_config_finds_a_wrong_address_password_or_privilege(
     postgres: Postgres, url: str, role: str, tmp_path: Path
 ) -> None:
     def checked(url: str) -> tuple[int, str]:
-        options = "--config", config_file(tmp_path, url), "--node", "n1", "--check-config"
+        file = config_file(tmp_path, url, 'failover = "lossless"')
+        options = "--config", file, "--node", "n1", "--check-config"
         result = run_program(*SERVER_COMMAND, *options)
         assert PASSWORD not in result.stdout + result.stderr
         return result.returncode, result.stdout + result.stderr
@@ -120,6 +121,7 @@ def test_check_config_finds_a_wrong_address_password_or_privilege(
     assert initialize(config_for(own))
     code, output = checked(own)
     assert (code, "can start as configured, on PostgreSQL" in output) == (0, True), output
+    assert "no synchronous standby" in output
 
 
 def test_the_privileges_of_the_guide_are_needed_and_enough(url: str, role: str) -> None:

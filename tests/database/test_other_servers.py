@@ -1,21 +1,30 @@
-"""The contract tests on CockroachDB and through PgBouncer, and more on PostgreSQL.
+"""CockroachDB, PgBouncer, Patroni, and the newest PostgreSQL.
 
-Each runs in a process of its own, so that one server is started for all of its tests.
+Contract tests run in a process of their own, so that one server is started for all of them.
 """
 
 from __future__ import annotations
 
 import os
 import random
+import re
 import shutil
 import sys
 from pathlib import Path
 
 import pytest
 
+from namestore import NameStore, errors
+from namestore._config import load
+from namestore.database.opening import initialize
+from tests.support.databases import execute
 from tests.support.drawn import DRAWN
+from tests.support.engines import config_file
+from tests.support.eventually import eventually
+from tests.support.patroni import Patroni
 from tests.support.postgres import PROGRAMS_VARIABLE
 from tests.support.programs import run_program
+from tests.support.served_node import server_process
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -66,3 +75,41 @@ def test_races_under_every_fault_find_nothing(postgres: object, tmp_path: Path) 
     DRAWN.append(f"torture on a database: seed {seed}")
     options = "postgres", "--minutes", 0, "--seed", seed
     assert "no violation" in run("sh", "tests.torture.database", *options)
+
+
+@pytest.mark.full
+def test_under_patroni_a_lossless_failover_grants_no_name_twice(tmp_path: Path) -> None:
+    """Patroni drops an absent standby, until it has the settings of the guide."""
+    guide = (ROOT / "docs/guides/choosing-an-engine.md").read_text("utf-8")
+    settings = dict.fromkeys(re.findall(r"--set (\w+)=true", guide), True)
+    with Patroni({"synchronous_mode": True}) as patroni:
+
+        def wait_for_standbys(names: str) -> None:
+            url, show = f"{patroni.url}?target_session_attrs=primary", "synchronous_standby_names"
+            eventually(lambda: execute(url, f"SHOW {show}") == [(names,)], show, 120, 0.2)
+
+        file = config_file(tmp_path, patroni.url, 'failover = "lossless"')
+        initialize(load(file))
+        with server_process(file) as endpoint, NameStore(endpoint, timeout=120) as names:
+            assert names.register("user:ann", "first")
+            patroni.power_off("b")
+            wait_for_standbys("")
+            with pytest.raises(errors.NoDatabase):
+                names.register("user:bob", "first", timeout=2)
+            assert names.lookup("user:ann")
+            assert "synchronous_mode_strict" in str(names.cluster.status()[0].node.warnings)
+
+            patroni.configure("a", settings)
+            wait_for_standbys("*")
+            patroni.start("b")
+            patroni.wait_for("b", "sync")
+            assert names.register("user:bob", "second")
+
+        patroni.power_off("a")
+        patroni.wait_for("b", "primary")
+        patroni.start("a")
+        # This node cannot notice a loss: it has seen nothing before.
+        with server_process(file) as endpoint, NameStore(endpoint, timeout=120) as names:
+            patroni.wait_for("a", "sync")
+            granted = names.register_many(["user:ann", "user:bob", "user:eve"], "third")
+            assert list(map(bool, granted)) == [False, False, True]

@@ -14,10 +14,10 @@ import pytest
 
 from namestore import NameStore, errors
 from namestore._config import DatabaseConfig
-from namestore.core.commands import Open
+from namestore.core.commands import Open, encode_command
 from namestore.core.keys import META_KEY
 from namestore.core.values import Verdict, encode_meta
-from namestore.database.connections import Connection
+from namestore.database.connections import Connection, Failed
 from namestore.policy import PRESETS
 from tests.support.databases import DatabaseProxy, execute
 from tests.support.engines import ask, opened_state, propose, running_engine, wanting
@@ -28,12 +28,8 @@ from tests.support.served_node import served_node
 
 pytestmark = pytest.mark.slow
 
-CANCEL_WAITS = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
-
-
-def wait_for_copy(primary: Postgres, standby: Postgres) -> None:
-    token = "SELECT token FROM namestore.head"
-    eventually(lambda: standby.execute(token) == primary.execute(token), "the standby has it all")
+WAITS = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+CANCEL_WAITS = f"SELECT pg_cancel_backend(pid) FROM ({WAITS}) AS waits"
 
 
 def test_while_the_database_hangs_every_call_ends_and_status_answers(
@@ -111,13 +107,44 @@ def test_a_commit_counts_only_once_the_synchronous_standby_has_it(server: Postgr
     server.set("synchronous_commit", "off")
     with running_engine(server.url(), failover="lossless") as engine:
         assert "no synchronous standby" in engine.status().warnings[0]
+        assert (ask(engine, "user:ann", timeout=1), engine.meta.revision) == (errors.NoDatabase, 0)
+        assert engine.read(lambda view: view.meta.name_count) == 0
         server.set("synchronous_standby_names", "absent")
-        eventually(lambda: "no synchronous" not in str(engine.status().warnings), "no warning")
+        eventually(lambda: 'is "lossless"' not in str(engine.status().warnings), "no warning")
         waiting = propose(engine, wanting("user:ann"), timeout=5)
         while not waiting.done():
             server.execute(CANCEL_WAITS)
         assert (waiting.result(), engine.meta.revision) == (errors.OutcomeUnknown, 1)
         server.set("synchronous_standby_names", "")
+
+
+@pytest.mark.parametrize("moment", ("before the commit", "while it waits"))
+def test_a_commit_does_not_count_if_its_standby_is_dropped(server: Postgres, moment: str) -> None:
+    """PostgreSQL then confirms the commit without any warning."""
+    with (
+        opened_state(server.url(), failover="lossless") as (state, connection),
+        ThreadPoolExecutor(1) as thread,
+    ):
+        server.set("synchronous_standby_names", "absent")
+        eventually(lambda: state.head(connection).server.has_standby, "the setting")
+        decided = state.decide(connection, [encode_command(wanting("user:ann"))])
+        if moment == "before the commit":
+            server.set("synchronous_standby_names", "")
+        commit = thread.submit(state.commit, connection, *decided)
+        eventually(lambda: commit.done() or server.execute(WAITS), "the commit")
+        server.set("synchronous_standby_names", "")
+        with pytest.raises(Failed, match="may not have waited") as raised:
+            commit.result()
+        assert (raised.value.sqlstate, state.head(connection).meta.revision) == ("", 1)
+
+
+def test_a_standby_does_not_count_if_nothing_can_be_sent_to_it(server: Postgres) -> None:
+    server.execute("ALTER SYSTEM SET max_wal_senders = 0")
+    server.set("synchronous_standby_names", "*")
+    server.stop()
+    server.start()
+    with running_engine(server.url(), failover="lossless") as engine:
+        assert ask(engine, "user:ann", timeout=1) is errors.NoDatabase
 
 
 def test_a_commit_does_not_wait_for_a_lock_without_end(url: str) -> None:
@@ -180,18 +207,17 @@ def test_the_promotion_of_an_asynchronous_standby_closes_the_registry(
 def test_a_lossless_failover_keeps_the_registry_open(server: Postgres) -> None:
     with running_engine(server.url()):
         pass
+    server.set("synchronous_standby_names", "*")
     with (
         Postgres(server) as standby,
         running_engine(url_of(standby, server), failover="lossless") as engine,
     ):
         assert ask(engine, "user:ann") is Verdict.GRANTED
-        wait_for_copy(server, standby)
         server.kill()
         standby.promote()
-        assert (ask(engine, "user:ann"), ask(engine, "user:bob")) == (
-            Verdict.TAKEN,
-            Verdict.GRANTED,
-        )
+        with Postgres(standby):
+            assert ask(engine, "user:ann") is Verdict.TAKEN
+            assert ask(engine, "user:bob") is Verdict.GRANTED
 
 
 def test_a_commit_fails_on_a_standby_that_was_promoted_since_the_read(server: Postgres) -> None:

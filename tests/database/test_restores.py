@@ -109,7 +109,7 @@ def test_a_dump_closes_the_registry_however_it_is_loaded(
         assert ask(engine, "user:lost") is Verdict.GRANTED
     execute(url, emptying)
     postgres.run("pg_restore", f"--dbname={url}", *options.split(), "dump")
-    with running_engine(url, failover="lossless") as engine:
+    with running_engine(url, failover="lossless", durable_storage=True) as engine:
         assert cause_of(engine) is cause
         assert propose(engine, Open()).result() is Verdict.ACCEPTED
         assert ask(engine, "user:kept") is Verdict.TAKEN
@@ -189,7 +189,7 @@ def test_closed_protects_the_names_that_a_disk_snapshot_lacks(
     server: Postgres, tmp_path: Path
 ) -> None:
     """Also: the configuration can be checked while the node runs."""
-    file = config_file(tmp_path, server.url(), 'failover = "lossless"')
+    file = config_file(tmp_path, server.url())
     initialize(load(file))
     with server.going_back(), running_engine(server.url()) as engine:
         assert ask(engine, "user:lost") is Verdict.GRANTED
@@ -202,7 +202,6 @@ def test_closed_protects_the_names_that_a_disk_snapshot_lacks(
             names.register("user:lost", timeout=1)
         result = run_program(*SERVER_COMMAND, "--config", file, "--node", "n1", "--check-config")
         assert (result.returncode, "can restart" in result.stdout) == (0, True), result.stderr
-        assert "no synchronous standby" in result.stderr
 
 
 def _backup(directory: Path, *options: str) -> str:

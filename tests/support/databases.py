@@ -39,7 +39,8 @@ def _answers(url: str) -> bool:
     return False
 
 
-def _installed(program: str, advice: str) -> str:
+def installed(program: str, advice: str) -> str:
+    """Returns the path of a program, or skips the test."""
     path = shutil.which(program, path=os.pathsep.join([*os.get_exec_path(), "/usr/sbin"]))
     if path is None:
         pytest.skip(f"{program} is not installed; install {advice}")
@@ -56,7 +57,7 @@ class Cockroach:
 
     def __init__(self, machines: int = 3, *, in_memory: bool = False) -> None:
         self._store = "type=mem,size=2GiB" if in_memory else ""
-        self._program = _installed("cockroach", "go-cockroach from conda-forge")
+        self._program = installed("cockroach", "go-cockroach from conda-forge")
         self.directory = Path(tempfile.mkdtemp(prefix="namestore-test-"))
         ports = free_ports(2 * machines)
         self.ports, self._http_ports = ports[:machines], ports[machines:]
@@ -126,7 +127,7 @@ class Cockroach:
 @contextmanager
 def pgbouncer(server: Postgres, database: str = "postgres") -> Iterator[str]:
     """Runs PgBouncer, which gives each transaction any of three sessions. Yields its URL."""
-    program = _installed("pgbouncer", "the package pgbouncer")
+    program = installed("pgbouncer", "the package pgbouncer")
     directory, (port,) = own_directory(), free_ports(1)
     (directory / "pgbouncer.ini").write_text(
         f"[databases]\n{database} = host={HOST} port={server.port} user=postgres\n"

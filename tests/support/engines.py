@@ -37,9 +37,9 @@ def config_file(directory: Path, url: str, more: str = "") -> Path:
 
 
 @contextmanager
-def opened_state(url: str) -> Iterator[tuple[State, Connection]]:
+def opened_state(url: str, **settings: Any) -> Iterator[tuple[State, Connection]]:
     """Yields the state of a node without threads, whose steps the test takes."""
-    config = config_for(url)
+    config = config_for(url, **settings)
     initialize(config)
     hosts = hosts_of(config)
     with closing(Connection(hosts.parameters)) as connection:

@@ -37,6 +37,14 @@ def own_directory() -> Path:
     return directory
 
 
+def program_of_postgres(name: str) -> Path:
+    """Returns the path of a program of PostgreSQL, or skips the test."""
+    path = shutil.which(name, path=_PATH)
+    if path is None:
+        pytest.skip("PostgreSQL is not installed; install the package postgresql")
+    return Path(path)
+
+
 class Postgres:
     """A running server. Its superuser `postgres` needs no password; other roles do.
 
@@ -48,8 +56,7 @@ class Postgres:
     """
 
     def __init__(self, primary: Postgres | None = None, *, start: bool = True) -> None:
-        if shutil.which("initdb", path=_PATH) is None:
-            pytest.skip("PostgreSQL is not installed; install the package postgresql")
+        program_of_postgres("initdb")
         self.directory = own_directory()
         (self.port,) = free_ports(1)
         self._process: subprocess.Popen[bytes] | None = None
@@ -107,7 +114,7 @@ class Postgres:
         options = ["-h", HOST, "-p", str(self.port), "-k", "", "-D", "data"]
         with (self.directory / "log").open("ab") as log:
             self._process = subprocess.Popen(
-                [str(shutil.which("postgres", path=_PATH)), *options],
+                [program_of_postgres("postgres"), *options],
                 cwd=self.directory,
                 user=USER,
                 stdout=log,
@@ -145,7 +152,7 @@ class Postgres:
 
     def run(self, program: str, *arguments: str) -> str:
         """Runs a program of PostgreSQL in this server's directory, and returns its output."""
-        command = [str(shutil.which(program, path=_PATH)), *arguments]
+        command = [program_of_postgres(program), *arguments]
         done = subprocess.run(
             command, cwd=self.directory, user=USER, capture_output=True, text=True, check=False
         )
