@@ -42,7 +42,9 @@ def open_tables(connection: Connection, hosts: Hosts, cluster: str) -> tuple[Tab
 
 
 def initialize(config: ClusterConfig, rows: Mapping[bytes, bytes] | None = None) -> bool:
-    """Creates the tables in one transaction. Returns False, without effect, if they exist.
+    """Creates the tables. Returns False, without effect, if they exist.
+
+    If it is interrupted, there is no registry yet, and it can run again.
 
     Args:
         config: A configuration with `[database]`.

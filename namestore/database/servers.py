@@ -99,7 +99,7 @@ def examine(connection: Connection) -> tuple[Questions, Server]:
     """Connects, and finds the most that the server answers. Raises `Failed`."""
     connection.open()
     if connection.is_cockroach:  # its machines are equal, and agree on every commit
-        system = "crdb_internal.cluster_id()::text"
+        system = "'0'::text"  # only its internal functions tell the id, and it may refuse those
         facts = f"json_build_array({system}, 1, '', true, false, true, json_build_array())"
         questions = Questions(system, "1", facts)
         return questions, questions.ask(connection)

@@ -40,7 +40,7 @@ WRITER, TURN = "writer", "turn"
 
 # SQLSTATE codes (PostgreSQL, appendix A).
 _MISSING = ("42P01", "3F000", "3D000")
-_CREATED_MEANWHILE = ("23505", "42P06", "42P07", "42710", "40001")
+_CREATED_MEANWHILE = ("23505", "42P04", "42P06", "42P07", "42710", "40001")
 _NO_PRIVILEGE = "42501"
 _CREATE_ATTEMPTS = 3
 
@@ -115,6 +115,7 @@ class _Dialect:
         schemas: The catalogue of what `schema` names, and its column.
         kind: What `schema` names.
         table: Identifies the table `head` within its system.
+        creates_atomically: Whether a transaction can create tables together with their rows.
         key: The constraint on the column `id` of `head`.
         after_create: Completes the new table `head`.
         transaction: See `Head.written_by`.
@@ -127,6 +128,7 @@ class _Dialect:
     schemas: str
     kind: str
     table: str
+    creates_atomically: bool
     key: str
     after_create: str
     transaction: str
@@ -149,6 +151,7 @@ _POSTGRES = _Dialect(
     kind="SCHEMA",
     table="(SELECT oid FROM pg_database WHERE datname = current_database())::text || '/' || "
     "'{head}'::regclass::oid::text",
+    creates_atomically=True,
     # pg_repack copies rows, which looks like a restore. It skips a table without a primary key.
     # Logical replication then needs another way to identify the row.
     key="UNIQUE",
@@ -168,6 +171,7 @@ _COCKROACH = _Dialect(
     schemas="pg_database WHERE datname",
     kind="DATABASE",  # release 19.2 has no schemas
     table="'{head}'::regclass::oid::int::text",
+    creates_atomically=False,  # since release 25.1, CREATE commits the open transaction
     key="PRIMARY KEY",
     after_create="",
     transaction="''::text",
@@ -367,7 +371,7 @@ class Tables:
     # -- creating and checking -------------------------------------------------------------------
 
     def check(self, connection: Connection, cluster: str) -> Head | None:
-        """Tries every privilege, in several trips. Returns None if there are no tables.
+        """Tries every privilege, in several trips. Returns None if there is no registry.
 
         Raises:
             ConfigError: A privilege is missing, or the tables belong to another cluster.
@@ -376,6 +380,8 @@ class Tables:
         with self._explaining_privileges():
             try:
                 rows = connection.run(f"SELECT version, cluster FROM {self._head}")
+                if not rows and self._is_half_created(connection):
+                    return None
             except Failed as error:
                 if error.sqlstate not in _MISSING:
                     raise
@@ -393,6 +399,13 @@ class Tables:
             self.commit(connection, replace(head, token=b"none"), {META_KEY: b""})
             self.lease(connection, "none", "", 0)
             return head
+
+    def _is_half_created(self, connection: Connection) -> bool:
+        """Whether tables with an empty `head` can be the remains of an interrupted `create`."""
+        if self._dialect.creates_atomically:
+            return False
+        rows = f"SELECT 1 FROM {self._state} UNION ALL SELECT 1 FROM {self._lease} LIMIT 1"
+        return not connection.run(rows)
 
     def create(self, connection: Connection, cluster: str, rows: Mapping[bytes, bytes]) -> bool:
         """Creates the tables, with `rows` in `state`. If they exist: `check`, and returns False."""
@@ -412,36 +425,44 @@ class Tables:
         return False
 
     def _create(self, connection: Connection, cluster: str, rows: Mapping[bytes, bytes]) -> None:
+        dialect = self._dialect
         connection.open()
         # IF NOT EXISTS would need the privilege to create schemas, even if this one exists.
-        find = f"SELECT 1 FROM {self._dialect.schemas} = %(name)s"
+        find = f"SELECT 1 FROM {dialect.schemas} = %(name)s"
         exists = connection.run(find, {"name": self._schema})
-        create_schema = "" if exists else f'CREATE {self._dialect.kind} "{self._schema}";'
-        connection.run(f"""
-            BEGIN; {create_schema}
-            CREATE TABLE {self._head} (
-                id int {self._dialect.key}, version int NOT NULL, cluster text NOT NULL,
+        # `head` comes last, so that the other tables exist if it does.
+        tables = [
+            f"{self._state} (k bytea PRIMARY KEY, v bytea NOT NULL)",
+            f"""{self._lease} (
+                name text PRIMARY KEY, holder text NOT NULL, until timestamptz NOT NULL
+            )""",
+            f"""{self._head} (
+                id int {dialect.key}, version int NOT NULL, cluster text NOT NULL,
                 cluster_id text NOT NULL, token bytea NOT NULL, meta bytea NOT NULL,
                 written_at text NOT NULL, written_by text NOT NULL
-            );
-            {self._dialect.after_create.format(head=self._head)}
-            CREATE TABLE {self._state} (k bytea PRIMARY KEY, v bytea NOT NULL);
-            CREATE TABLE {self._lease} (
-                name text PRIMARY KEY, holder text NOT NULL, until timestamptz NOT NULL
-            );
-            INSERT INTO {self._lease} VALUES ('{WRITER}', '', now()), ('{TURN}', '', now())
-        """)
+            ); {dialect.after_create.format(head=self._head)}""",
+        ]
+        steps = [] if exists else [f'CREATE {dialect.kind} "{self._schema}"']
+        if dialect.creates_atomically:
+            steps = ["BEGIN", *steps, *(f"CREATE TABLE {table}" for table in tables)]
+        else:
+            steps = [*steps, *(f"CREATE TABLE IF NOT EXISTS {table}" for table in tables), "BEGIN"]
+        for step in steps:
+            connection.run(step)
+        connection.run(
+            f"INSERT INTO {self._lease} VALUES ('{WRITER}', '', now()), ('{TURN}', '', now())"
+        )
         token, meta = secrets.token_bytes(16), encode_meta(StateMeta())
         connection.run(
             f"INSERT INTO {self._head} VALUES (1, {SCHEMA_VERSION}, %(cluster)s, %(id)s, "
-            f"%(token)b, %(meta)b, {self._place}, {self._dialect.transaction})",
+            f"%(token)b, %(meta)b, {self._place}, {dialect.transaction})",
             {"cluster": cluster, "id": secrets.token_hex(16), "token": token, "meta": meta},
         )
         for key, value in {**rows, META_KEY: token}.items():
             connection.run(
                 f"INSERT INTO {self._state} VALUES (%(k)b, %(v)b)", {"k": key, "v": value}
             )
-        connection.run(f"SELECT {self._dialect.settings}; COMMIT")
+        connection.run(f"SELECT {dialect.settings}; COMMIT")
 
     @contextmanager
     def _explaining_privileges(self) -> Iterator[None]:

@@ -10,16 +10,20 @@ import random
 import re
 import shutil
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
-from namestore import NameStore, errors
+from namestore import NameStore, embedded, errors
 from namestore._config import load
-from namestore.database.opening import initialize
-from tests.support.databases import execute
+from namestore.cli.main import cli
+from namestore.database.opening import check_database, initialize
+from namestore.localcluster.process import SERVER_COMMAND
+from tests.support.databases import Cockroach, DatabaseProxy, execute
 from tests.support.drawn import DRAWN
-from tests.support.engines import config_file
+from tests.support.engines import config_file, config_for
 from tests.support.eventually import eventually
 from tests.support.patroni import Patroni
 from tests.support.postgres import PROGRAMS_VARIABLE
@@ -113,3 +117,56 @@ def test_under_patroni_a_lossless_failover_grants_no_name_twice(tmp_path: Path) 
             patroni.wait_for("a", "sync")
             granted = names.register_many(["user:ann", "user:bob", "user:eve"], "third")
             assert list(map(bool, granted)) == [False, False, True]
+
+
+@pytest.fixture(scope="module")
+def cockroach() -> Iterator[Cockroach]:
+    with Cockroach(1, in_memory=True) as machine:
+        yield machine
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("option", ("init", "restore"))
+def test_a_node_sends_nothing_that_a_current_cockroach_refuses(
+    cockroach: Cockroach, option: str, tmp_path: Path
+) -> None:
+    """From 26.1 on, it refuses crdb_internal. From 25.1 on, CREATE ends the open transaction."""
+    with embedded.open(tmp_path / "source", timeout=60) as names:
+        assert names.register("user:ann")
+    backup = (tmp_path / "backup").as_uri()
+    creating = "--data-dir", str(tmp_path / "source"), "backup", "create", backup
+    assert CliRunner().invoke(cli, creating).exit_code == 0
+    sent = bytearray()
+    with DatabaseProxy(cockroach.url(), cockroach.ports[0]) as proxy:
+        proxy.is_refused = lambda data: bool(sent.extend(data))
+        file = config_file(tmp_path, proxy.url, f'schema = "by_{option}"')
+        if option == "init":
+            result = run_program(*SERVER_COMMAND, "--config", file, "--node", "n1", "--init")
+            assert result.returncode == 0, result.stderr
+        options = ("--restore", backup) if option == "restore" else ()
+        with server_process(file, *options) as endpoint, NameStore(endpoint, timeout=120) as names:
+            if option == "restore":
+                assert names.lookup("user:ann")
+                names.cluster.open()
+            assert names.register("user:bob")
+    assert b"crdb_internal" not in sent
+    assert 0 < sent.rindex(b"CREATE ") < sent.index(b"BEGIN")
+
+
+@pytest.mark.full
+def test_an_interrupted_init_on_cockroach_leaves_no_registry_and_can_run_again(
+    cockroach: Cockroach,
+) -> None:
+    with DatabaseProxy(cockroach.url(), cockroach.ports[0]) as proxy:
+        config = config_for(proxy.url)
+        for step in (b'".state (', b'".lease (', b'".head (', b"BEGIN", b"COMMIT"):
+            proxy.is_refused = lambda data, step=step: step in data
+            with pytest.raises(errors.NoDatabase, match="cannot be used"):
+                initialize(config)
+            with pytest.raises(errors.NoDatabase, match="has no tables"):
+                check_database(config)
+        proxy.is_refused = lambda _: False
+        assert (initialize(config), initialize(config)) == (True, False)
+        execute(proxy.url, "DELETE FROM namestore.head WHERE true")
+        with pytest.raises(errors.NoDatabase, match="finish its restore"):
+            initialize(config)

@@ -8,7 +8,7 @@ import shutil
 import socket
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Self
@@ -51,7 +51,7 @@ class Cockroach:
     """A running cluster of CockroachDB. Skips the test if the program is not installed.
 
     Args:
-        machines: The number of machines, at least 3.
+        machines: The number of machines.
         in_memory: Faster, but a machine cannot be restarted.
     """
 
@@ -72,7 +72,7 @@ class Cockroach:
                 60,
                 0.5,
             )
-            eventually(self._is_replicated, "three replicas of each range", 180, 0.5)
+            eventually(self._is_replicated, "the replicas of each range", 180, 0.5)
             for setting in ("timeseries.storage", "sql.stats.automatic_collection"):  # costly
                 execute(self.url(), f"SET CLUSTER SETTING {setting}.enabled = false")
         except BaseException:
@@ -121,7 +121,8 @@ class Cockroach:
 
     def _is_replicated(self) -> bool:
         fewest = "SELECT min(array_length(replicas, 1)) FROM crdb_internal.ranges_no_leases"
-        return _answers(self.url()) and execute(self.url(), fewest)[0][0] >= 3
+        wanted = min(3, len(self.ports))
+        return _answers(self.url()) and execute(self.url(), fewest)[0][0] >= wanted
 
 
 @contextmanager
@@ -152,6 +153,7 @@ class DatabaseProxy(Proxy):
         url: The URL of the database through this proxy.
         answers_to_lose: After this many further commits have arrived at the database, their
             connections are closed instead of passing on the answer.
+        is_refused: Sees what clients send. If it returns True, their connection is closed instead.
     """
 
     def __init__(self, url: str, port: int) -> None:
@@ -159,6 +161,7 @@ class DatabaseProxy(Proxy):
         parts = urlsplit(url)
         self.url = parts._replace(netloc=f"{parts.username}@{self.address}").geturl()
         self.answers_to_lose = 0
+        self.is_refused: Callable[[bytes], bool] = lambda _: False
         self._doomed: set[socket.socket] = set()
 
     def move_to(self, port: int) -> None:
@@ -171,6 +174,8 @@ class DatabaseProxy(Proxy):
         with suppress(OSError):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while (data := source.recv(65536)) and source not in self._doomed:
+                if sink.getpeername() == self._target and self.is_refused(data):
+                    break
                 if self.answers_to_lose and _COMMIT.search(data):
                     self.answers_to_lose -= 1
                     self._doomed.add(sink)
