@@ -51,6 +51,8 @@ class NodeConfig:
         region: Free text, shown in the status.
         http: host:port for HTTP. Empty: the node serves no HTTP.
         replica: The node is not a founder of the cluster, and can join it as a read replica.
+        peer: With a database: host:port for the writes of other nodes. Empty: a free port at the
+            host of `grpc`.
     """
 
     id: str
@@ -60,11 +62,12 @@ class NodeConfig:
     region: str = ""
     http: str = ""
     replica: bool = False
+    peer: str = ""
 
     @property
     def addresses(self) -> dict[str, str]:
         """The addresses that the node listens on, by configuration key."""
-        found = {"grpc": self.grpc, "raft": self.raft, "http": self.http}
+        found = {"grpc": self.grpc, "raft": self.raft, "http": self.http, "peer": self.peer}
         return {key: address for key, address in found.items() if address}
 
 
@@ -525,6 +528,8 @@ def check_node(config: ClusterConfig, node_id: str) -> NodeConfig:
         exposed["grpc"] = node.grpc, "callers"
         if node.http:
             exposed["http"] = node.http, "callers"
+        if node.peer:
+            exposed["peer"] = node.peer, "callers"
     if config.tls is None and node.raft and len(config.nodes) > 1:
         exposed["raft"] = node.raft, "tls"
     for key, (address, section) in exposed.items():
@@ -664,11 +669,15 @@ def _node(table: Table, *, has_database: bool) -> NodeConfig:
     node_id = table.text("id", remedy='give the node a name, such as id = "n1"')
     if unusable := unusable_node_id(node_id):
         table.refuse("id", unusable)
-    raft, data_dir = "", NO_DATA_DIR
+    raft, peer, data_dir = "", "", NO_DATA_DIR
     if has_database:
         for key in filter(table.has, ("raft", "data_dir", "replica")):
             table.refuse(key, "a node on a [database] has no such setting; remove it")
+        if table.has("peer"):
+            peer = table.address("peer", 'write the address for other nodes, such as "n1:7201"')
     else:
+        if table.has("peer"):
+            table.refuse("peer", "only a node on a [database] has this setting; remove it")
         raft = table.address("raft", 'write the address for other nodes, such as "127.0.0.1:7201"')
         data_dir = table.path(
             "data_dir", 'write the path of its data directory, such as "./.namestore/n1"'
@@ -683,6 +692,7 @@ def _node(table: Table, *, has_database: bool) -> NodeConfig:
         if table.has("http")
         else "",
         replica=table.boolean("replica", False),
+        peer=peer,
     )
     for first, second in combinations(node.addresses, 2):
         if _same_address(node.addresses[first], node.addresses[second]):

@@ -95,6 +95,7 @@ class DatabaseInfo:
         round_trip_ms: The duration of the last read of the metadata.
         connections: The number of open connections.
         conflicts: The number of batches that started again because of another node.
+        forwarded: The number of this node's proposals that the preferred writer has decided.
         commits: The durations of all commits since the start. The object continues to count.
     """
 
@@ -104,6 +105,7 @@ class DatabaseInfo:
     round_trip_ms: float = 0.0
     connections: int = 0
     conflicts: int = 0
+    forwarded: int = 0
     commits: Durations = field(default_factory=Durations)
 
 

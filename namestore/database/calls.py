@@ -13,6 +13,7 @@ from math import inf
 from typing import Any
 
 from namestore._engine import Step
+from namestore.database.tables import Seen
 from namestore.errors import NamestoreError, OutcomeUnknown, ShuttingDown
 
 
@@ -25,6 +26,7 @@ class Call:
         done: Receives the answer.
         commands: See `Engine.propose`, also for `steps`.
         terms: The term of each commit with these commands that has succeeded, or may have.
+        seen: What the node that has forwarded it knew. None: it is this node's own.
     """
 
     deadline: float
@@ -32,6 +34,7 @@ class Call:
     commands: Sequence[bytes] = ()
     steps: list[Step] | None = None
     terms: tuple[int, ...] = ()
+    seen: Seen | None = None
 
 
 class Calls:
@@ -55,6 +58,13 @@ class Calls:
         if self.is_stopped:
             self.stop()
         self.arrived.set()
+
+    def remove(self, call: Call) -> bool:
+        """Removes a call without an answer. Returns False if it was answered before."""
+        with self._lock:
+            is_waiting = call in self._calls
+            self._calls.pop(call, None)
+        return is_waiting
 
     def waiting(self, now: float = inf) -> list[Call]:
         """Returns the calls; with `now`, only those that are overdue then."""

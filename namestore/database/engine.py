@@ -3,6 +3,7 @@
 | thread              | work                                                                 |
 |---------------------|----------------------------------------------------------------------|
 | `database-write`    | commits, and renews the lease                                        |
+| `database-forward`  | forwards writes to the preferred writer, and accepts forwarded ones  |
 | `database-poll`     | reads the head for barriers and feeds; closes the registry at a loss |
 | `database-hosts`    | asks all hosts of the URL which of them is the primary               |
 | `database-deadline` | answers overdue calls; it never waits for the database               |
@@ -18,6 +19,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from math import inf
 from typing import TypeVar
 
 from namestore._config import ClusterConfig, DatabaseConfig
@@ -32,10 +34,12 @@ from namestore._engine import (
 from namestore.core.values import StateMeta
 from namestore.database.calls import Call, Calls
 from namestore.database.connections import Connection, Failed, Pool
+from namestore.database.forwarding import Forwarding
 from namestore.database.opening import hosts_of, open_tables
+from namestore.database.peers import Port
 from namestore.database.snapshot import Snapshot, for_callers
 from namestore.database.state import Lost, State, log_time_ms
-from namestore.database.tables import Head
+from namestore.database.tables import Head, Offer
 from namestore.database.writer import Writer
 from namestore.errors import NoDatabase
 from namestore.storage.interfaces import StateView
@@ -76,6 +80,7 @@ class DatabaseEngine:
         # The result of the last poll: the head, when and how fast it came, or why it did not.
         self._head: Head | None = None
         self._heard_at = self._round_trip_s = 0.0
+        self._shortest_trip_s = inf  # on this connection; a busy node makes the others longer
         self._clock_ahead_ms = 0
         self._problem = ""
         self._long_transaction = ""
@@ -89,19 +94,26 @@ class DatabaseEngine:
         self._polling, self._writing = self._pool.take(), self._pool.take()
         try:
             tables, head = open_tables(self._polling, self._hosts, self._config.name)
+            self._port = Port(self._config.node(self._node_id), self._config.callers)
         except BaseException:
             self._polling.close()
             self._pool.close()
             raise
         self._state = State(tables, head, self._hosts)
         bytes_max = self._config.limits.entry_bytes_max
-        self._writer = Writer(self._state, self._writing, self._proposals, self._holder, bytes_max)
+        self._writer = Writer(
+            self._state, self._writing, self._proposals, self._holder, bytes_max, self._offer
+        )
+        self._forwarding = Forwarding(
+            self._state, self._port, self._proposals, self._holder, self._connection
+        )
         self._head = head
         with suppress(Failed):
             self._writer.renew_lease()
         self._poll()
         for name, work, connection in (
             ("write", self._writer.run, self._writing),
+            ("forward", self._forwarding.run, None),
             ("poll", self._keep_polling, self._polling),
             ("hosts", self._keep_surveying, None),
             ("deadline", self._keep_deadlines, None),
@@ -115,11 +127,17 @@ class DatabaseEngine:
         self._stopped.set()
         self._proposals.stop()
         self._barriers.stop()
+        if self._threads:
+            self._forwarding.stop()
         deadline = time.monotonic() + min(timeout, _SILENT_S_MAX)
         for thread in self._threads:
             thread.join(max(0.0, deadline - time.monotonic()))
         if self._threads:
             self._pool.close()
+
+    def _offer(self) -> Offer:
+        trip_s = self._shortest_trip_s
+        return Offer(self._port.contact(), None if trip_s == inf else round(trip_s * 1000))
 
     def _run(self, work: Callable[[], None], connection: Connection | None) -> None:
         try:
@@ -140,7 +158,9 @@ class DatabaseEngine:
         steps: list[Step] | None = None,
     ) -> None:
         """See `Engine.propose`."""
-        self._proposals.add(Call(time.monotonic() + timeout, done, commands, steps))
+        call = Call(time.monotonic() + timeout, done, commands, steps)
+        if self._head is None or self._problem or not self._forwarding.forward(call):
+            self._proposals.add(call)
 
     def read_barrier(self, timeout: float, done: BarrierDone) -> None:
         """See `Engine.read_barrier`."""
@@ -171,7 +191,7 @@ class DatabaseEngine:
 
     def _keep_deadlines(self) -> None:
         while not self._stopped.wait(_DEADLINES_EVERY_S):
-            for calls in (self._proposals, self._barriers):
+            for calls in (self._proposals, self._forwarding.calls, self._barriers):
                 for call in calls.waiting(time.monotonic()):
                     calls.answer(call, NoDatabase.now())
 
@@ -208,10 +228,11 @@ class DatabaseEngine:
                 head = self._state.head(self._polling)
         except Failed as error:
             self._polling.close()  # the URL may name a better server by now
-            self._problem = str(error)
+            self._problem, self._shortest_trip_s = str(error), inf
             return
         self._head, self._heard_at, self._problem = head, time.monotonic(), ""
         self._round_trip_s = self._heard_at - began
+        self._shortest_trip_s = min(self._shortest_trip_s, self._round_trip_s)
         # The database read its clock at some moment of the round trip.
         ahead_ms = head.time_ms - time.time() * 1000
         self._clock_ahead_ms = int(max(ahead_ms, min(0, ahead_ms + self._round_trip_s * 1000)))
@@ -255,6 +276,7 @@ class DatabaseEngine:
             round_trip_ms=self._round_trip_s * 1000,
             connections=sum(each.is_open for each in self._pool.connections),
             conflicts=self._writer.conflicts,
+            forwarded=self._forwarding.forwarded,
             commits=self._writer.commits,
         )
 
@@ -265,6 +287,8 @@ class DatabaseEngine:
         elif problem := _STUCK if self._writer.is_stuck else self._writer.problem:
             yield f"this node cannot write to the database: {problem}"
         yield from self._hosts.warnings(head.server)
+        if serving and (warning := self._forwarding.warning):
+            yield warning
         if self._long_transaction:
             yield (
                 f"a long transaction in the database slows down every commit; end "

@@ -66,6 +66,7 @@ class State:
 
     Attributes:
         tables: As given.
+        last: The head that this node has read last.
         meta: The newest metadata that this node has seen.
         changed: Called when the revision has grown.
     """
@@ -77,7 +78,7 @@ class State:
         self._hosts = hosts
         self._rounds = Rounds()
         self._lock = threading.Lock()
-        self._last = head
+        self.last = head
         # A statement that begins now must find at least this position. An index of 0 stands for a
         # term that must begin, because the state went back.
         self._floor: Position = (0, 0)
@@ -149,6 +150,13 @@ class State:
             self._advance(applied.meta)
         return is_done
 
+    def adopt(self, head: Head, meta: StateMeta) -> bool:
+        """Notes a commit of another node at the place of `head`. False: it must not count."""
+        if self._hosts.problem("", head.server):
+            return False
+        self._advance(meta)
+        return True
+
     def close_registry(self, connection: Connection) -> None:
         """Closes the registry in a new term, unless another node has done so."""
         floor = self._floor
@@ -189,7 +197,7 @@ class State:
                 self._floor = max(self._floor, (floor[0] + 1, 0))
         if cause := self._loss(head, floor):
             raise Lost(f"the registry is being closed, because {CAUSES[cause]}")
-        self._last = head
+        self.last = head
         self._advance(head.meta)
         return head
 
@@ -216,7 +224,7 @@ class State:
             changed()
 
     def _guessed_head(self) -> Head:
-        return replace(self._last, meta=self.meta)
+        return replace(self.last, meta=self.meta)
 
 
 def log_time_ms(database_ms: int) -> int:

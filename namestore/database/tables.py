@@ -4,7 +4,7 @@
 |---------|-------------------------------------------------------------------------------|
 | `state` | the keys and values of the state; instead of its metadata, the token          |
 | `head`  | one row: the metadata, and a random token that every commit replaces          |
-| `lease` | the node that clients should write to, and the node that waits for its commit |
+| `lease` | the preferred writer, the node that waits for its commit, and tickets         |
 
 Invariant: `state` changes only together with the token, and only if the token is still the one that
 was read. This alone makes commits serial. A commit is a single statement, so a node that hangs
@@ -37,6 +37,9 @@ from namestore.errors import ConfigError, StorageError
 SCHEMA_VERSION = 1
 
 WRITER, TURN = "writer", "turn"
+_TICKET, _TICKET_LIFE = "ticket/", timedelta(seconds=5)
+# Nodes at about the same distance from the database must not take the lease from each other.
+_NEARER_MS_MIN = 10
 
 # SQLSTATE codes (PostgreSQL, appendix A).
 _MISSING = ("42P01", "3F000", "3D000")
@@ -61,6 +64,36 @@ class Span(NamedTuple):
     prefix: bytes
 
 
+class Contact(NamedTuple):
+    """How to reach a node: host:port, and the SHA-256 of its certificate. Empty: it has none."""
+
+    address: str
+    certificate: str
+
+
+class Offer(NamedTuple):
+    """What a node says about itself when it asks for the lease `WRITER`.
+
+    Attributes:
+        contact: How other nodes reach it.
+        distance_ms: Its shortest round trip to the database. None: not measured yet.
+    """
+
+    contact: Contact
+    distance_ms: int | None
+
+
+_NO_OFFER = Offer(Contact("", ""), None)
+
+
+class Seen(NamedTuple):
+    """The place, the term and the cluster time of the last commit that a node has read."""
+
+    place: str
+    term: int
+    time_ms: int
+
+
 @dataclass(frozen=True, slots=True)
 class Head:
     """The row of `head`, and what the database said about itself in the same statement.
@@ -76,6 +109,7 @@ class Head:
         row_version: The id of the transaction that has really written the row.
         seal: The token in the table `state`, in hexadecimal.
         writer: The holder of the lease `WRITER`, or None.
+        contact: How to reach that holder.
         turn: The holder of the lease `TURN`, or None.
         server: The server that has answered.
     """
@@ -90,6 +124,7 @@ class Head:
     row_version: str
     seal: str
     writer: str | None
+    contact: Contact | None
     turn: str | None
     server: Server
 
@@ -97,6 +132,11 @@ class Head:
     def position(self) -> tuple[int, int]:
         """Grows with every commit. The term grows when the registry is closed after a loss."""
         return self.meta.applied_term, self.meta.applied_index
+
+    @property
+    def seen(self) -> Seen:
+        """What a node knows that has read this head."""
+        return Seen(self.place, self.meta.applied_term, self.meta.time_ms)
 
 
 class Fetched(NamedTuple):
@@ -204,13 +244,14 @@ class Tables:
         self._lease = lease = f'"{schema}".lease'
         table = dialect.table.format(head=head)
         self._place = f"{questions.system} || '/' || {table} || '/' || {questions.timeline}::text"
-        holder = f"SELECT holder FROM {lease} WHERE until > now() AND name ="
+        held = f"FROM {lease} WHERE until > now() AND name ="
         seal = f"(SELECT encode(v, 'hex') FROM {state} WHERE k = '{META_KEY.decode()}'::bytea)"
         self._select_head = f"""
             SELECT -2, token, meta, json_build_array(
                 version, (extract(epoch FROM now()) * 1000)::bigint, cluster_id, written_at,
                 {table}, written_by, {dialect.row_version}, {seal},
-                ({holder} '{WRITER}'), ({holder} '{TURN}'), {questions.facts}
+                (SELECT json_build_array(holder, address, certificate) {held} '{WRITER}'),
+                (SELECT holder {held} '{TURN}'), {questions.facts}
             )::text FROM {head} WHERE id = 1
         """
         rows = "SELECT unnest(%(keys)b::bytea[]), unnest(%(values)b::bytea[]) FROM moved"
@@ -331,7 +372,9 @@ class Tables:
         server = Server.of(about_server)
         place = f"{server.system}/{table}/{server.timeline}"
         evidence = written_at, place, written_by, row_version, seal
-        return Head(token, decode_meta(meta), time_ms, cluster_id, *evidence, writer, turn, server)
+        contact = Contact(writer[1], writer[2]) if writer else None
+        leases = writer and writer[0], contact, turn
+        return Head(token, decode_meta(meta), time_ms, cluster_id, *evidence, *leases, server)
 
     def long_transaction(self, connection: Connection) -> str:
         """Returns what keeps so many old versions of the head that commits are slow, or ""."""
@@ -357,16 +400,52 @@ class Tables:
 
     # -- leases ----------------------------------------------------------------------------------
 
-    def lease(self, connection: Connection, name: str, holder: str, duration_s: float) -> bool:
-        """Takes or renews a lease, unless another holder has it. A duration of 0 gives it up."""
+    def lease(
+        self,
+        connection: Connection,
+        name: str,
+        holder: str,
+        duration_s: float,
+        offer: Offer = _NO_OFFER,
+    ) -> bool:
+        """Takes or renews a lease. A duration of 0 gives it up.
+
+        Another holder keeps it, unless that one is much further from the database.
+        """
         statement = f"""
-            UPDATE {self._lease} SET holder = %(holder)s, until = now() + %(duration)b
-            WHERE name = %(name)s AND (holder = %(holder)s OR until <= now())
-                AND {self._dialect.settings}
+            UPDATE {self._lease} SET holder = %(holder)s, until = now() + %(duration)b,
+                address = %(address)s, certificate = %(certificate)s,
+                distance_ms = %(distance)b::bigint
+            WHERE name = %(name)s AND (
+                holder = %(holder)s OR until <= now()
+                OR distance_ms > 2 * %(distance)b::bigint + {_NEARER_MS_MIN}
+            ) AND {self._dialect.settings}
             RETURNING 1
         """
         values = {"name": name, "holder": holder, "duration": timedelta(seconds=duration_s)}
-        return bool(connection.run(statement, values))
+        offered = {"distance": offer.distance_ms, **offer.contact._asdict()}
+        return bool(connection.run(statement, values | offered))
+
+    def issue_ticket(self, connection: Connection, digest: str, holder: str) -> None:
+        """Stores the hash of a ticket for one writer, and removes expired ones. Two round trips."""
+        expired = f"name LIKE '{_TICKET}%' AND until <= now()"
+        connection.run(f"DELETE FROM {self._lease} WHERE {expired} AND {self._dialect.settings}")
+        connection.run(
+            f"INSERT INTO {self._lease} (name, holder, until) "
+            f"SELECT %(name)s::text, %(holder)s::text, now() + %(life)b::interval "
+            f"WHERE {self._dialect.settings}",
+            {"name": _TICKET + digest, "holder": holder, "life": _TICKET_LIFE},
+        )
+
+    def redeem_ticket(self, connection: Connection, digest: str, holder: str) -> bool:
+        """Removes a ticket. Returns whether it was valid for this writer."""
+        statement = f"""
+            DELETE FROM {self._lease}
+            WHERE name = %(name)s AND holder = %(holder)s AND until > now()
+                AND {self._dialect.settings}
+            RETURNING 1
+        """
+        return bool(connection.run(statement, {"name": _TICKET + digest, "holder": holder}))
 
     # -- creating and checking -------------------------------------------------------------------
 
@@ -398,6 +477,8 @@ class Tables:
             # No row matches, but the database checks the privileges.
             self.commit(connection, replace(head, token=b"none"), {META_KEY: b""})
             self.lease(connection, "none", "", 0)
+            self.redeem_ticket(connection, "none", "")
+            connection.run(f"INSERT INTO {self._lease} SELECT * FROM {self._lease} WHERE false")
             return head
 
     def _is_half_created(self, connection: Connection) -> bool:
@@ -434,7 +515,8 @@ class Tables:
         tables = [
             f"{self._state} (k bytea PRIMARY KEY, v bytea NOT NULL)",
             f"""{self._lease} (
-                name text PRIMARY KEY, holder text NOT NULL, until timestamptz NOT NULL
+                name text PRIMARY KEY, holder text NOT NULL, until timestamptz NOT NULL,
+                address text, certificate text, distance_ms bigint
             )""",
             f"""{self._head} (
                 id int {dialect.key}, version int NOT NULL, cluster text NOT NULL,
@@ -450,7 +532,8 @@ class Tables:
         for step in steps:
             connection.run(step)
         connection.run(
-            f"INSERT INTO {self._lease} VALUES ('{WRITER}', '', now()), ('{TURN}', '', now())"
+            f"INSERT INTO {self._lease} (name, holder, until) "
+            f"VALUES ('{WRITER}', '', now()), ('{TURN}', '', now())"
         )
         token, meta = secrets.token_bytes(16), encode_meta(StateMeta())
         connection.run(

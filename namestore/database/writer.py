@@ -4,25 +4,27 @@ If another node commits in between, the batch starts again. It also starts again
 its commit is unknown: request ids then give the first answers. Every batch replaces the head, so
 even a repeated answer waits until the standbys have it.
 
-Two leases only save wasted work; safety does not depend on them. Clients prefer the holder of
-`WRITER`. A node that keeps losing takes `TURN`, and the others wait for its commit.
+Two leases only save wasted work; safety does not depend on them. Clients and other nodes send their
+writes to the holder of `WRITER`. A node that commits all the same, and keeps losing, takes `TURN`,
+and the others wait for its commit.
 """
 
 from __future__ import annotations
 
 import random
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import islice
 
 from namestore._engine import Durations, Step
 from namestore.core.commands import names_asked
+from namestore.core.retention import OUTCOME_RETENTION_MS
 from namestore.core.state_machine import Applied
 from namestore.database.calls import Call, Calls
 from namestore.database.connections import CONFLICTS, Connection, Failed
 from namestore.database.state import Overtaken, State
-from namestore.database.tables import TURN, WRITER, Head
+from namestore.database.tables import TURN, WRITER, Head, Offer, Seen
 from namestore.errors import InvalidRequest, NoDatabase
 
 _BATCH_NAMES_MAX = 2000
@@ -33,6 +35,10 @@ _LOSSES_BEFORE_TURN = 2
 # A turn lasts for some attempts. It is all that a node that hangs can cost the others.
 _TURN_ATTEMPTS, _TURN_S_MIN, _TURN_S_MAX = 4, 0.05, 2.0
 _TURN_POLL_S_MAX = 0.005
+
+# A forwarded proposal can wait in a node that hangs, while its own node commits it. That answer is
+# remembered for much longer than this.
+_FORWARDED_MS_MAX = OUTCOME_RETENTION_MS // 25
 
 # SQLSTATE classes after which a commit has certainly failed, as after `CONFLICTS`.
 # Read-only transaction, missing privilege or table, full disk, exceeded limit:
@@ -48,6 +54,7 @@ class Writer:
         proposals: The proposals to commit.
         holder: Identifies this process in the leases: the node's id, a slash, and a random part.
         bytes_max: The size of the commands of a batch, unless one proposal is larger.
+        offer: Returns what the lease `WRITER` says about this node.
 
     Attributes:
         problem: Why the last attempt to write failed. Empty: it did not.
@@ -56,7 +63,13 @@ class Writer:
     """
 
     def __init__(
-        self, state: State, connection: Connection, proposals: Calls, holder: str, bytes_max: int
+        self,
+        state: State,
+        connection: Connection,
+        proposals: Calls,
+        holder: str,
+        bytes_max: int,
+        offer: Callable[[], Offer],
     ) -> None:
         self.problem = ""
         self.commits = Durations()
@@ -66,6 +79,7 @@ class Writer:
         self._proposals = proposals
         self._holder = holder
         self._bytes_max = bytes_max
+        self._offer = offer
         self._renew_at = 0.0
         self._losses = 0
         self._attempt_s = 0.0
@@ -98,7 +112,7 @@ class Writer:
         self._renew_at = time.monotonic() + _RENEW_EVERY_S
         self._connection.open()
         self._state.check_server(self._connection)
-        self._lease(WRITER, _LEASE_S)
+        self._state.tables.lease(self._connection, WRITER, self._holder, _LEASE_S, self._offer())
         if not self._proposals.waiting():  # otherwise their commit shows whether it is over
             self.problem = ""
 
@@ -154,6 +168,8 @@ class Writer:
             if call.terms and call.terms[0] != term:
                 # The registry was closed since. Its refusal would hide an earlier success.
                 proposals.answer(call, NoDatabase.now())
+            elif call.seen is not None and not _is_current(call.seen, head.seen):
+                proposals.answer(call, NoDatabase.now())
         if not batch or not proposals.begin_commit(batch, term):
             return True
         began = time.monotonic()
@@ -181,3 +197,9 @@ class Writer:
 
     def _lease(self, name: str, duration_s: float) -> bool:
         return self._state.tables.lease(self._connection, name, self._holder, duration_s)
+
+
+def _is_current(theirs: Seen, ours: Seen) -> bool:
+    """Whether a forwarded proposal is for this server and this term, and is recent."""
+    is_recent = abs(ours.time_ms - theirs.time_ms) <= _FORWARDED_MS_MAX
+    return is_recent and (theirs.place, theirs.term) == (ours.place, ours.term)

@@ -116,7 +116,7 @@ def cli() -> None:
     metavar="URL",
     default="",
     help="In a new cluster: store the registry in a new schema of this PostgreSQL or CockroachDB "
-    "database, instead of with Raft.",
+    "database, instead of with Raft. Of CockroachDB, only 19.2.7 is tested.",
 )
 @click.option(
     "--timeout",

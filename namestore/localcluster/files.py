@@ -116,7 +116,7 @@ def secure_node(directory: Path, config: ClusterConfig, node_id: str) -> None:
     files = tls_files(directory, node_id)
     if not files.certificate.exists():
         issue_certificate(directory / TLS, config.name, node_id, [HOST])
-    if config.database is not None:  # such nodes do not connect to each other
+    if config.database is not None:  # such nodes have no [tls]
         return
     (directory / f"{node_id}.toml").write_text(
         f"# `namestore-local-cluster` writes this file at each start. Edit {CONFIG} instead.\n"

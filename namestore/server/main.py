@@ -130,7 +130,7 @@ class _Program(SafeCommand):
     "database_url",
     metavar="URL",
     help="With --dev: store the registry in this PostgreSQL or CockroachDB database, in the "
-    f"schema {_DEV_SCHEMA}.",
+    f"schema {_DEV_SCHEMA}. Of CockroachDB, only 19.2.7 is tested.",
 )
 @click.option(
     "--grpc",
@@ -320,7 +320,9 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
     with ExitStack() as claims:
         for key, address in node.addresses.items():
             try:
-                claim(address, claims, loopback=config.listen_on_loopback and key != "raft")
+                claim(
+                    address, claims, loopback=config.listen_on_loopback and key in ("grpc", "http")
+                )
             except OSError as error:
                 raise not_served(address, key) from error
     return f"node {node_id} of cluster {config.name} can start as configured{database}"

@@ -19,6 +19,7 @@ from namestore.core import keys
 from namestore.core.commands import KeepEvents
 from namestore.core.values import Verdict, encode_meta
 from namestore.database.engine import DatabaseEngine
+from namestore.database.forwarding import Forwarding
 from namestore.database.tables import Tables
 from namestore.errors import InvalidRequest, NoDatabase, OutcomeUnknown, Overloaded
 from namestore.policy import PRESETS, HoldBack, Policy
@@ -29,6 +30,12 @@ from tests.support.postgres import Postgres
 from tests.support.served_node import registry, served_node
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def _each_node_commits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As if the nodes could not reach each other."""
+    monkeypatch.setattr(Forwarding, "forward", lambda *_: False)
 
 
 @contextmanager

@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner
 
 from namestore import NameStore, embedded, errors
-from namestore._config import DatabaseConfig, dev_config, load
+from namestore._config import DatabaseConfig, check_node, dev_config, load
 from namestore.backup.rebuild import NEWEST
 from namestore.cli.main import cli
 from namestore.core.backup import restore_command
@@ -63,6 +63,7 @@ def as_role(url: str, role: str, password: str = PASSWORD) -> str:
         (f'url = "postgresql://ann:{PASSWORD}@host/names"', "is not a setting"),
         ("[raft]", "cannot be used with .database."),
         ('[backup]\nto = "file:///backups"', "the task of the database"),
+        ('[[nodes]]\nid = "n2"\ngrpc = "a:1"\npeer = "a:1"', "is also the address of grpc"),
         ('[[nodes]]\nid = "n2"\ngrpc = "a:1"\ndata_dir = "n2"', "has no such setting"),
     ),
 )
@@ -90,6 +91,12 @@ def test_wrong_urls_are_explained_without_their_password(url: str, message: str)
         connection_parameters(DatabaseConfig(url=url), allow_insecure=False)
     assert PASSWORD not in raised.value.message
     assert PASSWORD not in repr(DatabaseConfig(url=url))
+
+
+def test_a_peer_address_on_the_network_needs_tls(tmp_path: Path) -> None:
+    more = '[[nodes]]\nid = "n2"\ngrpc = "127.0.0.1:1"\npeer = "0.0.0.0:2"'
+    with pytest.raises(errors.ConfigError, match=r"peer = .* add a section \[callers\]"):
+        check_node(load(config_file(tmp_path, "", more)), "n2")
 
 
 def test_the_url_can_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,10 +6,11 @@ import os
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from namestore._config import ClusterConfig, DatabaseConfig, dev_config, on_database
+from namestore._config import CallersConfig, ClusterConfig, DatabaseConfig, dev_config, on_database
 from namestore.core.commands import Command, Wanted, encode_command, register
 from namestore.core.values import Verdict
 from namestore.database.connections import Connection
@@ -47,10 +48,14 @@ def opened_state(url: str, **settings: Any) -> Iterator[tuple[State, Connection]
 
 
 @contextmanager
-def running_engine(url: str, node_id: str = "dev", **settings: Any) -> Iterator[DatabaseEngine]:
+def running_engine(
+    url: str, node_id: str = "dev", *, callers: CallersConfig | None = None, **settings: Any
+) -> Iterator[DatabaseEngine]:
     """Runs an engine, and fails if it reports a fatal error. Creates the tables if necessary."""
     failures: list[Exception] = []
     config = config_for(url, **settings)
+    node = replace(config.nodes[0], id=node_id)
+    config = replace(config, nodes=(node,), callers=callers)
     initialize(config)
     engine = DatabaseEngine(config, node_id, on_fatal=failures.append)
     engine.start()

@@ -90,10 +90,12 @@ METRICS = {
     "namestore_raft_peer_lag_entries{peer}": "Log entries that the peer lacks. Only the leader "
     "reports them.",
     "namestore_database_connected": "1 if this node can use its database.",
-    "namestore_database_is_writer": "1 if clients prefer this node for writes.",
+    "namestore_database_is_writer": "1 if this node is the preferred writer.",
     "namestore_database_connections": "Open connections of this node to its database.",
     "namestore_database_commit_duration_seconds": "Time to commit a batch of changes.",
     "namestore_database_conflicts_total": "Batches that started again because of another node.",
+    "namestore_database_forwarded_total": "Groups of writes that the preferred writer has decided "
+    "for this node.",
     "namestore_database_proposals_pending": "Names that wait for a decision at this node.",
 }
 
@@ -157,6 +159,7 @@ class Metrics:
                 "namestore_database_connections": database.connections,
                 "namestore_database_commit_duration_seconds": {(): database.commits},
                 "namestore_database_conflicts_total": database.conflicts,
+                "namestore_database_forwarded_total": database.forwarded,
                 "namestore_database_proposals_pending": self._node.writes.waiting,
             }
         peers = {(peer.node_id,): peer for peer in status.peers}.items()

@@ -74,9 +74,7 @@ spec:
         {{- end }}
       ports:
         - {name: grpc, containerPort: 7101}
-        {{- if not $database }}
-        - {name: raft, containerPort: 7201}
-        {{- end }}
+        - {name: {{ $database | empty | ternary "raft" "peer" }}, containerPort: 7201}
         - {name: http, containerPort: 7301}
       # A node opens no port while it restores or recovers. The other probes wait for this one.
       startupProbe:

@@ -12,6 +12,7 @@ name = {{ include "namestore.name" . | quote }}
 [[nodes]]
 id = "{{ include "namestore.name" . }}-0"
 grpc = "0.0.0.0:7101"
+peer = "0.0.0.0:7201"
 http = "0.0.0.0:7301"
 {{- else }}
 # For kubectl port-forward.
