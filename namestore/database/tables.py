@@ -109,7 +109,7 @@ class Head:
         row_version: The id of the transaction that has really written the row.
         seal: The token in the table `state`, in hexadecimal.
         writer: The holder of the lease `WRITER`, or None.
-        contact: How to reach that holder.
+        contact: How to reach that holder. None: it has not said so.
         turn: The holder of the lease `TURN`, or None.
         server: The server that has answered.
     """
@@ -372,7 +372,7 @@ class Tables:
         server = Server.of(about_server)
         place = f"{server.system}/{table}/{server.timeline}"
         evidence = written_at, place, written_by, row_version, seal
-        contact = Contact(writer[1], writer[2]) if writer else None
+        contact = Contact(writer[1], writer[2]) if writer and writer[1] else None
         leases = writer and writer[0], contact, turn
         return Head(token, decode_meta(meta), time_ms, cluster_id, *evidence, *leases, server)
 

@@ -65,10 +65,10 @@ def trips(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     def counted(name: str) -> None:
         method = getattr(Tables, name)
 
-        def run(*arguments: Any) -> Any:
+        def run(*arguments: Any, **options: Any) -> Any:
             if threading.current_thread().name.startswith(("database-write", "database-read")):
                 made.append(name)
-            return method(*arguments)
+            return method(*arguments, **options)
 
         monkeypatch.setattr(Tables, name, run)
 

@@ -165,6 +165,27 @@ def test_a_node_that_cannot_reach_the_writer_commits_itself_and_warns(
         assert ask(engine, "user:ann") is Verdict.GRANTED
 
 
+def test_a_node_goes_on_without_a_writer_that_has_lost_the_database(
+    postgres: Postgres, url: str
+) -> None:
+    """That writer still answers the other nodes, so only the end of its lease shows it."""
+    with (
+        DatabaseProxy(url, postgres.port) as proxy,
+        running_engine(proxy.url, "n1"),
+        running_engine(url, "n2") as other,
+    ):
+        wait_until_it_forwards(other)
+        proxy.cut()
+        assert propose(other, wanting("user:ann"), timeout=600).result(60) is Verdict.GRANTED
+
+
+def test_a_lease_without_an_address_is_not_dialled(url: str) -> None:
+    """The lease of new tables seems to be held if the database's clock goes back."""
+    with opened_state(url) as (state, connection):
+        execute(url, "UPDATE namestore.lease SET until = now() + '9 s'")
+        assert state.head(connection).contact is None
+
+
 def test_a_node_that_is_much_nearer_to_the_database_becomes_the_writer(url: str) -> None:
     with opened_state(url) as (state, connection):
 
