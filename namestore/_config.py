@@ -1,7 +1,7 @@
 """The configuration file cluster.toml: dataclasses for its content, and the functions that read it.
 
-`load` checks only the file, because clients read it too. `check_node` checks whether this machine
-can run the node. Unknown keys are errors, so that a misspelt limit does not go unnoticed.
+`load` checks only the file, because clients read it too. `check_node` and `check_machine` check
+whether a node can run. Unknown keys are errors, so that a misspelt limit does not go unnoticed.
 """
 
 from __future__ import annotations
@@ -507,22 +507,12 @@ def on_database(config: ClusterConfig, database: DatabaseConfig) -> ClusterConfi
 
 
 def check_node(config: ClusterConfig, node_id: str) -> NodeConfig:
-    """Checks that this machine can run the node as configured, and returns the node.
+    """Checks that the node's configuration is safe, and returns the node.
 
     Raises:
-        ConfigError: There is no such node, it would send plaintext over an open network, other
-            nodes could not reach it, or a PEM file or the key of the backup cannot be read.
+        ConfigError: There is no such node, or it would send plaintext over an open network.
     """
     node = config.node(node_id)
-    for section, files in (("tls", config.tls), ("callers", config.callers)):
-        for key in ("certificate", "key", "authority"):
-            path = getattr(files, key, None)
-            if path is not None:
-                _check_pem(section, key, path)
-    if config.callers is not None:
-        check_issuers(config.callers)
-    if config.backup is not None:
-        backup_key(config.backup.key_file)
     exposed = {}
     if config.callers is None:
         exposed["grpc"] = node.grpc, "callers"
@@ -541,8 +531,26 @@ def check_node(config: ClusterConfig, node_id: str) -> NodeConfig:
                 "network itself is private",
                 field=key,
             )
-    _check_reachable(config, node)
     return node
+
+
+def check_machine(config: ClusterConfig, node_id: str) -> None:
+    """Checks that this machine can run the node now.
+
+    Raises:
+        ConfigError: Other nodes could not reach it, or a file with a certificate or a key cannot be
+            read.
+    """
+    for section, files in (("tls", config.tls), ("callers", config.callers)):
+        for key in ("certificate", "key", "authority"):
+            path = getattr(files, key, None)
+            if path is not None:
+                _check_pem(section, key, path)
+    if config.callers is not None:
+        check_issuers(config.callers)
+    if config.backup is not None:
+        backup_key(config.backup.key_file)
+    _check_reachable(config, config.node(node_id))
 
 
 def check_issuers(callers: CallersConfig) -> None:

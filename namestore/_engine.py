@@ -124,8 +124,8 @@ class EngineStatus:
             Raft: the leader.
         does_housekeeping: Whether this node should expire reservations and continue rollouts. Two
             nodes may believe so at the same time.
-        log_time_ms: The cluster time, accurate to a heartbeat. None if this node does no
-            housekeeping, or does not know the time yet.
+        time_offset_ms: The log time minus the wall clocks of the cluster. None if this node does no
+            housekeeping, or does not know both times yet.
         meta: The metadata of this node's state.
         warnings: Reasons why this node or another one does not take part, for operators.
         database: None with Raft.
@@ -149,7 +149,7 @@ class EngineStatus:
     serving: bool
     writer_id: str | None
     does_housekeeping: bool
-    log_time_ms: int | None
+    time_offset_ms: int | None
     meta: StateMeta
     warnings: tuple[str, ...] = ()
     database: DatabaseInfo | None = None
@@ -258,6 +258,13 @@ class Engine(Protocol):
     @property
     def meta(self) -> StateMeta:
         """The metadata of this node's state. Cheap."""
+        ...
+
+    def time_ms(self) -> int:
+        """The log time now, in milliseconds since the epoch. Cheap.
+
+        Until the node has known a leader, it is the time of the last entry that it has applied.
+        """
         ...
 
     def on_change(self, changed: Changed | None) -> None:

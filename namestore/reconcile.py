@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from enum import Enum
 from functools import partial
 from typing import NamedTuple
@@ -24,6 +24,7 @@ from namestore.client.values import (
     Closure,
     NameRecord,
     NewName,
+    NodeStatus,
     Refusal,
     batches,
     several,
@@ -185,7 +186,8 @@ def reconcile(
 
     Raises:
         InvalidRequest: `as_of`, its zone or `fix` is missing, `databases` or a row is one `str`, or
-            `release` would take names away although no row matches. Nothing was changed.
+            `release` would take names away although no row matches, or the cluster's time was set
+            after `as_of`. Nothing was changed.
         NamestoreError: As for other calls. Some differences may be fixed; it is safe to repeat.
     """
     if (as_of is None and not callable(rows)) or (as_of is not None and as_of.tzinfo is None):
@@ -212,7 +214,10 @@ def reconcile(
 
     with names.export(prefix) as export:  # before the rows, so that each name is older than them
         records = {record.name: record for record in export}
-    closure = _closure(names)
+    asked_at = datetime.now(UTC)
+    nodes = [each.node for each in names.cluster.status(timeout=_STATUS_SECONDS) if each.node]
+    closure = next((node.closure for node in nodes if node.closure), None)
+    as_of = as_of and _in_cluster_time(as_of, nodes, asked_at)
     report = _Comparison(names, records, as_of, closure, own).run(read())
     if own is not None:
         _leave_to_others(report, own, shared=shared, is_closed=closure is not None)
@@ -262,10 +267,18 @@ def _checked_databases(databases: Collection[str] | None) -> frozenset[str] | No
 # -- comparing ------------------------------------------------------------------------------------
 
 
-def _closure(names: NameStore) -> Closure | None:
-    """Returns what the cluster may lack after a restore, or None if it is open."""
-    nodes = (answer.node for answer in names.cluster.status(timeout=_STATUS_SECONDS))
-    return next((node.closure for node in nodes if node and node.closure), None)
+def _in_cluster_time(as_of: datetime, nodes: Collection[NodeStatus], now: datetime) -> datetime:
+    """Moves `as_of` back if the cluster's time is behind. New names would otherwise seem old."""
+    if any(node.time_last_set and node.time_last_set > as_of for node in nodes):
+        raise InvalidRequest(
+            "the cluster's time was set after as_of, so the dates of names do not tell which are "
+            "newer than the rows; read the rows again",
+            field="as_of",
+        )
+    offsets = [node.time_offset for node in nodes if node.time_offset is not None]
+    # If the leader is not among the endpoints, this machine's clock must do.
+    offsets = offsets or [node.time - now for node in nodes if node.time and node.serving]
+    return as_of + min([*offsets, timedelta()])
 
 
 class _Row(NamedTuple):
@@ -301,7 +314,7 @@ class _Comparison:
         self._records = records
         self._as_of = as_of
         self._report = Report()
-        # The log's time never runs backwards, so all changes up to this revision precede `as_of`.
+        # That name was registered before `as_of`, so all changes up to its revision precede it.
         self._old_revision = max(
             (
                 each.create_revision

@@ -271,7 +271,7 @@ class _MemoryEngine:
                 state = self._state
                 self._state = _View(dict(state.values), list(state.keys), state.meta)
                 self._is_shared = False
-            meta, entry = self._state.meta, Entry(_now_ms(), list(commands))
+            meta, entry = self._state.meta, Entry(self._reading_ms(), list(commands))
             applied = apply_entry(self._state, meta, meta.applied_index + 1, 1, entry)
             self._state.write(applied.changes, applied.meta)
         if self._changed is not None:
@@ -300,6 +300,14 @@ class _MemoryEngine:
         """See `Engine`."""
         return self._state.meta
 
+    def time_ms(self) -> int:
+        """See `Engine`."""
+        return self.meta.time_at(self._reading_ms())
+
+    def _reading_ms(self) -> int:
+        """The log's clock. It jumps with the wall clock, so that tests can let time pass."""
+        return _now_ms() + self.meta.set_back_ms
+
     def on_change(self, changed: Changed | None) -> None:
         """See `Engine`."""
         self._changed = changed
@@ -313,7 +321,7 @@ class _MemoryEngine:
             serving=True,
             writer_id=_NODE_ID,
             does_housekeeping=True,
-            log_time_ms=_now_ms(),
+            time_offset_ms=0,
             meta=meta,
             role=Role.LEADER,
             commit_index=meta.applied_index,

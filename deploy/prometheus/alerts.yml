@@ -93,6 +93,14 @@ groups:
           summary: A name has been pending for {{ $value | humanizeDuration }}
           description: An application does not sweep, or its database is gone. See namestore-cli claims list.
 
+      - alert: NamestoreTimeDiffers
+        expr: max by (job) (abs(namestore_time_offset_seconds)) > 10
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: The cluster's time and the clocks of the nodes differ by {{ $value | humanizeDuration }}
+          description: If the clocks are wrong, correct them. If they are right, run namestore-cli cluster set-time.
+
       - alert: NamestoreBackupOld
         expr: time() - max by (job) (namestore_backup_last_success_timestamp_seconds) > 3600
         for: 10m

@@ -73,6 +73,19 @@ tests:
           - labels: 'ALERTS{alertname="NamestoreUnavailable", alertstate="firing", job="namestore", severity="page"}'
             value: 1
 
+  - name: a cluster whose time is ahead or behind raises an alert, unless that passes
+    interval: 1m
+    input_series:
+      - {series: 'namestore_time_offset_seconds{job="namestore-ahead"}', values: 5184000x10}
+      - {series: 'namestore_time_offset_seconds{job="namestore-behind"}', values: -600x10}
+      - {series: 'namestore_time_offset_seconds{job="namestore"}', values: 0x8 -5184000 0}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="NamestoreTimeDiffers", job="namestore-ahead"}', value: 1}
+          - {labels: '{alertname="NamestoreTimeDiffers", job="namestore-behind"}', value: 1}
+
   - name: a monitor that is blind, or cannot replace a voter, raises its alerts
     interval: 1m
     input_series:

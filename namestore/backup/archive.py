@@ -34,11 +34,11 @@ from collections.abc import (
     Coroutine,
     Iterable,
     Iterator,
+    Mapping,
     Sequence,
 )
 from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import Any, NamedTuple, TypeVar
 from zlib import crc32
 
@@ -67,8 +67,12 @@ _SHA256 = re.compile("[0-9a-f]{64}")
 # What follows the content of a signed object: this mark, and 64 hexadecimal digits.
 _SIGNATURE_MARK = b"\nhmac-sha256:"
 _SIGNATURE_BYTES = len(_SIGNATURE_MARK) + 64
-# Expired bases are deleted once they are more than a tenth of all bases.
-_EXPIRED_SHARE = 10
+# One call deletes at most this many bases, so that a wrong time cannot cost many.
+_EXPIRED_MAX = 3
+# Unused pieces and log files are deleted once a tenth of the bases is gone.
+_SWEPT_SHARE = 10
+# One check looks for the pieces that this many bases have uploaded. Each takes a request.
+_CHECKED_FOLDERS_MAX = 20
 
 T = TypeVar("T")
 ItemT = TypeVar("ItemT")
@@ -156,6 +160,9 @@ class Archive:
         self._key = key
         self.cluster_id = cluster_id
         self._store = store
+        # The bases that were deleted since the last sweep. None: it is unknown.
+        self._unswept: int | None = None
+        self._checked_folders = 0
 
     @property
     def url(self) -> str:
@@ -277,28 +284,65 @@ class Archive:
                 for index, (term, command) in enumerate(entries, file.first)
             ]
 
+    # -- checking ---------------------------------------------------------------------------------
+
+    async def missing(self, moment: Moment, end_index: int) -> str:
+        """Returns what a restore from a base up to an entry would lack, or "" if nothing.
+
+        It reads the base, and only lists the other objects. If the base shares pieces with many
+        earlier ones, successive calls look for them in turns.
+        """
+        try:
+            pieces = (await self.read_base(moment)).pieces
+        except DiskDamaged as error:
+            return error.message
+        folders = deque(sorted(set(pieces.values())))
+        folders.rotate(-self._checked_folders)
+        for index in list(folders)[:_CHECKED_FOLDERS_MAX]:
+            stored = set(await self._store.names(f"{self.cluster_id}/{_PIECES}/{index:020d}"))
+            for name, uploaded_for in pieces.items():
+                if uploaded_for == index and name not in stored:
+                    return f"{self._store.url}: {self._piece(index, name)} is missing"
+        self._checked_folders += _CHECKED_FOLDERS_MAX
+        files = (await self.log_after(moment.index)).files
+        reached = files[-1].end.index if files else moment.index
+        return (
+            f"{self.url}: the log after entry {reached} is missing" if reached < end_index else ""
+        )
+
     # -- removing ---------------------------------------------------------------------------------
 
-    async def remove_before(self, time_ms: int) -> int:
-        """Deletes what only moments before `time_ms` need. Returns the number of deleted bases.
+    async def remove_before(self, time_ms: int, wall_ms: int) -> int:
+        """Deletes the first few `expired_bases`, and from time to time what only they needed.
 
-        Unfinished bases must have been started after that time.
+        Unfinished bases must have been started after both times. Returns the number of deleted
+        bases.
         """
-        bases = await self.bases()
-        # A base is needed for all moments up to the next one.
-        expired = [base for base, after in pairwise(bases) if after.time_ms < time_ms]
-        if len(expired) <= len(bases) // _EXPIRED_SHARE:
-            return 0  # not worth reading all remaining bases yet
-        kept = bases[len(expired) :]
+        found = await self._store.written_ms(f"{self.cluster_id}/{_BASES}")
+        written_ms = {_moment(name): found[name] for name in found if _MOMENT.fullmatch(name)}
+        expired = expired_bases(written_ms, time_ms, wall_ms)[:_EXPIRED_MAX]
+        if not expired:
+            return 0
+        # Delete the bases first. After an interruption, the other objects are unused, and a later
+        # call deletes them.
+        await self._store.delete([self._base(moment) for moment in expired])
+        kept = sorted(written_ms)[len(expired) :]
+        unswept, self._unswept = self._unswept, None
+        if unswept is not None and unswept + len(expired) <= len(kept) // _SWEPT_SHARE:
+            self._unswept = unswept + len(expired)  # not worth reading all remaining bases yet
+        else:
+            await self._sweep(kept)
+            self._unswept = 0
+        return len(expired)
+
+    async def _sweep(self, kept: Sequence[Moment]) -> None:
+        """Deletes the pieces and log files that these bases, which are all, do not need."""
         any_key = Archive(self._store, self.cluster_id)  # the key may have changed meanwhile
         needed = {
             self._piece(index, name)
             for moment in kept
             for name, index in (await any_key.read_base(moment)).pieces.items()
         }
-        # Delete the bases first. After an interruption, the other objects are unused, and a later
-        # call deletes them.
-        await self._store.delete([self._base(moment) for moment in expired])
         oldest = kept[0].index
         folder = f"{self.cluster_id}/{_PIECES}"
         pieces = [
@@ -310,7 +354,6 @@ class Archive:
         folder = f"{self.cluster_id}/{_LOG}"
         log = [f"{folder}/{name}" for name in await self._store.names(folder)]
         await self._store.delete([path for path in log if path < f"{folder}/{oldest:020d}"])
-        return len(expired)
 
     # -- signatures -------------------------------------------------------------------------------
 
@@ -348,6 +391,23 @@ class Archive:
 
     def _log(self, file: LogFile) -> str:
         return f"{self.cluster_id}/{_LOG}/{file.end}-{file.first}"
+
+
+def expired_bases(written_ms: Mapping[Moment, int], time_ms: int, wall_ms: int) -> list[Moment]:
+    """Returns the bases that only old moments need, in order.
+
+    A base is needed for all moments up to the next one. It is old only if two clocks agree.
+
+    Args:
+        written_ms: When each base was written, by a wall clock.
+        time_ms: Old bases have an earlier log time.
+        wall_ms: Old bases were written earlier.
+    """
+    bases = sorted(written_ms)
+    old = (
+        n for n, base in enumerate(bases) if base.time_ms < time_ms and written_ms[base] < wall_ms
+    )
+    return bases[: max(old, default=0)]
 
 
 async def archives(url: str, key: bytes = b"") -> list[Archive]:

@@ -12,7 +12,7 @@ import os
 import re
 import secrets
 from collections.abc import AsyncIterator, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -160,15 +160,19 @@ class ObjectStore:
 
     async def names(self, folder: str, after: str = "") -> list[str]:
         """Returns the names of the objects in a folder, sorted; only names greater than `after`."""
-        return sorted([name async for name in self._names(folder, after)])
+        return sorted([name async for name, _ in self._objects(folder, after)])
 
-    async def _names(self, folder: str, after: str) -> AsyncIterator[str]:
+    async def written_ms(self, folder: str) -> dict[str, int]:
+        """Returns when each object in a folder was written, by the store's clock."""
+        return {name: int(at.timestamp() * 1000) async for name, at in self._objects(folder, "")}
+
+    async def _objects(self, folder: str, after: str) -> AsyncIterator[tuple[str, datetime]]:
         offset = f"{folder}/{after}" if after else None
         try:
             listed = self._store.list(folder, offset=offset, chunk_size=_LISTED_AT_ONCE)
             async for portion in listed:
                 for found in portion:
-                    yield str(found["path"]).removeprefix(f"{folder}/")
+                    yield str(found["path"]).removeprefix(f"{folder}/"), found["last_modified"]
         except FileNotFoundError:
             return
         except (BaseError, OSError) as error:

@@ -127,7 +127,7 @@ class RebuiltState:
         if kind != KIND_COMMANDS:
             raise InvariantViolation(f"entry {entry.index} has the unknown kind {kind}")
         content = decode_entry(entry.command[1:])
-        if content.time_ms > until.time_ms:
+        if meta.time_at(content.time_ms) > until.time_ms:
             return False
         applied = apply_entry(self._state, meta, entry.index, entry.term, content)
         if applied.meta.revision > until.revision:

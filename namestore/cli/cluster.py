@@ -11,7 +11,7 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from dataclasses import fields
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Any, Final
 
@@ -430,12 +430,7 @@ def open_cluster(session: Session, yes: bool) -> int:
     import. Otherwise it grants them a second time.
     """
     with session.store() as store:
-        answers = store.cluster.status()
-        require_answer(answers)
-        nodes = [node for node in _nodes(answers) if node.serving]
-        if not nodes:
-            raise Unavailable("no node is serving; see: namestore-cli status")
-        newest = max(nodes, key=lambda node: node.revision)
+        newest = _newest_node(store)
         closure = newest.closure
         if closure is None:
             session.result("the cluster is already open", {"opened": False})
@@ -446,14 +441,52 @@ def open_cluster(session: Session, yes: bool) -> int:
             f"{closure.missing_after_revision}). Once it is open, others can take the names "
             "that are missing."
         )
-        if not yes and not sys.stdin.isatty():
-            raise click.UsageError("there is no terminal to confirm this; to confirm, add --yes.")
-        if not yes and not click.confirm("Have you registered the missing names?", err=True):
+        if not yes and not _confirm("Have you registered the missing names?"):
             tell("the cluster stays closed; register the names with: namestore-cli reconcile --fix")
             return REFUSED
         store.cluster.open(revision=newest.revision)
     session.result("the cluster is open", {"opened": True})
     return DONE
+
+
+@command("set-time", group=cluster_command)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def set_time(session: Session, yes: bool) -> int:
+    """Set the cluster's time to the clocks of the nodes.
+
+    Run it if the status says that the two differ, and the clocks are right. It refuses if the clock
+    of this machine disagrees with them.
+    """
+    with session.store() as store:
+        present, now = _newest_node(store).time, datetime.now(UTC)
+        tell(
+            f"The cluster's time is {time_text(present or now)}, and this machine's is "
+            f"{time_text(now)}. A step forward ends the hold-backs and reservations that are due "
+            "by then. After a step back, those that began under the wrong time last longer."
+        )
+        if not yes and not _confirm("Is the time of this machine right?"):
+            tell("the cluster's time was not changed")
+            return REFUSED
+        step_s = store.cluster.set_time().total_seconds()
+    step = f"{'forward' if step_s >= 0 else 'back'} by {timedelta(seconds=round(abs(step_s)))}"
+    session.result(f"the cluster's time was set {step}", {"step_seconds": step_s})
+    return DONE
+
+
+def _newest_node(store: NameStore) -> NodeStatus:
+    """Returns the status of the serving node with the highest revision."""
+    answers = store.cluster.status()
+    require_answer(answers)
+    nodes = [node for node in _nodes(answers) if node.serving]
+    if not nodes:
+        raise Unavailable("no node is serving; see: namestore-cli status")
+    return max(nodes, key=lambda node: node.revision)
+
+
+def _confirm(question: str) -> bool:
+    if not sys.stdin.isatty():
+        raise click.UsageError("there is no terminal to confirm this; to confirm, add --yes.")
+    return click.confirm(question, err=True)
 
 
 @command("rolling-restart", group=cluster_command)

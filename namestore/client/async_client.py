@@ -13,6 +13,7 @@ import hashlib
 import logging
 import os
 import re
+import time
 import weakref
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
@@ -912,6 +913,14 @@ class ClusterCalls:
             cluster.OpenClusterRequest(revision=_checked_revision(revision, "revision")),
             self._names._seconds(timeout),
         )
+
+    async def set_time(self, *, timeout: Seconds | None = None) -> timedelta:
+        """Sets the cluster's time; see `namestore.ClusterCalls.set_time`."""
+        request = cluster.SetTimeRequest()
+        request.caller_time.FromNanoseconds(time.time_ns())
+        response = await self._names._call(request, self._names._seconds(timeout))
+        step: timedelta = response.step.ToTimedelta()
+        return step
 
     def backup(self, *, timeout: Seconds | None = None) -> AsyncBackup:
         """Iterates the chunks of a backup; see `namestore.ClusterCalls.backup`."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import builtins
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import TracebackType
 from typing import Any, Generic, ParamSpec, Self, TypeVar
 
@@ -1067,6 +1067,24 @@ class ClusterCalls:
         Retry: safe with the same `revision`.
         """
         _run(self._calls.open, revision=revision, timeout=timeout)
+
+    def set_time(self, *, timeout: Seconds | None = None) -> timedelta:
+        """Sets the cluster's time to the clock of a node, and returns the step: new minus old.
+
+        The cluster's time follows a step of the clocks only slowly, so it stays wrong if the
+        cluster started while they were wrong. A step forward ends the hold-backs and reservations
+        that are due by then, and cannot be undone.
+
+        Args:
+            timeout: See `NameStore`.
+
+        Raises:
+            InvalidRequest: The clocks of this machine and of the node differ by more than a minute.
+            StaleFence: Another call has set the time meanwhile.
+
+        Retry: safe.
+        """
+        return _run(self._calls.set_time, timeout=timeout)
 
     def backup(self, *, timeout: Seconds | None = None) -> Backup:
         """Iterates over the chunks of a backup of the whole registry at one revision.

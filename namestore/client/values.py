@@ -834,6 +834,9 @@ class NodeStatus:
             least age of all nodes. None: this node has archived nothing since it started.
         disk_free_bytes: The free space for its data. None: unknown, or it has no disk.
         certificate_expire_time: When the first of its certificates expires. None: it has none.
+        time: The cluster's time, which dates changes and ends hold-backs and reservations.
+        time_offset: How far it is ahead of the clocks of the nodes. Only the leader knows.
+        time_last_set: The time that `cluster.set_time` last set. None: it never did.
         raft: None on a database.
         database: None with Raft.
     """
@@ -865,6 +868,9 @@ class NodeStatus:
     backup_age: timedelta | None = None
     disk_free_bytes: int | None = None
     certificate_expire_time: datetime | None = None
+    time: datetime | None = None
+    time_offset: timedelta | None = None
+    time_last_set: datetime | None = None
     raft: RaftStatus | None = None
     database: DatabaseStatus | None = None
 

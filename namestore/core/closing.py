@@ -22,6 +22,7 @@ from namestore.core.commands import (
     Open,
     PutNamespace,
     Repair,
+    SetTime,
     Settle,
 )
 from namestore.core.transaction import Transaction
@@ -57,6 +58,7 @@ _WHILE_CLOSED = (
     IndexNames,
     AbandonPolicy,
     KeepEvents,
+    SetTime,
 )
 
 
@@ -78,11 +80,9 @@ def close(txn: Transaction, cause: Cause) -> Outcome:
     missing_after = txn.meta.time_ms, txn.revision
     if before is not None and before.is_closed:  # what was missing then still is
         missing_after = before.missing_after_ms, before.missing_after_revision
-    revision = max(txn.time_ms * _REVISIONS_PER_MS, txn.revision + 1)
+    revision = max((txn.time_ms + txn.set_back_ms) * _REVISIONS_PER_MS, txn.revision + 1)
     skipped = 0 if before is None else before.skipped
-    txn.restored = Restored(
-        txn.time_ms, revision, *missing_after, skipped, is_closed=True, cause=cause
-    )
+    txn.restored = Restored(revision, *missing_after, skipped, is_closed=True, cause=cause)
     return Outcome(Verdict.ACCEPTED, txn.revision)
 
 

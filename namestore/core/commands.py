@@ -557,6 +557,25 @@ class Open(Command, frozen=True, tag=16):
     revision: RevisionOrNone = 0
 
 
+# The year 2200. See `closing` for what a much later time would do to revisions.
+SET_TIME_MS_MAX = 7_258_118_400_000
+
+
+class SetTime(Command, frozen=True, tag=17):
+    """Sets the log time, forward or back, at the end of its entry. It needs no request id.
+
+    Stored times stay as they are. What was to end at a log time still ends at that time.
+
+    Attributes:
+        time_ms: The new log time, in milliseconds since the epoch.
+        previous_ms: A fence against duplicates: the command has an effect only while this is
+            `StateMeta.time_set_ms`.
+    """
+
+    time_ms: Annotated[int, Meta(ge=1, le=SET_TIME_MS_MAX)]
+    previous_ms: RevisionOrNone
+
+
 def sent_by(command: C, caller: str, reach: Reach = ALL_RIGHTS) -> C:
     """Returns the command with its caller's name, which is stored with the change, and rights."""
     if reach != ALL_RIGHTS:
@@ -584,6 +603,7 @@ _decode: Any = Decoder(
     | Repair
     | Close
     | Open
+    | SetTime
 ).decode
 
 
@@ -666,7 +686,7 @@ class Entry(Struct, frozen=True):
     """The content of one log entry.
 
     Attributes:
-        time_ms: The cluster time of the proposal, in milliseconds since the epoch.
+        time_ms: The reading of the log's clock at the proposal; see `StateMeta.time_at`.
         commands: Encoded commands, to be executed in this order.
         version: See `ENTRY_VERSION`.
     """

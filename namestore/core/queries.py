@@ -410,7 +410,7 @@ def next_expiration(view: View, start: bytes = b"") -> tuple[int | None, bytes]:
 
     Pass the key as `start` to later calls. No reservation comes before it, because new ones expire
     after the current log time. Starting there skips the deleted keys of ended reservations, which
-    the store keeps until it compacts its files.
+    the store keeps until it compacts its files. The key is void once the time has been set.
     """
     latest_start = keys.expiry_key(view.meta.time_ms, "")
     for key, _ in view.scan(start, keys.EXPIRY_PREFIX):

@@ -57,7 +57,7 @@ def outcomes(txn: Transaction) -> int:
     if txn.remembered:
         place = keys.outcome_time_key(txn.time_ms, txn.index)
         txn.changes[place] = encode(txn.remembered)
-        oldest_ms = oldest_ms or txn.time_ms
+        oldest_ms = min(oldest_ms or txn.time_ms, txn.time_ms)
     horizon_ms = txn.time_ms - OUTCOME_RETENTION_MS
     if not oldest_ms or oldest_ms >= horizon_ms:
         return oldest_ms
@@ -65,7 +65,7 @@ def outcomes(txn: Transaction) -> int:
     for swept, (key, value) in enumerate(txn.scan_beneath(start, keys.OUTCOME_TIME_PREFIX)):
         time_ms = keys.read_number(key[1:9])
         if time_ms >= horizon_ms or swept == _OUTCOME_ENTRIES_MAX:
-            return time_ms
+            return min(time_ms, txn.time_ms)  # the time may have been set back
         txn.changes[key] = None
         for request_id in decode_request_ids(value):
             if request_id not in stored_again:
@@ -125,9 +125,10 @@ def events(txn: Transaction) -> tuple[int, int]:
         if oldest > txn.meta.revision or not oldest_ms:
             break
         kept = txn.revision - oldest + 1 - (0 if txn.restored is None else txn.restored.skipped)
+        # A chunk from before the time was set back must not keep all later ones beyond the count.
         if oldest_ms >= horizon_ms and (
             kept < txn.events_kept_max + CHUNK_EVENTS_MAX
-            or txn.time_ms - oldest_ms < txn.events_kept_ms_min
+            or 0 <= txn.time_ms - oldest_ms < txn.events_kept_ms_min
         ):
             break
         oldest = _remove_chunk(txn, oldest)

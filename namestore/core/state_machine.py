@@ -36,6 +36,7 @@ from namestore.core.commands import (
     Rename,
     Repair,
     Restore,
+    SetTime,
     Settle,
     Update,
     decode_command,
@@ -84,7 +85,7 @@ def apply_entry(
         MalformedCommand: The entry contains an invalid command, which no node should have proposed.
     """
     _check_follows(meta, index, term)
-    txn = Transaction(state, meta, index, entry.time_ms)
+    txn = Transaction(state, meta, index, meta.time_at(entry.time_ms))
     commands = [decode_command(data) for data in entry.commands]
     if len(commands) > 1:
         txn.prefetch(_keys_read(commands))
@@ -113,8 +114,13 @@ def apply_entry(
         chunks_erased=txn.chunks_erased,
         erased_index=txn.erased_index,
         purge_index=txn.purge_index,
+        time_set_ms=txn.time_set_ms,
+        set_back_ms=txn.set_back_ms,
     )
     moved = skip_revisions(txn, moved)
+    if txn.sets_time:
+        set_back_ms = txn.set_back_ms + max(0, txn.time_ms - txn.time_set_ms)
+        moved = moved._replace(time_ms=txn.time_set_ms, set_back_ms=set_back_ms)
     txn.changes[keys.META_KEY] = encode_meta(moved)
     return Applied(txn.changes, moved, decisions)
 
@@ -170,6 +176,8 @@ def _decide(txn: Transaction, command: Command) -> Decision:
             return (reopen(txn, command),)
         case Close():
             return (close(txn, command.cause),)
+        case SetTime():
+            return (_set_time(txn, command),)
         case Settle():
             return settle(txn, command)
         case Erase():
@@ -184,6 +192,13 @@ def _decide(txn: Transaction, command: Command) -> Decision:
             return (outcome,)
         case _:
             raise InvariantViolation(f"{type(command).__name__} cannot be decided")
+
+
+def _set_time(txn: Transaction, command: SetTime) -> Outcome:
+    if command.previous_ms == txn.time_set_ms != command.time_ms:
+        txn.time_set_ms, txn.sets_time = command.time_ms, True
+    is_set = txn.time_set_ms == command.time_ms
+    return Outcome(Verdict.ACCEPTED if is_set else Verdict.STALE_FENCE, txn.revision)
 
 
 def _decide_anew(txn: Transaction, command: Command) -> Outcome:

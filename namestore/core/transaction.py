@@ -52,7 +52,10 @@ class Transaction:
         erased_index: The last entry that completed or repeated an erasure.
         purge_index: The last one of them that asked for a purge.
         has_settled: Whether this entry has settled a claim.
-        restored: As in `StateMeta`, up to date with the changes.
+        restored: As in `StateMeta`, up to date with the changes; so are the next two.
+        time_set_ms: The log time that the last `SetTime` has set.
+        set_back_ms: By how much the log time has been set back.
+        sets_time: Whether the log time becomes `time_set_ms` after this entry.
         changes: Key to new value; None deletes the key.
         remembered: The request ids whose outcomes are in `changes`.
     """
@@ -61,8 +64,8 @@ class Transaction:
         self._state = state
         self.meta = meta
         self.index = index
-        # Log time never runs backwards, even if a leader's clock does. It starts at 1, because 0
-        # stands for "no time".
+        # Log time does not run backwards with a leader's clock. It starts at 1, because 0 stands
+        # for "no time".
         self.time_ms = max(meta.time_ms, time_ms, 1)
         self.revision = meta.revision
         self.name_count = meta.name_count
@@ -77,6 +80,9 @@ class Transaction:
         self.purge_index = meta.purge_index
         self.has_settled = False
         self.restored = meta.restored
+        self.time_set_ms = meta.time_set_ms
+        self.set_back_ms = meta.set_back_ms
+        self.sets_time = False
         self.changes: dict[bytes, bytes | None] = {}
         self.remembered: list[bytes] = []
         # The current values of all keys that were read or changed.
@@ -89,6 +95,11 @@ class Transaction:
         self._overrides: list[int] = []
         self._erased: dict[int, int] = {}
         self._namespaces: dict[str, NamespaceState] = {}
+
+    @property
+    def restored_revision(self) -> int:
+        """The revision at which the registry last continued after it was closed; 0 if never."""
+        return 0 if self.restored is None else self.restored.revision
 
     # -- reading ---------------------------------------------------------------------------------
 
@@ -196,6 +207,8 @@ class Transaction:
         self.events_kept_ms_min = meta.events_kept_ms_min
         self.next_hold_end_ms = meta.next_hold_end_ms
         self.restored = meta.restored
+        self.time_set_ms, self.sets_time = meta.time_set_ms, False
+        self.set_back_ms = max(self.set_back_ms, meta.set_back_ms)
         self._namespaces.clear()
 
     def put(self, key: bytes, value: bytes | None) -> None:

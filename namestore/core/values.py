@@ -199,6 +199,7 @@ class OpenClaim(Value, frozen=True):
         name: The canonical name that the row takes; empty if it takes none.
         old_name: The canonical name that the row gives up; empty if it gives up none.
         time_ms: The log time of the claim.
+        restored_revision: `Restored.revision` at that time; 0 if the registry was never closed.
     """
 
     claim_id: str
@@ -207,6 +208,7 @@ class OpenClaim(Value, frozen=True):
     name: str
     old_name: str
     time_ms: int
+    restored_revision: int = 0
 
 
 decode_open_claim: Callable[[bytes], OpenClaim] = decoder(OpenClaim, "a claim")
@@ -631,7 +633,6 @@ class Restored(NamedTuple):
     """How a registry continued after it may have lost changes; see `closing`.
 
     Attributes:
-        time_ms: The log time of the restore.
         revision: The revision from which the registry continued. It has no event.
         missing_after_ms: Changes after this log time may be missing.
         missing_after_revision: The last revision before those changes.
@@ -640,7 +641,6 @@ class Restored(NamedTuple):
         cause: Why it was closed.
     """
 
-    time_ms: int
     revision: int
     missing_after_ms: int
     missing_after_revision: int
@@ -657,7 +657,7 @@ class StateMeta(NamedTuple):
         applied_term: The term of that entry.
         revision: A counter that increases by one with every change, and jumps at a restore.
         name_count: The number of names held. Expired reservations count until they are removed.
-        time_ms: The log time: the highest time in any applied entry.
+        time_ms: The log time after the last entry. Only `SetTime` makes it run backwards.
         oldest_outcome_ms: No outcome in the outcome table is older; 0 if the table is empty.
         oldest_revision: The revision of the oldest event kept, or of the next event if there is
             none; 0 before the first entry.
@@ -667,7 +667,8 @@ class StateMeta(NamedTuple):
         next_hold_end_ms: No `HeldBack` is due earlier; 0 if there is none.
         namespace_count: The number of namespaces with an active or pending policy.
         claim_count: The number of claims that are not settled.
-        oldest_claim_ms: The log time of the oldest of them; 0 if there is none.
+        oldest_claim_ms: The log time of the oldest of them, or an earlier one after the time was
+            set back; 0 if there is none.
         events_kept_ms_min: The age up to which the feed keeps events beyond `events_kept_max`.
         restored: The last restore of this registry; None if there was none.
         chunks_erased: How often an erasure has rewritten events. Copies of events are outdated once
@@ -675,6 +676,9 @@ class StateMeta(NamedTuple):
         erased_index: The index of the last entry that completed or repeated an erasure; 0 if there
             is none. Nodes purge their files of all that is older; see `raft.purger`.
         purge_index: The same, for the last erasure that asked them to do so at once.
+        time_set_ms: The log time that the last `SetTime` has set; 0 if there was none.
+        set_back_ms: The sum of the steps by which `SetTime` has set the log time back. Invariant:
+            `time_ms + set_back_ms` never decreases.
     """
 
     applied_index: int = 0
@@ -696,6 +700,12 @@ class StateMeta(NamedTuple):
     chunks_erased: int = 0
     erased_index: int = 0
     purge_index: int = 0
+    time_set_ms: int = 0
+    set_back_ms: int = 0
+
+    def time_at(self, reading_ms: int) -> int:
+        """The log time of the next entry, if it has this reading of the log's clock."""
+        return max(self.time_ms, reading_ms - self.set_back_ms)
 
     @property
     def closure(self) -> Restored | None:

@@ -31,6 +31,7 @@ from namestore._engine import (
     ProposalDone,
     Step,
 )
+from namestore._logs import get_logger
 from namestore.core.values import StateMeta
 from namestore.database.calls import Call, Calls
 from namestore.database.connections import Connection, Failed, Pool
@@ -38,7 +39,7 @@ from namestore.database.forwarding import Forwarding
 from namestore.database.opening import hosts_of, open_tables
 from namestore.database.peers import Port
 from namestore.database.snapshot import Snapshot, for_callers
-from namestore.database.state import Lost, State, log_time_ms
+from namestore.database.state import Lost, State
 from namestore.database.tables import Head, Offer
 from namestore.database.writer import Writer
 from namestore.errors import NoDatabase
@@ -55,6 +56,8 @@ _DEADLINES_EVERY_S = 0.05
 SURVEY_S = 2.0
 _CLOCK_OFFSET_MS_MAX = 2000
 _STUCK = "commits do not end; check its disk and its synchronous standbys"
+
+_log = get_logger(__name__)
 
 
 class DatabaseEngine:
@@ -84,6 +87,7 @@ class DatabaseEngine:
         self._clock_ahead_ms = 0
         self._problem = ""
         self._long_transaction = ""
+        self._logged_writer: str | None = None
 
     # -- starting and stopping -------------------------------------------------------------------
 
@@ -107,6 +111,7 @@ class DatabaseEngine:
         self._forwarding = Forwarding(
             self._state, self._port, self._proposals, self._holder, self._connection
         )
+        self._keep_time(head)
         self._head = head
         with suppress(Failed):
             self._writer.renew_lease()
@@ -137,7 +142,8 @@ class DatabaseEngine:
 
     def _offer(self) -> Offer:
         trip_s = self._shortest_trip_s
-        return Offer(self._port.contact(), None if trip_s == inf else round(trip_s * 1000))
+        distance_ms = None if trip_s == inf else round(trip_s * 1000)
+        return Offer(self._port.contact(), distance_ms, self._state.clock.reading_ms())
 
     def _run(self, work: Callable[[], None], connection: Connection | None) -> None:
         try:
@@ -230,12 +236,38 @@ class DatabaseEngine:
             self._polling.close()  # the URL may name a better server by now
             self._problem, self._shortest_trip_s = str(error), inf
             return
+        self._keep_time(head)
+        self._log_writer(head)
         self._head, self._heard_at, self._problem = head, time.monotonic(), ""
         self._round_trip_s = self._heard_at - began
         self._shortest_trip_s = min(self._shortest_trip_s, self._round_trip_s)
         # The database read its clock at some moment of the round trip.
         ahead_ms = head.time_ms - time.time() * 1000
         self._clock_ahead_ms = int(max(ahead_ms, min(0, ahead_ms + self._round_trip_s * 1000)))
+
+    def _keep_time(self, head: Head) -> None:
+        """Follows the writer's clock. If this node is the writer, or none is, steers it."""
+        clock = self._state.clock
+        if head.writer in (None, self._holder):
+            # The earlier of two clocks, so that one that is ahead expires nothing.
+            clock.steer(min(head.time_ms, time.time_ns() // 1_000_000), head.meta)
+        elif self._head is None or head.writer_reading_ms != self._head.writer_reading_ms:
+            clock.follow(head.writer_reading_ms)
+
+    def _log_writer(self, head: Head) -> None:
+        """Logs a change of the writer. A lease lasts for seconds, which bounds the rate."""
+        before, self._logged_writer = self._logged_writer, head.writer
+        if head.writer == before:
+            return
+        reason = "it has taken the lease, which was free"
+        if before is not None:
+            reason = f"{before.partition('/')[0]} has stopped, or did not renew its lease in time"
+        writer, term = (head.writer or "none").partition("/")[0], head.meta.applied_term
+        _log.info("election.changed", node=self._node_id, term=term, leader=writer, reason=reason)
+
+    def time_ms(self) -> int:
+        """See `Engine.time_ms`."""
+        return 0 if self._head is None else self._state.clock.time_ms(self._state.meta)
 
     @property
     def meta(self) -> StateMeta:
@@ -253,14 +285,13 @@ class DatabaseEngine:
         serving = head is not None and not self._problem and silent_s < _SILENT_S_MAX
         writer = head.writer if head is not None and serving else None
         leads = writer == self._holder
-        database_ms = time.time_ns() // 1_000_000 + self._clock_ahead_ms
         return EngineStatus(
             node_id=self._node_id,
             cluster_id="" if head is None else head.cluster_id,
             serving=serving,
             writer_id=writer and writer.partition("/")[0],
             does_housekeeping=leads,
-            log_time_ms=log_time_ms(database_ms) if leads else None,
+            time_offset_ms=self._state.clock.offset_ms if leads else None,
             meta=meta,
             warnings=() if head is None else tuple(self._warnings(head, serving=serving)),
             database=self._info(),
@@ -289,6 +320,7 @@ class DatabaseEngine:
         yield from self._hosts.warnings(head.server)
         if serving and (warning := self._forwarding.warning):
             yield warning
+        yield from self._state.clock.warnings(head.meta, leads=head.writer == self._holder)
         if self._long_transaction:
             yield (
                 f"a long transaction in the database slows down every commit; end "

@@ -18,6 +18,7 @@ from typing import TypeVar
 from msgspec import structs
 
 from namestore._engine import Changed
+from namestore._log_clock import LogClock, uptime_s
 from namestore._logs import get_logger
 from namestore.core.closing import CAUSES
 from namestore.core.commands import (
@@ -68,12 +69,14 @@ class State:
         tables: As given.
         last: The head that this node has read last.
         meta: The newest metadata that this node has seen.
+        clock: The log's clock, which the engine keeps.
         changed: Called when the revision has grown.
     """
 
     def __init__(self, tables: Tables, head: Head, hosts: Hosts) -> None:
         self.tables = tables
         self.meta = StateMeta()
+        self.clock = LogClock(uptime_s)
         self.changed: Changed | None = None
         self._hosts = hosts
         self._rounds = Rounds()
@@ -133,10 +136,10 @@ class State:
         def parts() -> Iterator[Callable[[Rows], object]]:
             for command in commands:
                 for part in _split(decode_command(command)):
-                    yield partial(_apply, commands=[encode_command(part)])
+                    yield partial(self._apply, commands=[encode_command(part)])
 
         return self._rounds.run(
-            partial(_apply, commands=commands), self._guessed_head(), fetch, parts
+            partial(self._apply, commands=commands), self._guessed_head(), fetch, parts
         )
 
     def commit(self, connection: Connection, head: Head, applied: Applied) -> bool:
@@ -165,7 +168,7 @@ class State:
             if (cause := self._loss(rows.head, floor)) is None:
                 return None
             term = max(rows.meta.applied_term + 1, floor[0])
-            return *_apply(rows, [encode_command(Close(cause))], term), cause
+            return *self._apply(rows, [encode_command(Close(cause))], term), cause
 
         closing = self._rounds.run(close, self._guessed_head(), partial(self._read, connection))
         if closing is not None:
@@ -226,16 +229,10 @@ class State:
     def _guessed_head(self) -> Head:
         return replace(self.last, meta=self.meta)
 
-
-def log_time_ms(database_ms: int) -> int:
-    """Returns the earlier of two clocks, so that one that jumps ahead expires nothing."""
-    return min(database_ms, time.time_ns() // 1_000_000)
-
-
-def _apply(rows: Rows, commands: Sequence[bytes], term: int = 0) -> tuple[Head, Applied]:
-    term = term or rows.meta.applied_term
-    entry = Entry(log_time_ms(rows.head.time_ms), commands)
-    return rows.head, apply_entry(rows, rows.meta, rows.meta.applied_index + 1, term, entry)
+    def _apply(self, rows: Rows, commands: Sequence[bytes], term: int = 0) -> tuple[Head, Applied]:
+        term = term or rows.meta.applied_term
+        entry = Entry(self.clock.reading_ms(), commands)
+        return rows.head, apply_entry(rows, rows.meta, rows.meta.applied_index + 1, term, entry)
 
 
 def _split(command: Command) -> list[Command]:

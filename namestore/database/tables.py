@@ -4,7 +4,7 @@
 |---------|-------------------------------------------------------------------------------|
 | `state` | the keys and values of the state; instead of its metadata, the token          |
 | `head`  | one row: the metadata, and a random token that every commit replaces          |
-| `lease` | the preferred writer, the node that waits for its commit, and tickets         |
+| `lease` | the preferred writer and its clock, the node that waits to commit, tickets    |
 
 Invariant: `state` changes only together with the token, and only if the token is still the one that
 was read. This alone makes commits serial. A commit is a single statement, so a node that hangs
@@ -40,6 +40,8 @@ WRITER, TURN = "writer", "turn"
 _TICKET, _TICKET_LIFE = "ticket/", timedelta(seconds=5)
 # Nodes at about the same distance from the database must not take the lease from each other.
 _NEARER_MS_MIN = 10
+# A lease that would last much longer than any does was taken before the clock was set back.
+_IS_HELD = "(until > now() AND until < now() + interval '10 seconds')"
 
 # SQLSTATE codes (PostgreSQL, appendix A).
 _MISSING = ("42P01", "3F000", "3D000")
@@ -77,10 +79,12 @@ class Offer(NamedTuple):
     Attributes:
         contact: How other nodes reach it.
         distance_ms: Its shortest round trip to the database. None: not measured yet.
+        reading_ms: The reading of its log's clock. 0: that does not run yet.
     """
 
     contact: Contact
     distance_ms: int | None
+    reading_ms: int = 0
 
 
 _NO_OFFER = Offer(Contact("", ""), None)
@@ -112,6 +116,7 @@ class Head:
         contact: How to reach that holder. None: it has not said so.
         turn: The holder of the lease `TURN`, or None.
         server: The server that has answered.
+        writer_reading_ms: The log's clock on `writer` when it last renewed its lease, or 0.
     """
 
     token: bytes
@@ -127,6 +132,7 @@ class Head:
     contact: Contact | None
     turn: str | None
     server: Server
+    writer_reading_ms: int = 0
 
     @property
     def position(self) -> tuple[int, int]:
@@ -244,13 +250,14 @@ class Tables:
         self._lease = lease = f'"{schema}".lease'
         table = dialect.table.format(head=head)
         self._place = f"{questions.system} || '/' || {table} || '/' || {questions.timeline}::text"
-        held = f"FROM {lease} WHERE until > now() AND name ="
+        held = f"FROM {lease} WHERE {_IS_HELD} AND name ="
         seal = f"(SELECT encode(v, 'hex') FROM {state} WHERE k = '{META_KEY.decode()}'::bytea)"
         self._select_head = f"""
             SELECT -2, token, meta, json_build_array(
                 version, (extract(epoch FROM now()) * 1000)::bigint, cluster_id, written_at,
                 {table}, written_by, {dialect.row_version}, {seal},
-                (SELECT json_build_array(holder, address, certificate) {held} '{WRITER}'),
+                (SELECT json_build_array(holder, address, certificate, reading_ms)
+                    {held} '{WRITER}'),
                 (SELECT holder {held} '{TURN}'), {questions.facts}
             )::text FROM {head} WHERE id = 1
         """
@@ -373,8 +380,8 @@ class Tables:
         place = f"{server.system}/{table}/{server.timeline}"
         evidence = written_at, place, written_by, row_version, seal
         contact = Contact(writer[1], writer[2]) if writer and writer[1] else None
-        leases = writer and writer[0], contact, turn
-        return Head(token, decode_meta(meta), time_ms, cluster_id, *evidence, *leases, server)
+        present = writer and writer[0], contact, turn, server, writer[3] if writer else 0
+        return Head(token, decode_meta(meta), time_ms, cluster_id, *evidence, *present)
 
     def long_transaction(self, connection: Connection) -> str:
         """Returns what keeps so many old versions of the head that commits are slow, or ""."""
@@ -415,20 +422,20 @@ class Tables:
         statement = f"""
             UPDATE {self._lease} SET holder = %(holder)s, until = now() + %(duration)b,
                 address = %(address)s, certificate = %(certificate)s,
-                distance_ms = %(distance)b::bigint
+                distance_ms = %(distance)b::bigint, reading_ms = %(reading)b::bigint
             WHERE name = %(name)s AND (
-                holder = %(holder)s OR until <= now()
+                holder = %(holder)s OR NOT {_IS_HELD}
                 OR distance_ms > 2 * %(distance)b::bigint + {_NEARER_MS_MIN}
             ) AND {self._dialect.settings}
             RETURNING 1
         """
         values = {"name": name, "holder": holder, "duration": timedelta(seconds=duration_s)}
-        offered = {"distance": offer.distance_ms, **offer.contact._asdict()}
-        return bool(connection.run(statement, values | offered))
+        offered = {"distance": offer.distance_ms, "reading": offer.reading_ms}
+        return bool(connection.run(statement, values | offered | offer.contact._asdict()))
 
     def issue_ticket(self, connection: Connection, digest: str, holder: str) -> None:
         """Stores the hash of a ticket for one writer, and removes expired ones. Two round trips."""
-        expired = f"name LIKE '{_TICKET}%' AND until <= now()"
+        expired = f"name LIKE '{_TICKET}%' AND NOT {_IS_HELD}"
         connection.run(f"DELETE FROM {self._lease} WHERE {expired} AND {self._dialect.settings}")
         connection.run(
             f"INSERT INTO {self._lease} (name, holder, until) "
@@ -441,7 +448,7 @@ class Tables:
         """Removes a ticket. Returns whether it was valid for this writer."""
         statement = f"""
             DELETE FROM {self._lease}
-            WHERE name = %(name)s AND holder = %(holder)s AND until > now()
+            WHERE name = %(name)s AND holder = %(holder)s AND {_IS_HELD}
                 AND {self._dialect.settings}
             RETURNING 1
         """
@@ -516,7 +523,8 @@ class Tables:
             f"{self._state} (k bytea PRIMARY KEY, v bytea NOT NULL)",
             f"""{self._lease} (
                 name text PRIMARY KEY, holder text NOT NULL, until timestamptz NOT NULL,
-                address text, certificate text, distance_ms bigint
+                address text, certificate text, distance_ms bigint,
+                reading_ms bigint NOT NULL DEFAULT 0
             )""",
             f"""{self._head} (
                 id int {dialect.key}, version int NOT NULL, cluster text NOT NULL,

@@ -160,7 +160,6 @@ class Applier:
         self._checksums.extend(applied.changes)
         self._state.write(applied.changes, applied.meta)
         self.applied_index = entry.index
-        self._raft.cluster_time.applied(applied.meta.time_ms)
         self.applied_bytes += len(entry.command)
         # Only now, so that the caller finds its change in this node's status and stale reads.
         if (proposals := self._proposals.in_log.pop(entry.index, None)) is not None:

@@ -139,6 +139,7 @@ class AppendEntries(_Message, frozen=True, tag=18):
     Attributes:
         read_round: The leader's latest round of confirming reads.
         entries: The term and the content of the entries from `prev_index + 1` on.
+        reading_ms: The leader's reading of the log's clock; 0 if it has none yet.
     """
 
     term: _Uint
@@ -147,6 +148,7 @@ class AppendEntries(_Message, frozen=True, tag=18):
     commit_index: _Uint
     read_round: _Uint
     entries: Annotated[list[tuple[_Uint, _Blob]], Meta(max_length=LIST_ITEMS_MAX)]
+    reading_ms: _Uint
 
 
 class AppendResult(_Message, frozen=True, tag=19):

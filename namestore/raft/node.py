@@ -38,6 +38,7 @@ from namestore._engine import (
     ProposalDone,
     Step,
 )
+from namestore._log_clock import uptime_s
 from namestore._logs import get_logger
 from namestore.core.values import StateMeta
 from namestore.errors import (
@@ -382,8 +383,6 @@ class RaftNode(pysyncobj.SyncObj):
         self.snapshots.peer_disconnected(node.id)
 
     def _leadership_changed(self) -> None:
-        if self.raft.is_leader:
-            self.raft.cluster_time.begin(self._state.meta.time_ms)
         self.snapshots.leadership_changed()
         if self.raft.leader_id is not None:
             self._leaderless_since = None
@@ -514,7 +513,6 @@ class RaftNode(pysyncobj.SyncObj):
             serving = leader_id in connected and not self.apply.is_behind
         takes_turns = now - self._turn_at < max(_HANGS_S_MIN, self.settings.timing.election_min)
         heard_at = raft.heard_leader_at
-        cluster_time = raft.cluster_time_at if leads else None
         return EngineStatus(
             node_id=raft.node_id,
             role=raft.role,
@@ -539,8 +537,9 @@ class RaftNode(pysyncobj.SyncObj):
                 *self.trust.warnings(),
                 *self.checksums.warnings(),
                 *self._losses(now),
+                *raft.clock.warnings(self._state.meta, leads=leads),
             ),
-            log_time_ms=cluster_time and cluster_time[0] + int((now - cluster_time[1]) * 1000),
+            time_offset_ms=raft.clock.offset_ms if leads else None,
             disk_is_slow=self._disk.sync_s(now) >= self.settings.timing.heartbeat,
             is_damaged=bool(self._state.known_damage),
             purged_index=self._state.purged_index,
@@ -563,7 +562,7 @@ class RaftNode(pysyncobj.SyncObj):
         # A match of 0 means that the peer has not answered this leader: its log length is unknown.
         match = (progress.match or None) if progress is not None and self.raft.is_leader else None
         lag = None if match is None else max(0, self.raft.log.last_index - match)
-        ahead = self.raft.cluster_time.ahead_ms(peer, self.raft.node_id)
+        ahead = self.raft.wall_clocks.ahead_ms(peer, self.raft.node_id)
         clock_ahead_ms = ahead if self.raft.is_leader else None
         connected = self.connections.is_connected(peer)
         silent_ms = self.raft.silent_ms(peer, self._clock())
@@ -659,6 +658,10 @@ class NodeCalls(ABC):
     def meta(self) -> StateMeta:
         """See `Engine.meta`."""
         return self._state.meta
+
+    def time_ms(self) -> int:
+        """See `Engine.time_ms`."""
+        return self._raft_node.raft.clock.time_ms(self._state.meta)
 
     def on_change(self, changed: Changed | None) -> None:
         """See `Engine.on_change`."""
@@ -788,6 +791,7 @@ class RaftEngine(NodeCalls):
                 log=log,
                 state=state,
                 clock=self._clock,
+                uptime=uptime_s,
                 wall_clock_ms=lambda: time.time_ns() // 1_000_000,
                 rng=random.Random(),
                 background=self._background,

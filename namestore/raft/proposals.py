@@ -168,7 +168,7 @@ class Proposals:
         if not self._waiting or raft.leader_id is None or raft.is_leaving:
             return
         if raft.is_leader:
-            time_ms = raft.cluster_time_ms()
+            time_ms = raft.steer_clock()
             while self._waiting and time_ms is not None and self._has_room():
                 self._append(self._next_batch(self._bounds.entry_bytes), time_ms)
         elif raft.connections.is_connected(raft.leader_id):
@@ -180,7 +180,7 @@ class Proposals:
         """Whether this leader can append waiting proposals in its next turn."""
         raft = self._raft
         waits = raft.is_leader and bool(self._waiting) and not raft.is_leaving
-        return waits and raft.cluster_time_at is not None and self._has_room()
+        return waits and raft.steer_clock() is not None and self._has_room()
 
     def _has_room(self) -> bool:
         """Whether this leader may append another entry: few are uncommitted.
@@ -318,7 +318,7 @@ class Proposals:
                 )
         else:
             if status == Status.NOT_LEADING and peer == self._raft.leader_id:
-                self._raft.become_follower(self._raft.term, None)
+                self._raft.leader_resigned()
             self._put_back(batch)
 
     def _answer(self, proposal: Proposal, answer: list[Decision] | NamestoreError) -> None:

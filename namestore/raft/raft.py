@@ -25,10 +25,10 @@ from dataclasses import replace
 from typing import NamedTuple, Protocol
 
 from namestore._engine import Role
+from namestore._log_clock import LogClock
 from namestore._logs import get_logger
 from namestore.errors import InvariantViolation, StorageError
 from namestore.raft import bootstrap
-from namestore.raft.cluster_time import ClusterTime
 from namestore.raft.membership import (
     Member,
     Membership,
@@ -50,7 +50,9 @@ from namestore.raft.messages import (
     VoteResult,
 )
 from namestore.raft.progress import Phase, Progress
+from namestore.raft.role_log import RoleLog
 from namestore.raft.settings import Settings
+from namestore.raft.wall_clocks import WallClocks
 from namestore.storage.errors import diverged, replaced
 from namestore.storage.interfaces import LogEntry
 
@@ -117,7 +119,7 @@ class _Append(NamedTuple):
     `place` identifies the content of the message; see `Raft._append`.
     """
 
-    place: tuple[int, ...]
+    place: tuple[int | float, ...]
     message: AppendEntries
     last_index: int
     size: int
@@ -159,8 +161,10 @@ class Raft:
         self.node_id = identity.node_id
         self.log = log
         self.connections = connections
-        self.cluster_time = ClusterTime(settings.seams.clock, settings.seams.wall_clock_ms)
+        self.clock = LogClock(settings.seams.uptime)
+        self.wall_clocks = WallClocks(settings.seams.uptime, settings.seams.wall_clock_ms)
         self.now = settings.seams.clock()
+        self._roles = RoleLog(self.node_id, self.now)
         self._rng = settings.seams.rng
         self.leadership_changed: Callable[[], None] = lambda: None
         self.messages: list[tuple[str, Message]] = []
@@ -194,9 +198,7 @@ class Raft:
         self.first_of_term = self.read_round = 0
         self.heartbeat_at = 0.0
         self.lost_entries_at: dict[Member, float] = {}
-        self._last_append = _Append((), AppendEntries(0, 0, 0, 0, 0, []), 0, 0)
-        # The cluster time at the last heartbeat, and the local time then. Read by any thread.
-        self.cluster_time_at: tuple[int, float] | None = None
+        self._last_append = _Append((), AppendEntries(0, 0, 0, 0, 0, [], 0), 0, 0)
 
         # Follower. The last entry known to match the leader's log. Invariant: the follower commits
         # nothing beyond it.
@@ -241,18 +243,33 @@ class Raft:
         self.now = now
         if self.is_leader:
             if not self.quorum_answers():
-                self.become_follower(self.term, None)
+                self.become_follower(self.term, None, self._why_no_quorum())
             elif self.transfer_to is not None and now >= self._transfer_until:
                 self._end_transfer()
         elif (early := self._early_election_due(now)) or now >= self._election_deadline:
+            reason = self._why_no_leader()
             self._reset_election_deadline()
             self._insists = self._asks_again = early
             # A removed node also asks for votes: the answer tells it of its removal.
             if self.is_replica:
-                self._look_for_leader()
+                self._look_for_leader(reason)
             elif (self.is_voter or self.belongs) and self._may_begin_cluster():
-                self._start_pre_vote()
+                self._start_pre_vote(reason)
         self._end_farewells(now)
+        self._roles.flush(now)
+
+    def _why_no_quorum(self) -> str:
+        horizon = self.now - self.settings.timing.election_max
+        silent = [peer for peer, each in self.progress.items() if each.answered_at < horizon]
+        return f"it stopped leading, because no majority answers; silent: {', '.join(silent)}"
+
+    def _why_no_leader(self) -> str:
+        if self.leader_id is None or self.heard_leader_at is None:
+            return "it knows no leader"
+        if self._leader_has_ended():
+            return f"the process of the leader {self.leader_id} has ended"
+        silent_s = self.now - self.heard_leader_at
+        return f"it has not heard the leader {self.leader_id} for {silent_s:.1f} s"
 
     # -- what this node is ------------------------------------------------------------------
 
@@ -282,12 +299,16 @@ class Raft:
         """Whether the log has never had an entry."""
         return self.log.last_index == 0
 
-    def _set_role(self, role: Role, leader_id: str | None) -> None:
+    def _set_role(self, role: Role, leader_id: str | None, reason: str) -> None:
         before = self.is_leader, self.is_candidate, self.leader_id
         self.is_leader, self.is_candidate = role is Role.LEADER, role is Role.CANDIDATE
         self.leader_id = leader_id
+        self._log_role(reason)
         if before != (self.is_leader, self.is_candidate, leader_id):
             self.leadership_changed()
+
+    def _log_role(self, reason: str) -> None:
+        self._roles.note(self.role, self.term, self.leader_id, reason, self.now)
 
     def _set_term(self, term: int, voted_for: str | None) -> None:
         """Enters a term or records a vote in the current one."""
@@ -381,27 +402,32 @@ class Raft:
             and bootstrap.all_new(self.node_id, identity.initial, self.connections.greetings_of)
         )
 
-    def _look_for_leader(self) -> None:
+    def _look_for_leader(self, reason: str) -> None:
         """A replica's election timeout. It asks for no votes, which would disturb the candidates.
 
         The answers name the members, or report its removal.
         """
-        self.become_follower(self.term, None)
+        self.become_follower(self.term, None, reason)
         for peer in self.peers:
             self.send(peer, MembersRequest())
 
-    def _start_pre_vote(self) -> None:
+    def _start_pre_vote(self, reason: str) -> None:
         """Asks whether this node could win, so that an isolated node deposes no healthy leader."""
-        self._set_role(Role.CANDIDATE, None)
+        self._set_role(Role.CANDIDATE, None, reason)
         self._pre_voting = True
         self._votes = {self.node_id}
         self._ask_for_votes(self.term + 1, pre_vote=True)
         self._count_votes()
 
     def _start_election(self, *, transfer: bool) -> None:
-        self._set_role(Role.CANDIDATE, None)
-        self._pre_voting = False
+        reason = (
+            f"{self.leader_id} hands its leadership over"
+            if transfer
+            else "a majority would vote for it"
+        )
         self._set_term(self.term + 1, self.node_id)
+        self._set_role(Role.CANDIDATE, None, reason)
+        self._pre_voting = False
         self._reset_election_deadline()
         self._votes = {self.node_id}
         self._ask_for_votes(self.term, pre_vote=False, transfer=transfer)
@@ -437,7 +463,7 @@ class Raft:
         if not granted:
             self._insists = False
             if term > self.term:
-                self.become_follower(term, None)
+                self.become_follower(term, None, f"{peer} has a newer term")
             return
         expected = self.term + 1 if pre_vote else self.term
         if self.is_candidate and pre_vote == self._pre_voting and term == expected:
@@ -453,7 +479,8 @@ class Raft:
     def _answer_vote(self, peer: str, message: RequestVote, *, hears: bool) -> None:
         term, pre_vote = message.term, message.pre_vote
         if term > self.term and not pre_vote:
-            self.become_follower(term, None)
+            asks = "takes the leadership over on request" if message.transfer else "asks for votes"
+            self.become_follower(term, None, f"{peer} {asks}")
         granted = (
             self._is_up_to_date(message)
             and not hears
@@ -508,10 +535,14 @@ class Raft:
         """
         if self._pre_voting and self._asks_again and not self._is_up_to_date(message):
             self._asks_again = False
-            self._start_pre_vote()
+            self._start_pre_vote(self._why_no_leader())
 
-    def become_follower(self, term: int, leader_id: str | None) -> None:
-        """Follows `leader_id`, or waits for a leader if it is None."""
+    def leader_resigned(self) -> None:
+        """Waits for a new leader, because the known one has answered that it does not lead."""
+        self.become_follower(self.term, None, f"{self.leader_id} says that it no longer leads")
+
+    def become_follower(self, term: int, leader_id: str | None, reason: str) -> None:
+        """Follows `leader_id`, or waits for a leader if it is None. `reason` is for the log."""
         if term > self.term:
             self._set_term(term, None)
         was_following = not self.is_leader and not self.is_candidate
@@ -519,7 +550,7 @@ class Raft:
         self._votes = set()
         self._end_transfer()
         self.progress = {}
-        self._set_role(Role.FOLLOWER, leader_id)
+        self._set_role(Role.FOLLOWER, leader_id, reason)
         if not was_following:
             self._reset_election_deadline()
 
@@ -528,10 +559,12 @@ class Raft:
             raise InvariantViolation("a leader must have voted for itself in its term")
         next_index = self.log.last_index + 1
         self.progress = {peer: Progress(next_index, self.now) for peer in self.peers}
+        reason = f"it was elected by {', '.join(sorted(self._votes))}"
         self._votes = set()
         self._end_transfer()
-        self._set_role(Role.LEADER, self.node_id)
-        self.cluster_time_at = None
+        self.wall_clocks.forget()
+        self.clock.offset_ms = None
+        self._set_role(Role.LEADER, self.node_id, reason)
         if self.is_new:
             self.propose_membership(self._first_membership())
         else:
@@ -596,8 +629,7 @@ class Raft:
         is_due = now >= self.heartbeat_at
         if is_due:
             self.heartbeat_at = now + self.settings.timing.heartbeat
-            time_ms = self.cluster_time_ms()
-            self.cluster_time_at = None if time_ms is None else (time_ms, now)
+            self.steer_clock()
         self.more_to_send = False
         for peer in self.peers:
             progress = self.progress.get(peer)
@@ -632,10 +664,18 @@ class Raft:
         progress = self.progress.get(peer)
         return None if progress is None else max(0, int((now - progress.answered_at) * 1000))
 
-    def cluster_time_ms(self) -> int | None:
-        """The cluster time for a new entry; None if too few voters have reported their time."""
-        membership = self.membership
-        return self.cluster_time.now_ms(self.node_id, membership.voters, membership.quorum)
+    def steer_clock(self) -> int | None:
+        """Steers the log's clock, and returns its reading for a new entry.
+
+        Returns None if too few voters have reported their time, or if the clock must be started
+        and this leader has not applied all earlier entries yet.
+        """
+        membership, meta = self.membership, self.settings.seams.state.meta
+        wall_ms = self.wall_clocks.majority_ms(self.node_id, membership.voters, membership.quorum)
+        if wall_ms is None or not (self.clock.runs or meta.applied_index >= self.first_of_term):
+            return None
+        self.clock.steer(wall_ms, meta)
+        return self.clock.reading_ms()
 
     def _send_news(self, peer: str, progress: Progress, *, beat: bool) -> None:
         """Sends at most one message with missing entries, if the window allows.
@@ -686,10 +726,11 @@ class Raft:
         """The message with the entries after `prev_index`, up to `last_index` or the size limit.
 
         Followers at the same position share one message object, which is encoded only once. A
-        leader's log only grows within a term, so `place` identifies the content.
+        leader's log only grows within a term, so `place` identifies the content. Each heartbeat
+        has a new reading of the clock.
         """
         term, commit_index = self.term, self.commit_index
-        place = term, prev_index, last_index, commit_index, self.read_round
+        place = term, prev_index, last_index, commit_index, self.read_round, self.heartbeat_at
         if place == self._last_append.place:
             return self._last_append
         entries: list[LogEntry] = []
@@ -704,6 +745,7 @@ class Raft:
             commit_index=commit_index,
             read_round=self.read_round,
             entries=[(entry.term, entry.command) for entry in entries],
+            reading_ms=self.clock.reading_ms(),
         )
         size = sum(len(entry.command) for entry in entries)
         self._last_append = _Append(place, message, prev_index + len(entries), size)
@@ -712,12 +754,12 @@ class Raft:
     def _on_append_result(self, peer: str, message: AppendResult) -> None:
         term = message.term
         if term > self.term:
-            self.become_follower(term, None)
+            self.become_follower(term, None, f"{peer} has a newer term")
         progress = self.progress.get(peer)
         if term != self.term or not self.is_leader or progress is None:
             return
         progress.answered_at = self.now
-        self.cluster_time.heard(peer, message.clock_ms)
+        self.wall_clocks.heard(peer, message.clock_ms)
         progress.read_round = max(progress.read_round, message.read_round)
         if message.success:
             if message.index > self.log.last_index:
@@ -776,6 +818,7 @@ class Raft:
             self._answer_append(peer, message, success=False, index=message.prev_index)
             return
         self.follow(peer, message.term)
+        self.clock.follow(message.reading_ms)
         self.announced_index = max(self.announced_index, message.commit_index)
         prev_index, entries = message.prev_index, message.entries
         if prev_index <= self.commit_index:
@@ -799,7 +842,7 @@ class Raft:
         if self.is_leader and term == self.term:
             raise InvariantViolation(f"{leader_id} and this node both lead in term {term}")
         if term > self.term or self.leader_id != leader_id:  # a candidate's leader_id is None
-            self.become_follower(term, leader_id)
+            self.become_follower(term, leader_id, f"it hears {leader_id} lead")
         self.heard_leader_at = self.now
         self._reset_election_deadline()
         if self.verified_with != (term, leader_id):
@@ -879,7 +922,7 @@ class Raft:
             hint_index=hint[0],
             hint_term=hint[1],
             read_round=message.read_round if message.term == self.term else 0,
-            clock_ms=self.cluster_time.wall_clock_ms(),
+            clock_ms=self.wall_clocks.own_ms(),
         )
         self.send_after_sync(peer, answer)
 
@@ -959,6 +1002,7 @@ class Raft:
         self.connections.recheck(self.reason_to_refuse)
         self.belongs |= self._means_us(membership)
         self._was_removed = self.belongs and self._excludes_us(membership)
+        self._log_role("it has read the list of members")
 
     def is_removed(self, applied_index: int) -> bool:
         """Whether this data directory was removed from the cluster.

@@ -199,7 +199,7 @@ class ReadIndex:
         if message.status != Status.DECIDED:
             self._waiting.extend(read for read in batch if not read.answered)
             if peer == raft.leader_id and batch:  # wait for a new leader; do not ask this one again
-                raft.become_follower(raft.term, None)
+                raft.leader_resigned()
             return
         if raft.verified_with == (message.term, peer) and message.term == raft.term:
             # All entries up to that index are committed. On this node that includes only the

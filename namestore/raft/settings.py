@@ -90,6 +90,7 @@ class Seams:
         log: The Raft log, open.
         state: The state store, open.
         clock: A monotonic clock, in seconds.
+        uptime: Like `clock`, but it continues while the machine is suspended.
         wall_clock_ms: The wall clock, in milliseconds since the epoch. It may jump.
         rng: The source of random election timeouts and ids.
         background: Runs a job on another thread, then calls the second argument on the Raft thread
@@ -101,6 +102,7 @@ class Seams:
     log: LogStore
     state: StateStore
     clock: Callable[[], float]
+    uptime: Callable[[], float]
     wall_clock_ms: Callable[[], int]
     rng: random.Random
     background: Background

@@ -5,14 +5,18 @@
 | 0       | stopped by SIGTERM or SIGINT                                               |
 | 1       | an unexpected error, or draining took longer than `drain_timeout_ms`;      |
 |         | or `--wipe-and-rejoin` or `--recover-alone` could not begin;               |
-|         | or the database cannot be reached or has no tables;                        |
+|         | or something that the node needs is not there, which may pass: an address, |
+|         | a port, a file, a valid certificate, its disk, its database;               |
 |         | or standard output was lost                                                |
-| 2       | invalid usage or configuration, or the port is in use                      |
+| 2       | invalid usage, or a missing or invalid configuration file                  |
 | 3       | the data directory cannot be used as it is; the message names the remedy   |
 | 4       | the node was removed from its cluster; its data remains                    |
 | 70      | the node cannot keep a promise (disk failure, broken invariant)            |
 | 130,143 | stopped at once, by a second SIGINT or SIGTERM                             |
 | 141     | the reader of the output has closed it                                     |
+
+A supervisor does not restart a node after 2, 3 and 4. So a node never ends with them for a reason
+that can pass without an operator.
 """
 
 from __future__ import annotations
@@ -24,7 +28,8 @@ import resource
 import signal
 import sys
 import time
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn, cast
@@ -38,6 +43,7 @@ from namestore._config import (
     HTTP_PORT_OFFSET,
     ClusterConfig,
     DatabaseConfig,
+    check_machine,
     check_node,
     dev_config,
     load,
@@ -64,6 +70,7 @@ from namestore.server import (
     EXIT_STORAGE,
     EXIT_USAGE,
 )
+from namestore.storage.errors import Inaccessible
 
 # Other modules are imported where they are used, so that --help is fast.
 if TYPE_CHECKING:
@@ -252,6 +259,9 @@ def main(
         if check_config:
             emit(_checked(config, node_id))
             return
+        acts_once = init or wipe_and_rejoin or recover_alone or restore is not None
+        with nullcontext() if acts_once else _as_passing():
+            check_machine(config, node_id)
         if init:
             emit(_init(config))
             return
@@ -271,6 +281,19 @@ def main(
         sys.exit(_complain(error, next(codes, EXIT_FAILED), log_format))
 
 
+@contextmanager
+def _as_passing() -> Iterator[None]:
+    """Turns errors that can pass into `Unavailable`, after which the node is restarted.
+
+    Once the configuration file has been accepted, every `ConfigError` is about the node's
+    surroundings. At a boot, they may be ready a moment later.
+    """
+    try:
+        yield
+    except (ConfigError, DirectoryInUse, Inaccessible) as error:
+        raise Unavailable(error.message) from error
+
+
 def _checked(config: ClusterConfig, node_id: str) -> str:
     """Checks whether the node can start, without changing its data. Returns a confirmation.
 
@@ -285,6 +308,7 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
     from namestore.storage.data_dir import check_usable
 
     node = config.node(node_id)
+    check_machine(config, node_id)
     check_certificates(config, node_id)
     for warning in CertificateWarnings(config, node_id, time.time).warnings():
         tell(f"warning: {warning}")
@@ -324,7 +348,7 @@ def _checked(config: ClusterConfig, node_id: str) -> str:
                     address, claims, loopback=config.listen_on_loopback and key in ("grpc", "http")
                 )
             except OSError as error:
-                raise not_served(address, key) from error
+                raise not_served(address, key, error) from error
     return f"node {node_id} of cluster {config.name} can start as configured{database}"
 
 
@@ -411,6 +435,7 @@ def _restore(
     return serve(config, node_id)
 
 
+@_as_passing()
 def serve(
     config: ClusterConfig,
     node_id: str,
@@ -427,9 +452,8 @@ def serve(
         closed: Closes the registry first.
 
     Raises:
-        ConfigError: The node cannot serve at its address.
         StorageError: The data directory cannot be used as it is.
-        Unavailable: No name server answers, or the database does not.
+        Unavailable: Something that the node needs is not there, which may pass.
         MemberRemoved: The node was to join its cluster, but another node has replaced it.
     """
     gc.set_threshold(*_GC_THRESHOLDS)  # before the imports, which it makes faster

@@ -77,6 +77,7 @@ class ServerProcess:
         side_task: A task that runs while the node serves. If it raises a `NamestoreError`, the node
             stops, and `run` raises that error.
         on_damage: Called on any thread before damage ends the process. It may replace the process.
+            It returns True if a later start may repair the damage.
         closed: Closes the registry before the node serves.
 
     Raises:
@@ -90,7 +91,7 @@ class ServerProcess:
         open_engine: OpenEngine,
         end_process: EndProcess = os._exit,
         side_task: SideTask | None = None,
-        on_damage: Callable[[], None] | None = None,
+        on_damage: Callable[[], bool] | None = None,
         *,
         closed: bool = False,
     ) -> None:
@@ -266,13 +267,12 @@ class ServerProcess:
             _log.warning("server.removed", node=self._node_id, reason=error.message)
         else:
             _log.critical("server.fatal", node=self._node_id, error=str(error))
-        self._report_damage(error)
+        may_pass = self._report_damage(error)
         logs.flush()
-        self._end_process(_exit_code(error))
+        self._end_process(EXIT_FAILED if may_pass else _exit_code(error))
 
-    def _report_damage(self, error: Exception) -> None:
-        if isinstance(error, DiskDamaged) and self._on_damage is not None:
-            self._on_damage()
+    def _report_damage(self, error: Exception) -> bool:
+        return isinstance(error, DiskDamaged) and self._on_damage is not None and self._on_damage()
 
     def _listen_to_signals(self) -> None:
         for number in (signal.SIGTERM, signal.SIGINT):

@@ -23,6 +23,10 @@ _FULL_REMEDY = "Free some space and start the node again; no acknowledged write 
 _DISK_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
+class Inaccessible(StorageError):
+    """The system refuses a directory. That may pass, for example once its disk is mounted."""
+
+
 def damaged(path: Path, finding: str) -> DiskDamaged:
     """The error for a file whose content differs from what was written."""
     return DiskDamaged(f"{path}: {finding}. {REMEDY}", path=str(path))
@@ -86,7 +90,8 @@ def unusable(path: Path, doing: str, cause: Exception) -> StorageError:
     finding = f"{path}: cannot {doing}: {_reason(cause)}"
     if _is_full(cause):
         return DiskFailed(f"{finding}. {_FULL_REMEDY}", path=str(path))
-    return StorageError(finding, path=str(path))
+    is_wrong_path = getattr(cause, "errno", None) in (errno.EEXIST, errno.ENOTDIR)
+    return (StorageError if is_wrong_path else Inaccessible)(finding, path=str(path))
 
 
 def release_frames(error: BaseException | None) -> None:

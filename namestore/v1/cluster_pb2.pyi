@@ -283,6 +283,9 @@ class StatusResponse(_message.Message):
     CERTIFICATE_EXPIRE_TIME_FIELD_NUMBER: _builtins.int
     PREDECESSOR_IDS_FIELD_NUMBER: _builtins.int
     HAS_ERASED_DATA_FIELD_NUMBER: _builtins.int
+    TIME_FIELD_NUMBER: _builtins.int
+    TIME_OFFSET_FIELD_NUMBER: _builtins.int
+    TIME_LAST_SET_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_name: _builtins.str
     leader_id: _builtins.str
@@ -341,7 +344,7 @@ class StatusResponse(_message.Message):
 
     @_builtins.property
     def oldest_claim_age(self) -> _duration_pb2.Duration:
-        """Age of the oldest of them, by this node's clock. Absent: there is none."""
+        """Age of the oldest of them, by the cluster's time. Absent: there is none."""
 
     @_builtins.property
     def closure(self) -> Global___Closure:
@@ -362,6 +365,18 @@ class StatusResponse(_message.Message):
         """The ids of the clusters that this one replaces, because it was restored or recovered from them.
         Do not write to those.
         """
+
+    @_builtins.property
+    def time(self) -> _timestamp_pb2.Timestamp:
+        """The cluster's time; see SetTime. Until the node has known a leader, the time of its last change."""
+
+    @_builtins.property
+    def time_offset(self) -> _duration_pb2.Duration:
+        """How far the cluster's time is ahead of the clocks of the nodes. Only the leader knows."""
+
+    @_builtins.property
+    def time_last_set(self) -> _timestamp_pb2.Timestamp:
+        """The time that the last SetTime has set. Absent: there was none."""
 
     def __init__(
         self,
@@ -395,10 +410,13 @@ class StatusResponse(_message.Message):
         certificate_expire_time: _timestamp_pb2.Timestamp | None = ...,
         predecessor_ids: _abc.Iterable[_builtins.str] | None = ...,
         has_erased_data: _builtins.bool = ...,
+        time: _timestamp_pb2.Timestamp | None = ...,
+        time_offset: _duration_pb2.Duration | None = ...,
+        time_last_set: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "certificate_expire_time", b"certificate_expire_time", "closure", b"closure", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "oldest_claim_age", b"oldest_claim_age", "raft", b"raft", "uptime", b"uptime"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "certificate_expire_time", b"certificate_expire_time", "closure", b"closure", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "oldest_claim_age", b"oldest_claim_age", "raft", b"raft", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "has_backup", b"has_backup", "has_erased_data", b"has_erased_data", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "predecessor_ids", b"predecessor_ids", "raft", b"raft", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "has_backup", b"has_backup", "has_erased_data", b"has_erased_data", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "predecessor_ids", b"predecessor_ids", "raft", b"raft", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__disk_free_bytes: _TypeAlias = _typing.Literal["disk_free_bytes"]  # noqa: Y015
     _WhichOneofArgType__disk_free_bytes: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes"]  # noqa: Y015
@@ -636,6 +654,52 @@ class OpenClusterResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___OpenClusterResponse: _TypeAlias = OpenClusterResponse  # noqa: Y015
+
+@_typing.final
+class SetTimeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CALLER_TIME_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def caller_time(self) -> _timestamp_pb2.Timestamp:
+        """The caller's clock. If it differs from the node's by more than a minute, one of them is wrong, and
+        the call fails with INVALID_REQUEST.
+        """
+
+    def __init__(
+        self,
+        *,
+        caller_time: _timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["caller_time", b"caller_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller_time", b"caller_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetTimeRequest: _TypeAlias = SetTimeRequest  # noqa: Y015
+
+@_typing.final
+class SetTimeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STEP_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def step(self) -> _duration_pb2.Duration:
+        """The new time minus the old one."""
+
+    def __init__(
+        self,
+        *,
+        step: _duration_pb2.Duration | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["step", b"step"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["step", b"step"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetTimeResponse: _TypeAlias = SetTimeResponse  # noqa: Y015
 
 @_typing.final
 class BackupRequest(_message.Message):

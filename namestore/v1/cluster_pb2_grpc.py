@@ -59,6 +59,11 @@ class ClusterStub(object):
                 request_serializer=namestore_dot_v1_dot_cluster__pb2.OpenClusterRequest.SerializeToString,
                 response_deserializer=namestore_dot_v1_dot_cluster__pb2.OpenClusterResponse.FromString,
                 _registered_method=True)
+        self.SetTime = channel.unary_unary(
+                '/namestore.v1.Cluster/SetTime',
+                request_serializer=namestore_dot_v1_dot_cluster__pb2.SetTimeRequest.SerializeToString,
+                response_deserializer=namestore_dot_v1_dot_cluster__pb2.SetTimeResponse.FromString,
+                _registered_method=True)
         self.Backup = channel.unary_stream(
                 '/namestore.v1.Cluster/Backup',
                 request_serializer=namestore_dot_v1_dot_cluster__pb2.BackupRequest.SerializeToString,
@@ -110,6 +115,15 @@ class ClusterServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetTime(self, request, context):
+        """Sets the cluster's time to the clock of the node that receives the call. The cluster's time dates
+        changes, and ends hold-backs and reservations. A step forward ends those that are due by then.
+        Retries are safe.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Backup(self, request, context):
         """Returns a copy of the registry at one revision. `namestore-cli backup create` archives it.
         """
@@ -144,6 +158,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.OpenCluster,
                     request_deserializer=namestore_dot_v1_dot_cluster__pb2.OpenClusterRequest.FromString,
                     response_serializer=namestore_dot_v1_dot_cluster__pb2.OpenClusterResponse.SerializeToString,
+            ),
+            'SetTime': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetTime,
+                    request_deserializer=namestore_dot_v1_dot_cluster__pb2.SetTimeRequest.FromString,
+                    response_serializer=namestore_dot_v1_dot_cluster__pb2.SetTimeResponse.SerializeToString,
             ),
             'Backup': grpc.unary_stream_rpc_method_handler(
                     servicer.Backup,
@@ -286,6 +305,33 @@ class Cluster(object):
             '/namestore.v1.Cluster/OpenCluster',
             namestore_dot_v1_dot_cluster__pb2.OpenClusterRequest.SerializeToString,
             namestore_dot_v1_dot_cluster__pb2.OpenClusterResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetTime(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/namestore.v1.Cluster/SetTime',
+            namestore_dot_v1_dot_cluster__pb2.SetTimeRequest.SerializeToString,
+            namestore_dot_v1_dot_cluster__pb2.SetTimeResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -50,6 +50,11 @@ class ClusterStub:
     names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
     Register the missing names first. Has no effect on an open cluster, so retries are safe.
     """
+    SetTime: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetTimeRequest, _cluster_pb2.SetTimeResponse]
+    """Sets the cluster's time to the clock of the node that receives the call. The cluster's time dates
+    changes, and ends hold-backs and reservations. A step forward ends those that are due by then.
+    Retries are safe.
+    """
     Backup: _grpc.UnaryStreamMultiCallable[_cluster_pb2.BackupRequest, _cluster_pb2.BackupChunk]
     """Returns a copy of the registry at one revision. `namestore-cli backup create` archives it."""
 
@@ -74,6 +79,11 @@ class ClusterAsyncStub(ClusterStub):
     """Opens a cluster that was restored or recovered. Until then it is closed, because it may lack
     names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
     Register the missing names first. Has no effect on an open cluster, so retries are safe.
+    """
+    SetTime: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetTimeRequest, _cluster_pb2.SetTimeResponse]  # type: ignore[assignment]
+    """Sets the cluster's time to the clock of the node that receives the call. The cluster's time dates
+    changes, and ends hold-backs and reservations. A step forward ends those that are due by then.
+    Retries are safe.
     """
     Backup: _aio.UnaryStreamMultiCallable[_cluster_pb2.BackupRequest, _cluster_pb2.BackupChunk]  # type: ignore[assignment]
     """Returns a copy of the registry at one revision. `namestore-cli backup create` archives it."""
@@ -126,6 +136,17 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         """Opens a cluster that was restored or recovered. Until then it is closed, because it may lack
         names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
         Register the missing names first. Has no effect on an open cluster, so retries are safe.
+        """
+
+    @_abc_1.abstractmethod
+    def SetTime(
+        self,
+        request: _cluster_pb2.SetTimeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.SetTimeResponse, _abc.Awaitable[_cluster_pb2.SetTimeResponse]]:
+        """Sets the cluster's time to the clock of the node that receives the call. The cluster's time dates
+        changes, and ends hold-backs and reservations. A step forward ends those that are due by then.
+        Retries are safe.
         """
 
     @_abc_1.abstractmethod

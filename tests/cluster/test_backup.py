@@ -6,6 +6,7 @@ import asyncio
 import shutil
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -13,9 +14,10 @@ import pytest
 from namestore import NameStore
 from namestore.backup.archive import archives
 from namestore.errors import ClusterClosed, InvalidRequest
+from namestore.localcluster import LocalCluster
 from namestore.localcluster.process import SERVER_COMMAND, NodeProcess
 from namestore.server import EXIT_STORAGE
-from tests.support.cluster import SERVE_SECONDS, running_cluster
+from tests.support.cluster import SERVE_SECONDS, logs_of_failures, running_cluster
 from tests.support.eventually import eventually
 from tests.support.programs import run_program
 
@@ -149,3 +151,35 @@ def test_a_restored_cluster_rejects_nodes_of_the_old_one(tmp_path: Path) -> None
         )
         first.signal(signal.SIGKILL)
         first.wait_gone(SERVE_SECONDS)
+
+
+@pytest.mark.full
+def test_a_node_notices_that_its_backup_has_vanished_and_begins_it_anew(tmp_path: Path) -> None:
+    folder = tmp_path / "backups"
+    program = (
+        "from namestore.server.recovery import archiver;"
+        "archiver._CHECK_S = archiver.PAUSE_S = 0.5;"
+        "from namestore.__main__ import server; server()"
+    )
+    cluster = LocalCluster.create(
+        tmp_path / "cluster",
+        nodes=1,
+        base_port=0,
+        settings={"backup": {"to": folder.as_uri()}},
+        command=(sys.executable, "-c", program),
+    )
+    with cluster, logs_of_failures(cluster), cluster.connect(timeout=SERVE_SECONDS) as names:
+        cluster.bring_up(SERVE_SECONDS)
+        names.register("user:alice", owner="o")
+        eventually(
+            lambda: "state_archived" in cluster.process("n1").log_tail(50),
+            "a backup",
+            SERVE_SECONDS,
+        )
+        folder.rename(tmp_path / "unmounted")
+        eventually(lambda: "had vanished" in str(cluster.statuses()["n1"].warnings), "a warning")
+        eventually(lambda: cluster.statuses()["n1"].backup_age, "a success", SERVE_SECONDS)
+    verified = run_program(
+        sys.executable, "-m", "namestore", "cli", "backup", "verify", folder.as_uri()
+    )
+    assert verified.returncode == 0, verified.stderr

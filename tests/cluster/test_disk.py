@@ -133,7 +133,7 @@ def test_a_damaged_state_can_be_replaced_by_a_copy_from_another_node(
         manifest.write_bytes(b"damaged")
     cluster.start(victim)
     assert cluster.process(victim).wait_gone(SERVE_SECONDS)  # it first waits for a majority
-    assert cluster.process(victim).exit_code == EXIT_STORAGE
+    assert cluster.process(victim).exit_code == 1  # a later start may find one
     shutil.rmtree(damaged)
     shutil.copytree(sound, damaged)
     cluster.start(victim, leader)

@@ -328,7 +328,7 @@ def test_a_node_refuses_half_a_restore(url: str, tmp_path: Path) -> None:
     with running_engine(url, schema="namestore_dev") as engine:
         assert propose(engine, restore_command(first)).result() is Verdict.ACCEPTED
     result = run_program(*SERVER_COMMAND, "--dev", "--database", url, "--grpc", "127.0.0.1:0")
-    assert (result.returncode, "run it again with --restore" in result.stderr) == (3, True)
+    assert (result.returncode, "run it again with --restore" in result.stderr) == (1, True)
 
 
 # The browser comes last, because it runs an event loop in this thread.

@@ -35,6 +35,7 @@ from namestore.core.commands import (
     Rename,
     Repair,
     Restore,
+    SetTime,
     Settle,
     Update,
     Wanted,
@@ -121,6 +122,7 @@ def life() -> RegistryDriver:
     )
     registry.apply(Close(), release("r3", "post:c"), Repair(register_each("b4", "post:f")))
     registry.apply(Open())
+    registry.apply(SetTime(registry.meta.time_ms - 500, 0))
     return registry
 
 

@@ -32,6 +32,7 @@ from namestore.core.commands import (
     Release,
     Rename,
     Repair,
+    SetTime,
     Settle,
     Update,
     Wanted,
@@ -179,8 +180,9 @@ class RegistryModel:
         self.told: dict[int, Told] = {}  # by revision; closing skips some
         self.changed_to: dict[int, Holding] = {}  # by the revision of a change of a holding
         self.is_closed = False
-        # When it was last closed, and the revision from which it continued.
-        self.closed_ms = self.resumed_at = 0
+        self.resumed_at = 0  # the revision from which it continued after it was last closed
+        self.time_set_ms = self.set_back_ms = 0
+        self.sets_time = False
         self.past: dict[str, list[Past]] = {}
         self.since: dict[str, int] = {}
         # The hold-back that each holding interrupted.
@@ -200,7 +202,7 @@ class RegistryModel:
         self.pending: dict[str, Pending] = {}
         # By the id of each claim that is not settled: its database, new name and old name.
         self.claims: dict[str, tuple[str, str, str]] = {}
-        self.claimed_ms: dict[str, int] = {}
+        self.claimed_after: dict[str, int] = {}
         # The new names of renames that have not committed.
         self.uncounted: set[str] = set()
         self.time_ms = 1
@@ -210,12 +212,15 @@ class RegistryModel:
 
     def pass_time(self, time_ms: int) -> None:
         """Begins an entry."""
-        self.time_ms = max(self.time_ms, time_ms)
+        self.time_ms = max(self.time_ms, time_ms - self.set_back_ms)
         self.entries.append(self.revision)
 
     def end_entry(self) -> None:
-        """Ends an entry. One that closed the registry skips revisions."""
+        """Ends an entry. One that closed the registry skips revisions. Its time may be set."""
         self.revision = max(self.revision, self.resumed_at)
+        if self.sets_time:
+            self.set_back_ms += max(0, self.time_ms - self.time_set_ms)
+            self.time_ms, self.sets_time = self.time_set_ms, False
 
     def event(self, revision: int) -> Told:
         """An event as the feed has it now."""
@@ -261,14 +266,13 @@ class RegistryModel:
         self.by = getattr(command, "by", "")
         match command:
             case Close():
-                self.is_closed, self.closed_ms = True, self.time_ms
-                self.resumed_at = max(self.time_ms * 1000, self.revision + 1)
+                self.is_closed = True
+                self.resumed_at = max((self.time_ms + self.set_back_ms) * 1000, self.revision + 1)
                 return [self._say("ACCEPTED")]
-            case Open(revision) if self.is_closed and 0 < revision < self.resumed_at:
-                return [self._say("STALE_FENCE")]
+            case SetTime():
+                return [self._set_time(command)]
             case Open():
-                self.is_closed = False
-                return [self._say("ACCEPTED")]
+                return [self._open(command)]
             case Expire():
                 return [self._expire(item) for item in command.items]
             case Erase():
@@ -289,6 +293,17 @@ class RegistryModel:
                 return [self._decide(command, _scoped(command.request_id, command.namespace))]
             case _:
                 return [self._decide(command, _scoped(command.request_id, ""))]  # type: ignore[attr-defined]
+
+    def _set_time(self, command: SetTime) -> Answer:
+        if command.previous_ms == self.time_set_ms != command.time_ms:
+            self.time_set_ms, self.sets_time = command.time_ms, True
+        return self._say("ACCEPTED" if self.time_set_ms == command.time_ms else "STALE_FENCE")
+
+    def _open(self, command: Open) -> Answer:
+        if self.is_closed and 0 < command.revision < self.resumed_at:
+            return self._say("STALE_FENCE")
+        self.is_closed = False
+        return self._say("ACCEPTED")
 
     def _decide(self, command: Command, request_id: bytes) -> Answer:
         known = self.memory.get(request_id)
@@ -669,7 +684,7 @@ class RegistryModel:
         name, old_name = new.name if new else "", old.name if old else ""
         if name or old_name:
             self.claims[command.claim_id] = command.database, name, old_name
-            self.claimed_ms[command.claim_id] = self.time_ms
+            self.claimed_after[command.claim_id] = self.resumed_at
         holding = None
         if new is not None:
             holding = self._take(
@@ -732,7 +747,7 @@ class RegistryModel:
         by = self.by
         _, new_name, old_name = self.claims.pop(claim_id)
         for name in dict.fromkeys(filter(None, (new_name, old_name))):
-            if self.claimed_ms[claim_id] <= self.closed_ms:  # it keeps both names
+            if self.claimed_after[claim_id] < self.resumed_at:  # it keeps both names
                 committed = name == new_name
             marks = self._marks(name)
             (place,) = (n for n, mark in enumerate(marks) if mark.claim.claim_id == claim_id)

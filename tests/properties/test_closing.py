@@ -18,6 +18,7 @@ from namestore.core.commands import (
     Register,
     Release,
     Repair,
+    SetTime,
     Settle,
     Update,
 )
@@ -49,7 +50,7 @@ def test_a_closed_registry_decides_only_repairs(
     for chunk in backup.chunks(original.view(), original.meta):
         registry.decide(backup.restore_command(chunk))
     model.revision = registry.meta.revision
-    model.is_closed, model.closed_ms = True, registry.meta.time_ms
+    model.is_closed, model.resumed_at = True, registry.meta.revision
     for command in map(next_command, closed):
         assert as_answers(registry.decide(command)) == model.decide(command)
         if isinstance(command, Register | Release | Confirm | Update):
@@ -78,7 +79,11 @@ def test_claims_and_closing_never_lead_to_a_state_that_a_restore_refuses(random:
         name, old_name = random.choice(_NAMES), random.choice((*_NAMES, ""))
         owner, earlier = random.choice(("ann", "bob")), f"c{random.randint(0, number)}"
         registry.clock_ms += random.choice((0, 1, 3000))
-        match random.randrange(12):
+        match random.randrange(13):
+            case 12:
+                time_ms = max(1, registry.meta.time_ms + random.choice((-9000, -1, 4000)))
+                registry.apply(SetTime(time_ms, registry.meta.time_set_ms))
+                registry.clock_ms = registry.meta.time_ms + registry.meta.set_back_ms
             case 0:
                 registry.apply(Close(), Open())
             case 1:

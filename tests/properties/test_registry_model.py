@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from msgspec.structs import replace
 
 from namestore.core import erasure, integrity, keys, queries
-from namestore.core.commands import ERASED_ROWS_MAX, Command, Erase, PutNamespace
+from namestore.core.commands import ERASED_ROWS_MAX, Command, Erase, PutNamespace, SetTime
 from namestore.core.keys import namespace_of
 from namestore.core.policy import Policy
 from namestore.core.retention import OUTCOME_RETENTION_MS
@@ -43,6 +43,7 @@ class RegistryMachine(RuleBasedStateMachine):
         self.model.oldest_revision = self.registry.meta.oldest_revision
         decisions = self.registry.apply(*commands)
         expected = [self.model.decide(command) for command in commands]
+        self.model.end_entry()
         assert list(map(as_answers, decisions)) == expected
 
     @rule(batch=st.lists(asks, max_size=5))
@@ -95,12 +96,23 @@ class RegistryMachine(RuleBasedStateMachine):
         """The next leader's clock differs: log time stands still or leaps."""
         self.registry.clock_ms = max(0, self.registry.clock_ms + int(hours * 3_600_000))
 
+    @rule(hours=st.sampled_from((-900.0, -30.0, -0.01, 0.3)))
+    def time_is_set(self, hours: float) -> None:
+        """An operator sets the log time. The command comes twice."""
+        meta = self.registry.meta
+        command = SetTime(max(1, meta.time_ms + int(hours * 3_600_000)), meta.time_set_ms)
+        self._apply([command])
+        self._apply([command])
+
     @rule(chance=st.integers(0, 9))
     def everything_old_is_forgotten(self, chance: int) -> None:
         """Past the retention, a few entries are enough to forget all of it."""
         if chance:
             return
-        self.registry.clock_ms = self.registry.meta.time_ms + OUTCOME_RETENTION_MS + 1
+        latest_ms = self.registry.meta.time_ms + self.registry.meta.set_back_ms
+        self.registry.clock_ms = (
+            latest_ms + self.registry.meta.set_back_ms + OUTCOME_RETENTION_MS + 1
+        )
         rounds = self.registry.sweep_entries() // 3 + 2
         for number in range(rounds):
             self._apply([register(f"busy{self.model.revision}-{number}", "busy:a")])

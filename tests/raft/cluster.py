@@ -219,6 +219,7 @@ class Cluster:
             log=disk.log,
             state=disk.state,
             clock=lambda: self.now,
+            uptime=lambda: self.now,
             wall_clock_ms=lambda: int(self.now * 1000) + self.skew_ms.get(node, 0),
             rng=random.Random(self._lives),
             background=lambda job, done: self.jobs[node].append(lambda: done(_result_of(job))),

@@ -24,7 +24,7 @@ ATTACKS: tuple[m.Message, ...] = (
     m.ReadRequest(1, 1),
     m.RequestVote(99, 99, 99, pre_vote=False, transfer=True),
     m.VoteResult(99, granted=False, pre_vote=False),
-    m.AppendEntries(99, 0, 0, 0, 0, []),
+    m.AppendEntries(99, 0, 0, 0, 0, [], 0),
     m.AppendResult(99, False, 0, 0, 0, 0, 0),
     m.SnapshotOffer(99, b"id", 99, 99, [("a.sst", 1, bytes(32))]),
     m.Removed(99, 99),
@@ -71,7 +71,10 @@ def test_a_node_that_is_not_a_member_changes_and_reads_nothing(
     for node in "abc":
         cluster.take(node, "x")
     # After a request for votes, with which a node introduces itself, and before a leader's message.
-    greeting, heartbeat = m.RequestVote(0, 0, 0, True, False), m.AppendEntries(99, 0, 0, 0, 0, [])
+    greeting, heartbeat = (
+        m.RequestVote(0, 0, 0, True, False),
+        m.AppendEntries(99, 0, 0, 0, 0, [], 0),
+    )
     for message in (greeting, attack, heartbeat):
         for node in "abc":
             cluster.hear(node, "x", m.encode(message))
@@ -161,7 +164,7 @@ def test_a_lagging_member_cannot_vouch_for_a_removed_node() -> None:
     changed(cluster, Remove("x"), "abc")
     cluster.heal("d", "b")
     for _ in range(2):
-        cluster.hear("b", "x", m.encode(m.AppendEntries(99, 0, 0, 0, 0, [])))
+        cluster.hear("b", "x", m.encode(m.AppendEntries(99, 0, 0, 0, 0, [], 0)))
         cluster.talk("b", "d")
     assert cluster.engines["b"].raft.leader_id == "a"
 

@@ -7,9 +7,11 @@ from collections.abc import Callable, Generator
 from itertools import chain, combinations
 from typing import Any
 
+from namestore.core.commands import SetTime, encode_command
 from namestore.errors import InvalidRequest
 from namestore.raft.admin import Add, AddReplica, AdminRequest, Promote, Remove
 from namestore.raft.membership import Membership
+from tests.simulation.clocks import NEAR_MS_MAX
 from tests.simulation.network import Network
 from tests.simulation.plan import Plan
 from tests.simulation.watch import Watch
@@ -93,10 +95,28 @@ class Faults:
                 host.hand_over()
 
     def clock_jump(self) -> None:
-        """Sets a wall clock, by less than the time for which outcomes are remembered."""
-        host = self._any()
-        self.operators.watch.clock_set(host)
-        host.skew_ms = self.world.rng.choice([-3_600_000, -2000, 0, 2000, 75_600_000])
+        """Sets one wall clock or all, by seconds to years. Or an operator sets the log time."""
+        rng = self.world.rng
+        if rng.random() < 0.2:
+            self._set_time()
+            return
+        hosts = self.hosts if rng.random() < 0.5 else [self._any()]
+        skews = [-3_600_000, -300_000, -2000, 0, 2000, 300_000, NEAR_MS_MAX]
+        engines = (host.engine for host in self.hosts if host.running)
+        if all(each.clock.runs or each.node_id not in each.membership.voters for each in engines):
+            skews += [days * 86_400_000 for days in (-1500, -60, 60, 1500)]
+        skew_ms = rng.choice(skews)
+        self.world.say(f"-- the clocks of {[host.node_id for host in hosts]} are off by {skew_ms}")
+        for host in hosts:
+            self.operators.watch.clock_set(host)
+            host.skew_ms = skew_ms
+
+    def _set_time(self) -> None:
+        """Sets the log time to the world's, unless sign-ups wait for reservations to end."""
+        if (host := self._any()).running and not self.plan.lives.signups:
+            self.world.say(f"-- an operator sets the time at {host.node_id}")
+            command = SetTime(int(self.world.now * 1000), host.state.meta.time_set_ms)
+            host.server.replica.propose([encode_command(command)], 2.0, lambda _: None)
 
     def disk_full(self) -> None:
         """Fills a disk for a while. Writes fail until the process restarts."""

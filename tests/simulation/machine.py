@@ -24,6 +24,7 @@ from namestore.raft.settings import Identity, Seams, Settings, Timing
 from namestore.storage.data_dir import reconcile
 from namestore.storage.errors import REMEDY
 from namestore.storage.wal import WalLimits
+from tests.simulation.clocks import NEAR_MS_MAX
 from tests.simulation.network import Network, SimTransport
 from tests.simulation.plan import Plan
 from tests.simulation.server import Call, NodeServer, cluster_config
@@ -335,6 +336,9 @@ class Machine:
     # -- the node ---------------------------------------------------------------------------
 
     def _boot(self) -> None:
+        for host in self.watch.hosts:
+            if abs(host.skew_ms) > NEAR_MS_MAX:
+                host.skew_ms = 0
         # In its first life, the log is still empty.
         dies = self.lives > 1 and self.world.chance(self.disk.cut_short)
         self.drive.open(
@@ -352,6 +356,7 @@ class Machine:
             log=self.log,
             state=self.state,
             clock=self.monotonic,
+            uptime=self.monotonic,
             wall_clock_ms=lambda: int(self.clock() * 1000) + self.skew_ms,
             rng=random.Random(self.world.rng.getrandbits(64)),
             background=self.background,

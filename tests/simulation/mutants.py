@@ -16,6 +16,7 @@ from typing import Any, ClassVar
 from msgspec import structs
 from msgspec.structs import replace
 
+from namestore._log_clock import LogClock
 from namestore.client import batcher, retry
 from namestore.client.connection import NoAnswer, Silence
 from namestore.client.freshness import Seen
@@ -48,8 +49,8 @@ from namestore.core.values import (
 from namestore.errors import NoLeader, NoQuorum, Unavailable
 from namestore.raft import node
 from namestore.raft.apply import Applier
-from namestore.raft.cluster_time import ClusterTime
 from namestore.raft.raft import KIND_COMMANDS
+from namestore.raft.wall_clocks import WallClocks
 from namestore.rpc import requests, responses
 from namestore.rpc.requests import Feed
 from namestore.server.service import (
@@ -319,22 +320,52 @@ class ExpiresByOwnClock(Applier):
         super()._apply(entry)
 
 
-def _own_clock(time: Any, own_id: str, voters: Any, quorum: int) -> int:
+def _own_clock(clocks: Any, own_id: str, voters: Any, quorum: int) -> int:
     del own_id, voters, quorum
-    read: int = time._wall_clock_ms()
+    read: int = clocks.own_ms()
     return read
 
 
 class BelievesOneClock(Planted):
-    """The leader uses its own clock as the log's time."""
+    """The leader uses its own clock instead of the majority's."""
 
-    replaced = ((ClusterTime, "now_ms", _own_clock),)
+    replaced = ((WallClocks, "majority_ms", _own_clock),)
+
+
+_steer = LogClock.steer
+
+
+def _steer_without_state(clock: Any, wall_ms: int, meta: Any) -> None:
+    _steer(clock, wall_ms, meta._replace(time_ms=0))
 
 
 class StandsUntilClocksComeUp(Planted):
     """A leader ignores the log time of the entries that it applies."""
 
-    replaced = ((ClusterTime, "applied", lambda log_time, time_ms: None),)
+    replaced = ((LogClock, "steer", _steer_without_state),)
+
+
+def _steer_at_once(clock: Any, wall_ms: int, meta: Any) -> None:
+    clock.follow(max(clock.reading_ms(), wall_ms + meta.set_back_ms))
+    _steer(clock, wall_ms, meta)
+
+
+class StepsWithTheClocks(Planted):
+    """A leader follows the wall clocks at once when they step ahead."""
+
+    replaced = ((LogClock, "steer", _steer_at_once),)
+
+
+def _steer_anew(clock: Any, wall_ms: int, meta: Any) -> None:
+    if clock.offset_ms is None:
+        clock._base_ms = None
+    _steer(clock, wall_ms, meta)
+
+
+class StepsAtElections(Planted):
+    """Every new leader takes the time from the wall clocks."""
+
+    replaced = ((LogClock, "steer", _steer_anew),)
 
 
 class EndsForgetRequests(Planted):
@@ -915,7 +946,12 @@ _MONITORED = {
     **{f"every.{kind}": None for kind in ALL},
 }
 _CLOSING = {"scene": "mixed", "lives.callers": 4, "lives.watchers": 2, "lives.closes": 1.0}
+_CLOCKS = {"scene": "mixed", "lives.callers": 2, "every.clock_jump": 1.0, "every.transfer": 2.0}
 HUNTED_WITH: dict[str, dict[str, Any]] = {
+    "BelievesOneClock": _CLOCKS | {"every.kill_all": 3.0},
+    "StandsUntilClocksComeUp": _CLOCKS,
+    "StepsAtElections": _CLOCKS,
+    "StepsWithTheClocks": _CLOCKS,
     "EveryWriteRepairs": _CLOSING,
     "FeedsCrossClosing": _CLOSING,
     "GrantsWhileClosed": _CLOSING,
@@ -938,7 +974,6 @@ RARE = frozenset(
         "MemberOnceCommitted",  # tests/raft/test_membership.py finds it
         "MembersUnconfirmed",
         "RedirectsToAnybody",  # tests/unit/core/test_lifecycle.py finds it
-        "StandsUntilClocksComeUp",
         "SquashWhereOneLags",
     }
 )

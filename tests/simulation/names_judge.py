@@ -46,11 +46,11 @@ from tests.simulation.names_model import (
     wished,
     wishes,
 )
-from tests.simulation.plan import Plan
 from tests.simulation.watch import Violation
 from tests.simulation.wire import record_message
 
 _OWN = (AbandonPolicy, Expire, IndexNames, KeepEvents)
+_PACE_MAX = 1.02  # maximum speed of a monotonic clock
 
 
 class Judge:
@@ -356,8 +356,8 @@ class Judge:
     ) -> str:
         """Checks the answer for one name.
 
-        The node's own clock decides whether a reservation or a hold-back has ended. So a refusal
-        needs a cause at the log's time, and a name is available only if no permanent cause exists.
+        The node's present time decides whether a reservation or a hold-back has ended. So a refusal
+        needs a cause at the state's time. A name is available only if no permanent cause exists.
         """
         name = self._stored(asked, revision)
         if heard.name != name or heard.available == bool(heard.refusal):
@@ -683,62 +683,6 @@ def page_differs(request: pb.ListRequest, heard: pb.ListResponse, rest: list[Hol
     if bool(heard.next_page_token) != (len(rest) > request.page_size):
         return "there was another page, or there was none"
     return records_differ(heard, rest[: request.page_size])
-
-
-# -- reservations -----------------------------------------------------------------------------
-
-# The duration of reservations, by the world's clock. None ends earlier than the clocks can explain.
-#
-# At the grant, log time may be behind the world by the error of the slowest voter's clock, and by
-# the delay until the leader learned the others' times. At the end, it may be ahead by as much as a
-# majority's clocks ever were. In between, the leader's monotonic clock may run slightly fast. An
-# earlier end breaks the promise in docs/guarantees.md.
-
-_ROUNDS_S = 0.5  # two heartbeats with their answers, and the syncs in between
-_PACE_MAX = 1.02  # maximum speed of a monotonic clock
-_STALLS_S, _PAUSES_S, _DISK_STALLS_S = 6.0, 5.0, 2.0
-
-
-def late_s(plan: Plan) -> float:
-    """Returns the maximum delay until a leader learns the time of another node's clock."""
-    links, kinds = plan.links, set(plan.every)
-    seconds = _ROUNDS_S + 2 * (links.delay_max + links.lame + plan.disk.sync_max)
-    if links.slow_chance:
-        seconds += 2 * links.slow_max
-    if links.loss or links.late_chance:
-        seconds += links.late_max
-    if kinds & {"stall", "stall_answers", "stall_leader", "comeback", "meddle"}:
-        seconds += _STALLS_S
-    if kinds & {"pause", "pause_leader", "comeback", "meddle"}:
-        seconds += _PAUSES_S
-    if plan.disk.stall_chance:
-        seconds += _DISK_STALLS_S
-    return seconds
-
-
-def check_lasting(ledger: Ledger, made_at: dict[int, float], apart_s: float, plan: Plan) -> None:
-    """Raises `Violation` if a reservation ended too early.
-
-    Args:
-        ledger: The committed changes.
-        made_at: The time when each entry was created, by index.
-        apart_s: Maximum difference between a majority's time and the slowest clock, in seconds.
-        plan: Determines the possible delays.
-    """
-    bound_s = apart_s + late_s(plan)
-    began: dict[int, float] = {}
-    for each in ledger.happened:
-        holding = each.holding
-        if holding is None or not holding.expire_ms:
-            continue
-        if each.kind == "REGISTERED":
-            began[holding.revision] = made_at[each.index]
-        elif each.kind == "EXPIRED" and holding.revision in began:
-            lasted_s = made_at[each.index] - began[holding.revision]
-            wanted_s = (holding.expire_ms - holding.time_ms) / 1000
-            if lasted_s < wanted_s / _PACE_MAX - bound_s:
-                told = f"{holding} was to last {wanted_s} s, and lasted {lasted_s:.3f} s"
-                raise Violation("no early end", f"{told}; clocks explain {bound_s:.3f} s")
 
 
 # -- the end ----------------------------------------------------------------------------------

@@ -55,6 +55,7 @@ from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.properties.asking import Keys, asked, singles, written
 from tests.properties.registry_model import Answer, Holding, Left, RegistryModel, Space, Told
+from tests.simulation.clocks import ClockWatch
 from tests.simulation.watch import Violation, Watch
 from tests.support.batches import member_requests, member_results
 from tests.support.registry_driver import RegistryDriver
@@ -384,14 +385,8 @@ def _judgements(command: Command) -> list[tuple[str, str, Any]]:
 
 # -- the watch --------------------------------------------------------------------------------
 
-# A watch that also keeps the log, and checks its time.
-#
-# Log time must never exceed the time that a majority's clocks have reached, whatever single clocks
-# do. The watch also records when the first node knew that an entry was committed.
-
-# By how much a monotonic clock that runs 2 % fast can advance log time while leaders receive no
-# other times, for several seconds and across several leaderships.
-_CARRIED_MS = 400
+# A watch that also keeps the log, and checks its time. It also records when the first node knew
+# that an entry was committed.
 
 
 class NamesWatch(Watch):
@@ -399,24 +394,18 @@ class NamesWatch(Watch):
 
     Attributes:
         committed_at: The time when the first node knew that an entry was committed, by index.
-        made_at: The time when each committed entry was created, by index. Set by `ledger`.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.committed_at: dict[int, float] = {}
-        self.made_at: dict[int, float] = {}
-        # Maximum by which each wall clock was ever ahead of the world, in milliseconds.
-        self._skews: dict[str, int] = {}
-        self._ahead_ms = -(10**12)
-        self._slowest_ms = 0
-        self._made: dict[tuple[int, int], float] = {}
+        self._clocks = ClockWatch()
 
     def turned(self, host: Any) -> None:
         """Called after a turn of a node."""
         super().turned(host)
-        if host.leads:  # a leader reads the clocks even without any calls
-            self._look_at_clocks(host)
+        if host.running:
+            self._clocks.turned(host, self.hosts)
         self._note_committed(host, self.committed_index)
 
     def died(self, host: Any) -> None:
@@ -432,39 +421,14 @@ class NamesWatch(Watch):
     def appends(self, host: Any, entries: list[LogEntry]) -> None:
         """Called before entries are appended to a log."""
         for entry in entries:
-            if (entry.index, entry.term) not in self._made:
-                self._made[(entry.index, entry.term)] = host.world.now
-                if entry.command[0] == KIND_COMMANDS:
-                    self._check_time(host, decode_entry(entry.command[1:]).time_ms)
+            if (entry.index, entry.term) not in self._entries and entry.command[0] == KIND_COMMANDS:
+                self._clocks.turned(host, self.hosts)
+                self._clocks.created(host, entry.term, decode_entry(entry.command[1:]))
         super().appends(host, entries)
 
     def clock_set(self, host: Any) -> None:
         """Called before a node's wall clock is set."""
-        self._slowest_ms = min(self._slowest_ms, host.skew_ms)
-        known = self._skews.get(host.node_id, host.skew_ms)
-        self._skews[host.node_id] = max(known, host.skew_ms)
-
-    def _check_time(self, host: Any, time_ms: int) -> None:
-        """Checks that a majority's clocks have reached the time of a new entry."""
-        self._look_at_clocks(host)
-        latest = int(host.clock() * 1000) + self._ahead_ms + _CARRIED_MS
-        if time_ms > latest:
-            raise Violation(
-                "time of a majority", f"{host.node_id} says {time_ms}, and it is {latest} at most"
-            )
-
-    def _look_at_clocks(self, host: Any) -> None:
-        voters = self.book.in_force(host.log).voters
-        for other in self.hosts:
-            self.clock_set(other)
-        skews = sorted((self._skews[node_id] for node_id in voters), reverse=True)
-        # Log time never goes back, even if the members with the fastest clocks have left.
-        self._ahead_ms = max(self._ahead_ms, skews[len(voters) // 2])
-
-    @property
-    def apart_s(self) -> float:
-        """Maximum by which log time may be ahead of the slowest clock, in seconds."""
-        return max(0, self._ahead_ms - self._slowest_ms) / 1000
+        self._clocks.clock_set(host)
 
     def ledger(self) -> Ledger:
         """Returns a ledger of all committed entries."""
@@ -476,7 +440,6 @@ class NamesWatch(Watch):
             chain.append(LogEntry(command, index, term))
             index, term = index - 1, before
         for entry in reversed(chain):
-            self.made_at[entry.index] = self._made[(entry.index, entry.term)]
             ledger.enter(entry)
         return ledger
 

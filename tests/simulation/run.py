@@ -30,7 +30,7 @@ from tests.simulation.faults import Faults, Operators
 from tests.simulation.lines import Lines
 from tests.simulation.machine import Machine
 from tests.simulation.monitors import Monitors
-from tests.simulation.names_judge import FollowJudge, Judge, check_end, check_lasting, unfinished
+from tests.simulation.names_judge import FollowJudge, Judge, check_end, unfinished
 from tests.simulation.names_model import Asked, Ledger, NamesWatch
 from tests.simulation.network import Network
 from tests.simulation.plan import DiskFaults, Plan
@@ -329,7 +329,6 @@ class Run:
         ledger = watch.ledger()
         others = [bytes.fromhex(o.request_id) for o in self.record if o.request_id]
         Judge(ledger, watch.committed_at).judge(self._asked, others)
-        check_lasting(ledger, watch.made_at, watch.apart_s, self.plan)
         for follower in self.followers:
             follower.note()
             FollowJudge(ledger, watch.committed_at).judge(follower.feeds)
@@ -340,8 +339,8 @@ class Run:
         if not isinstance(self.watch, NamesWatch):
             return []
         members, state = self._members(), self._sound_state()
-        clocks = sorted((host.skew_ms for host in members), reverse=True)
-        passed_ms = int(self.world.now * 1000) + clocks[len(members) // 2] - _HOUSE_LATE_MS
+        times = (host.server.replica.time_ms() for host in members if host.leads)
+        passed_ms = max(times, default=0) - _HOUSE_LATE_MS
         passed_ms = max(passed_ms, state.meta.time_ms)  # log time has certainly passed
         late = [f"watcher {f.number}" for f in self.followers if not f.reached(state.meta.revision)]
         late += [

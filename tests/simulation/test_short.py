@@ -104,7 +104,7 @@ def test_entries_of_a_term_may_differ_only_if_a_crash_undid_it(term_after_crash:
     host = Mock(node_id="n1", leads=True, log=log)
     watch.appends(host, [LogEntry(b"\x00first", 133, 7)])
     with pytest.raises(Violation, match="leads in term 7"):
-        watch.said(host, "n2", AppendEntries(7, 0, 0, 0, 0, []))
+        watch.said(host, "n2", AppendEntries(7, 0, 0, 0, 0, [], 0))
     watch.opened(host)
     refused = pytest.raises(Violation, match="another entry")
     with refused if term_after_crash == 7 else nullcontext():

@@ -185,8 +185,11 @@ class FakeEngine:
             members=self.members,
             warnings=self.warnings,
             disk_is_slow=self.switches.slow_disk,
-            log_time_ms=self.registry.clock_ms if self._role(up) is Role.LEADER else None,
+            time_offset_ms=0 if self._role(up) is Role.LEADER else None,
         )
+
+    def time_ms(self) -> int:
+        return self.registry.meta.time_at(self.registry.clock_ms)
 
     def transfer_leadership(
         self, node_id: str | None, timeout: float, done: Callable[[str | NamestoreError], None]

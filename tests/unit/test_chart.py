@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from namestore import __version__
-from namestore._config import ClusterConfig, DatabaseConfig, check_node, load
+from namestore._config import ClusterConfig, DatabaseConfig, check_machine, check_node, load
 from namestore.cli.protect import agent_command
 from namestore.server.access.memory import BYTES_PER_NAME
 from namestore.server.main import main as server
@@ -148,6 +148,7 @@ def test_only_the_installation_creates_the_tables(tmp_path: Path) -> None:
     file.write_text(job["spec"]["template"]["metadata"]["annotations"]["configuration"])
     config = load(file)
     check_node(config, "init")
+    check_machine(config, "init")
     assert (config.name, config.database) == (own.name, own.database)
     objects = rendered(settings="", database={"secret": "db", "init": False}, closed=True)
     assert ("Job", "namestore-init") not in objects

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import socket
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
@@ -15,14 +13,14 @@ from namestore._config import (
     HistoryConfig,
     LimitsConfig,
     RaftConfig,
+    check_machine,
     check_node,
     is_loopback,
     load,
     needs_restart,
     split_address,
 )
-from namestore.errors import ConfigError, Unavailable
-from namestore.server.access.ports import claim
+from namestore.errors import ConfigError
 
 EXAMPLE = Path(__file__).parents[2] / "cluster.example.toml"
 
@@ -71,15 +69,6 @@ def test_certificates_are_followed_when_a_link_changes(tmp_path: Path) -> None:
     config = load(write(tmp_path, GOOD + TLS.replace('"c.pem"', '"now/c.pem"')))
     assert config.tls is not None
     assert config.tls.certificate == tmp_path / "now" / "c.pem"
-
-
-def test_a_node_waits_for_its_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
-    fail = Mock(
-        side_effect=socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
-    )
-    monkeypatch.setattr(socket, "getaddrinfo", fail)
-    with ExitStack() as claims, pytest.raises(Unavailable, match="cannot be resolved yet"):
-        claim("n1.example.org:7101", claims)
 
 
 def test_a_missing_history_section_keeps_the_retention(tmp_path: Path) -> None:
@@ -240,7 +229,7 @@ def test_check_node_refuses_plain_text_on_an_open_network(tmp_path: Path, key: s
     assert check_node(load(write(tmp_path, text + section)), "n2").id == "n2"
 
 
-def test_check_node_refuses_a_host_name_that_other_machines_cannot_reach(
+def test_check_machine_refuses_a_host_name_that_other_machines_cannot_reach(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Debian resolves a machine's own name to 127.0.1.1. That is fine if all nodes are on it."""
@@ -254,23 +243,23 @@ def test_check_node_refuses_a_host_name_that_other_machines_cannot_reach(
     text = text.replace("127.0.0.1:7201", "alpha:7201").replace("127.0.0.1:7202", "beta:7202")
     config = load(write(tmp_path, text))
     with pytest.raises(ConfigError, match=r'raft = "alpha:7201".*127\.0\.1\.1.*/etc/hosts'):
-        check_node(config, "n1")
-    assert check_node(config, "n2").id == "n2"
+        check_machine(config, "n1")
+    check_machine(config, "n2")
     hosts["beta"] = "127.0.1.1"
-    assert check_node(config, "n1").id == "n1"
+    check_machine(config, "n1")
 
 
 @pytest.mark.parametrize("text", (GOOD + TLS, CALLERS))
-def test_check_node_reads_the_pem_files(tmp_path: Path, text: str) -> None:
+def test_check_machine_reads_the_pem_files(tmp_path: Path, text: str) -> None:
     config = load(write(tmp_path, text))
     with pytest.raises(ConfigError, match=r"certificate.*cannot be read"):
-        check_node(config, "n1")
+        check_machine(config, "n1")
     (tmp_path / "c.pem").write_text("hello")
     with pytest.raises(ConfigError, match=r"certificate.*not a PEM file"):
-        check_node(config, "n1")
+        check_machine(config, "n1")
     for name in ("c", "k", "a"):
         (tmp_path / f"{name}.pem").write_text("-----BEGIN CERTIFICATE-----\n")
-    assert check_node(config, "n1").id == "n1"
+    check_machine(config, "n1")
 
 
 @pytest.mark.parametrize(

@@ -161,7 +161,7 @@ class Issuer:
         If this key is unknown, waits for keys that are newer than the call: the provider may have
         begun to use it a moment ago.
         """
-        now, missing = self._clock(), hash(str(key_id))
+        now, missing = self._now(), hash(str(key_id))
         if self._knows(key_id):
             self._refresh()
             return
@@ -186,10 +186,18 @@ class Issuer:
             self._begin_fetch()
 
     def _is_fetch_due(self) -> bool:
-        now = self._clock()
+        now = self._now()
         if isinstance(self._config.keys, Path):
             return now - self._asked_at >= _FETCH_INTERVAL_S_MIN
         return now - self._loaded_at >= _KEYS_AGE_S_MAX and now - self._asked_at >= FETCH_EVERY_S
+
+    def _now(self) -> float:
+        """Returns the time. If the clock was set back, the keys count as old."""
+        now = self._clock()
+        if now < self._asked_at:
+            self._asked_at = self._loaded_at = -inf
+            self._missed_at.clear()
+        return now
 
     def _knows(self, key_id: object) -> bool:
         return self._keys is not None and (
@@ -204,7 +212,7 @@ class Issuer:
 
     async def _fetch(self) -> None:
         try:
-            wait = self._asked_at + _FETCH_INTERVAL_S_MIN - self._clock()
+            wait = _FETCH_INTERVAL_S_MIN - (self._now() - self._asked_at)
             if wait > 0:
                 await self._sleep(wait)
             self._asked_at = self._clock()

@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from namestore._config import NodeConfig, split_address
-from namestore.errors import ConfigError, Unavailable
+from namestore.errors import ConfigError
 
 _NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 # A socket at one of these hosts already accepts connections to 127.0.0.1.
@@ -28,16 +28,10 @@ def claim(address: str, claims: ExitStack, *, loopback: bool = False) -> list[so
         loopback: Also takes the port at 127.0.0.1.
 
     Raises:
-        OSError: Another process uses the port, or this machine does not have the address.
-        Unavailable: No name server answers; try again.
+        OSError: See `not_served`.
     """
     host, port = split_address(address)
-    try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    except socket.gaierror as error:
-        if error.errno == socket.EAI_AGAIN:  # no name server answers, as after a power failure
-            raise Unavailable(f"{host} cannot be resolved yet: {error.strerror}") from error
-        raise
+    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     places = list(dict.fromkeys((family, where) for family, _, _, _, where in found))
     has_several = len(places) > 1
     if loopback and _WITH_LOOPBACK.isdisjoint(where[0] for _, where in places):
@@ -105,17 +99,24 @@ def _mark_address(cluster: str, node: NodeConfig) -> str:
     return "\0namestore-" + hashlib.sha256(f"{cluster} {node.id} {node.grpc}".encode()).hexdigest()
 
 
-def not_served(address: str, key: str) -> ConfigError:
+def not_served(address: str, key: str, cause: Exception) -> ConfigError:
     """Returns the error for an address that cannot be taken.
 
     Args:
         address: host:port.
         key: The key of the address in the configuration.
+        cause: The error of `claim`, or of gRPC.
     """
-    return ConfigError(
-        f"cannot listen on {address}: another process uses the port, or the address does not "
-        f"belong to this machine; stop that process, or configure another {key} address"
-    )
+    code, host = getattr(cause, "errno", None), address.rpartition(":")[0]
+    if isinstance(cause, socket.gaierror):
+        problem = f"{host} cannot be resolved ({cause.strerror}); add it to the name server"
+    elif code in _NOT_HERE:
+        problem = f"{host} is not an address of this machine; assign it"
+    elif code in (errno.EADDRINUSE, None):
+        problem = "another process uses the port; stop that process"
+    else:
+        problem = f"{cause}; correct that"
+    return ConfigError(f"cannot listen on {address}: {problem}, or configure another {key} address")
 
 
 def with_port(address: str, port: int) -> str:

@@ -364,6 +364,7 @@ RULES = {
     "remove_member": _OPERATE,
     "transfer_leadership": _OPERATE,
     "open_cluster": _OPERATE,
+    "set_time": _OPERATE,
     "backup": _OPERATE,
     # For the console.
     "count_names": Rule(("list",)),

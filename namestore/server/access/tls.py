@@ -147,7 +147,7 @@ class CertificateWarnings:
         if config.tls is not None:
             authority = config.tls.authority
             self._shown.append((f"{authority}, the authority of the nodes,", authority))
-        self._next_look_at = -inf
+        self._looked_at = -inf
         self._warnings: tuple[str, ...] = ()
         self._first_expiry = inf
 
@@ -163,8 +163,8 @@ class CertificateWarnings:
 
     def _look(self) -> None:
         now = self._clock()
-        if now >= self._next_look_at:
-            self._next_look_at = now + _LOOK_EVERY_S
+        if abs(now - self._looked_at) >= _LOOK_EVERY_S:  # the clock may be set back
+            self._looked_at = now
             expiries = {what: expires_at(path) for what, path in self._shown}
             self._first_expiry = min(expiries.values(), default=inf)
             self._warnings = tuple(_expiring(expiries, now)) or tuple(self._unusable())

@@ -106,7 +106,7 @@ class GrpcServer:
                             credentials = self._certificate.credentials()
                             server.add_secure_port(f"{host}:{port}", credentials)
         except (OSError, RuntimeError) as error:
-            raise not_served(address, "grpc") from error
+            raise not_served(address, "grpc", error) from error
         return with_port(address, port)
 
     def add_services(self, node: Node, health_service: Health) -> None:

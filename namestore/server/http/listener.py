@@ -111,7 +111,7 @@ class HttpServer:
             self._listeners = claim(address, self._sockets, loopback=loopback)
         except OSError as error:
             self._sockets.close()
-            raise not_served(address, "http") from error
+            raise not_served(address, "http", error) from error
         return with_port(address, self._listeners[0].getsockname()[1])
 
     def start(self, application: ASGIApp) -> None:

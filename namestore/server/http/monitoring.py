@@ -73,6 +73,8 @@ METRICS = {
     "namestore_wal_sync_duration_seconds": "Time to sync the log to disk.",
     "namestore_clock_offset_seconds{peer}": "How far the peer's clock is ahead of this node's. "
     "Only the leader reports it.",
+    "namestore_time_offset_seconds": "How far the cluster's time is ahead of the clocks of the "
+    "nodes. Only the leader reports it.",
     "namestore_disk_free_bytes": "Free space on the disk of the data directory.",
     "namestore_certificate_expiry_timestamp_seconds{file}": "When a certificate of this node "
     "expires.",
@@ -210,6 +212,9 @@ class Metrics:
             "namestore_revision": status.revision,
             "namestore_replication_delay_seconds": status.replication_delay_ms / 1000,
             "namestore_watchers": status.watchers,
+            "namestore_time_offset_seconds": status.time_offset.ToMilliseconds() / 1000
+            if status.HasField("time_offset")
+            else {},
             "namestore_disk_free_bytes": {} if free_bytes is None else free_bytes,
             "namestore_backup_last_success_timestamp_seconds": archived_at
             if self._has_backup

@@ -2,7 +2,7 @@
 
 After each election and after each failure, the leader looks at what the archive contains, and
 continues there. If its own log does not reach back that far, the archive has a gap, and the leader
-starts again with the state.
+starts again with the state. It also does so if a regular check finds that objects have vanished.
 
 Invariants: only committed entries are archived. While a state is being archived, the log is
 archived from that moment or an earlier one, so every later moment can be restored.
@@ -15,6 +15,7 @@ import time
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, suppress
 from datetime import UTC, datetime
+from math import inf
 from pathlib import Path
 
 from namestore._config import BackupConfig, ClusterConfig, backup_key
@@ -38,6 +39,10 @@ PAUSE_S = 5.0
 _RETRY_S = 60.0
 # Operators are warned if the backup was incomplete for this long.
 _LATE_S = 300.0
+# Interval between two checks that the archive still has all that a restore needs.
+_CHECK_S = 60.0
+# Operators are warned for this long after a check has failed, although the archive is whole again.
+_LOSS_WARNING_S = 24 * 3600.0
 _FILE_BYTES = 8 * 1024 * 1024
 # Number of bases among which to look for the end of the log. Earlier ones do not matter.
 _LOOK_BACK_BASES = 5
@@ -56,7 +61,8 @@ class Archiver:
         config: The configuration of the backup.
         log: The directory of the node's log.
         status: The archiver updates it.
-        clock: Returns seconds since the epoch.
+        clock: Returns monotonic seconds.
+        wall_clock: Returns seconds since the epoch.
     """
 
     def __init__(
@@ -67,7 +73,8 @@ class Archiver:
         log: Path,
         status: BackupStatus,
         *,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float],
+        wall_clock: Callable[[], float],
     ) -> None:
         self._engine = engine
         self._chunks = chunks
@@ -75,8 +82,12 @@ class Archiver:
         self._log_directory = log
         self._status = status
         self._clock = clock
-        self._leads_since: float | None = None
-        self._failure = ""
+        self._wall_clock = wall_clock
+        # Since when this node leads, or when it last succeeded. None: it does not lead.
+        self._complete_at: float | None = None
+        # The warning about the last failed check, and when it ends.
+        self._loss, self._loss_until = "", 0.0
+        self._failure = self._late_since = ""
         # When archiving the state first failed since the last success. None: the last attempt
         # succeeded.
         self._stateless_since: float | None = None
@@ -85,7 +96,8 @@ class Archiver:
         # The newest state after which the log is archived, and when the next state is due.
         self._base: Moment | None = None
         self._pieces: dict[str, int] = {}
-        self._next_base_at = 0.0
+        self._next_base_at = self._next_check_at = -inf
+        self._time_set_ms = 0  # as in the metadata of that state
         self._making: asyncio.Task[None] | None = None
         # The end of the archived log, the reader of the rest, and the entries that were read from
         # it.
@@ -120,17 +132,17 @@ class Archiver:
         """Archives new log entries, and starts to archive the state if that is due."""
         now, status = self._clock(), self._engine.status()
         if status.role is not Role.LEADER or not status.serving:
-            self._leads_since = self._stateless_since = self._archive = None
-            self._status.warnings = ()
+            self._complete_at = self._stateless_since = self._archive = None
+            self._warn(now)
             await self._stop_making()
             return
-        self._leads_since = self._leads_since or now
+        self._complete_at, began = self._complete_at or now, self._wall_clock()
         try:
             # An empty registry has nothing to lose, and may be about to be restored.
             if status.meta.revision:
                 await self._advance(status.meta, now)
             if not status.meta.revision or self._base is not None:
-                self._status.succeeded_at = now
+                self._complete_at, self._status.succeeded_at = now, began
         except Exception as error:  # noqa: BLE001  # the task must not end
             self._failed("backup.log_not_archived", error)
         self._warn(now)
@@ -146,15 +158,32 @@ class Archiver:
                 await self._archive_log(self._archive, Moment.of(meta))
             except EntriesGone:
                 await self._begin_anew(meta)
+        if self._base is not None and now >= self._next_check_at:
+            await self._check(self._archive, self._base, meta)
+            self._next_check_at = now + _CHECK_S
         if self._making is not None and self._making.done():
             self._making = None
-        # If the clock was set back, the next state is not postponed.
-        self._next_base_at = min(self._next_base_at, now + self._config.interval_s)
+        # A restore to a point in time cannot replay the log across changes that are dated later.
+        if self._making is None and meta.time_set_ms != self._time_set_ms:
+            self._next_base_at, self._time_set_ms = now, meta.time_set_ms
         if self._making is None and now >= self._next_base_at:
             if self._base is not None and self._base.index == meta.applied_index:
                 self._next_base_at = now + self._config.interval_s  # nothing has changed
             else:
                 self._making = asyncio.create_task(self._make_base(self._archive))
+
+    async def _check(self, archive: Archive, base: Moment, meta: StateMeta) -> None:
+        """Begins anew if the archive lacks something that a restore of the newest state needs."""
+        if not (missing := await archive.missing(base, self._end.index)):
+            return
+        _log.error("backup.lost", reason=missing)
+        self._status.succeeded_at, self._loss_until = None, self._clock() + _LOSS_WARNING_S
+        self._loss = (
+            f"a part of the backup had vanished at {_time_text(self._wall_clock())}, so this node "
+            f"began it anew: {missing}. Check its mount or its bucket, and run: namestore-cli "
+            "backup verify"
+        )
+        await self._begin_anew(meta)
 
     async def _find_end(self, meta: StateMeta) -> Archive:
         """Finds the end of the archive.
@@ -176,15 +205,17 @@ class Archiver:
                 f"{archive.url} has changes that this cluster has lost, so nothing is added to it; "
                 "restore it, or set another location under [backup] on every node"
             )
-        self._pieces = {}
+        self._pieces, self._next_check_at = {}, -inf
         try:
             if bases:
-                self._pieces = (await archive.read_base(bases[-1])).pieces
+                newest = await archive.read_base(bases[-1])
+                self._pieces, self._time_set_ms = newest.pieces, newest.meta.time_set_ms
             for end in ends:
                 with suppress(EntriesGone):
                     await self._read_after(end)
                     self._base = bases[-1]
-                    self._next_base_at = bases[-1].time_ms / 1000 + self._config.interval_s
+                    age_s = max(0.0, self._wall_clock() - bases[-1].time_ms / 1000)
+                    self._next_base_at = self._clock() + self._config.interval_s - age_s
                     return archive
             reason = "this node's log no longer has the entries that the backup needs"
         except DiskDamaged as error:
@@ -197,7 +228,7 @@ class Archiver:
     async def _begin_anew(self, meta: StateMeta) -> None:
         """Archives the log from now on, which is useful only together with a new state."""
         await self._stop_making()
-        self._base, self._next_base_at = None, 0.0
+        self._base, self._next_base_at = None, -inf
         await self._read_after(Moment.of(meta))
 
     async def _read_after(self, end: Moment) -> None:
@@ -240,8 +271,8 @@ class Archiver:
             self._failed("backup.state_not_archived", error)
             return
         try:
-            # By the log's time: if this node's clock is ahead, no state is removed too early.
-            await archive.remove_before(base.meta.time_ms - int(config.keep_s * 1000))
+            keep_ms, wall_ms = int(config.keep_s * 1000), int(self._wall_clock() * 1000)
+            await archive.remove_before(base.meta.time_ms - keep_ms, wall_ms - keep_ms)
         except Exception as error:  # noqa: BLE001  # retried after the next state
             self._failed("backup.old_states_not_removed", error)
 
@@ -258,18 +289,27 @@ class Archiver:
 
     def _warn(self, now: float) -> None:
         """Warns operators if a disaster would cost too many changes, or a restore take too long."""
-        since = max(self._status.succeeded_at or 0.0, self._leads_since or now)
+        since = self._complete_at or now
         if (
             self._stateless_since is not None
             and now - self._stateless_since > self._config.interval_s
         ):
             since = min(since, self._stateless_since)
         if now - since < _LATE_S:
-            self._status.warnings = ()
-            return
-        last = datetime.fromtimestamp(since, UTC).isoformat(" ", "seconds")
+            self._late_since = ""
+        elif not self._late_since:  # once, because each new text is logged
+            self._late_since = _time_text(self._wall_clock() - (now - since))
         reason = f": {self._failure}" if self._failure else ""
-        self._status.warnings = (f"the backup has been incomplete since {last}{reason}",)
+        late = (
+            self._late_since and f"the backup has been incomplete since {self._late_since}{reason}"
+        )
+        self._status.warnings = tuple(
+            filter(None, (late, self._loss if now < self._loss_until else ""))
+        )
+
+
+def _time_text(seconds: float) -> str:
+    return datetime.fromtimestamp(seconds, UTC).isoformat(" ", "seconds")
 
 
 async def _ends_of_log(archive: Archive, bases: Sequence[Moment]) -> list[Moment]:
@@ -291,7 +331,8 @@ def archiver_of(
     node: Node,
     config: ClusterConfig,
     node_id: str,
-    clock: Callable[[], float] = time.time,
+    clock: Callable[[], float] = time.monotonic,
+    wall_clock: Callable[[], float] = time.time,
 ) -> Archiver:
     """Returns the archiver of a node.
 
@@ -307,4 +348,6 @@ def archiver_of(
                 yield message.data
 
     log = config.node(node_id).data_dir / "log"
-    return Archiver(engine, chunks, config.backup, log, node.backup_status, clock=clock)
+    return Archiver(
+        engine, chunks, config.backup, log, node.backup_status, clock=clock, wall_clock=wall_clock
+    )

@@ -91,8 +91,11 @@ class SelfRepair:
         if is_damaged or self._step in (Step.LEAVING, Step.MOVING):
             self._try_to_empty()
 
-    def after_failed_start(self, error: DiskDamaged) -> DiskDamaged:
-        """Repairs the node and restarts the process, or returns the error with the obstacle."""
+    def after_failed_start(self, error: DiskDamaged) -> NamestoreError:
+        """Repairs the node and restarts the process, or returns the error with the obstacle.
+
+        That error is `Unavailable` if a later start may be able to repair the node.
+        """
         if not self._obstacle and self._may_succeed:
             _log.error("repair.needed", node=self._node_id, reason=error.message)
             if self._try_to_empty():
@@ -100,12 +103,16 @@ class SelfRepair:
         if not self._obstacle:
             return error
         message = f"{error.message}. The node did not repair itself: {self._obstacle}"
-        return DiskDamaged(message, **error.metadata)
+        return DiskDamaged(message, **error.metadata) if self._is_hopeless else Unavailable(message)
 
-    def after_failure(self) -> None:
-        """Restarts the process after damage has stopped the node, unless it has just done so."""
+    def after_failure(self) -> bool:
+        """Restarts the process after damage has stopped the node, unless it has just done so.
+
+        Returns whether only an obstacle that may pass has kept the node from repairing itself.
+        """
         if self._may_succeed and time.monotonic() >= self._restart_from:
             self.restart()
+        return self._may_succeed and bool(self._obstacle)
 
     async def run(self, node: Node, first: Callable[[Node], Awaitable[None]] | None) -> None:
         """Runs `first`, and completes a repair. Then waits for damage that can be repaired safely.

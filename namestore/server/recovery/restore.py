@@ -31,7 +31,13 @@ from namestore.backup.objects import ObjectStore
 from namestore.backup.progress import Progress
 from namestore.backup.rebuild import NEWEST, RebuiltState, Until, choose, describe, rebuild
 from namestore.core.backup import restore_command
-from namestore.core.commands import KeepEvents, decode_command, decode_entry, encode_command
+from namestore.core.commands import (
+    KeepEvents,
+    SetTime,
+    decode_command,
+    decode_entry,
+    encode_command,
+)
 from namestore.core.keys import RESTORE_KEY
 from namestore.core.transaction import Transaction
 from namestore.core.values import Cause, Verdict, encode_meta
@@ -127,17 +133,20 @@ async def _clusters_in(url: str) -> list[str]:
 
 
 async def refuse_partial_restore(node: Node) -> None:
-    """Raises `StorageError` if the node's database has only a part of a backup."""
+    """Raises `Unavailable` if the node's database has only a part of a backup so far."""
 
     def is_restoring(view: StateView) -> bool:
         return Transaction(view, view.meta, view.meta.applied_index + 1, 0).is_restoring
 
-    with suppress(Unavailable):  # such a registry refuses all writes anyway
-        if await node.read_in_thread(is_restoring, time.monotonic() + _LOOK_S):
-            raise StorageError(
-                "a restore into the database is not complete; wait for it, or if it was "
-                "interrupted, run it again with --restore"
-            )
+    try:
+        is_partial = await node.read_in_thread(is_restoring, time.monotonic() + _LOOK_S)
+    except Unavailable:  # such a registry refuses all writes anyway
+        return
+    if is_partial:
+        raise Unavailable(
+            "a restore into the database is not complete; wait for it, or if it was "
+            "interrupted, run it again with --restore"
+        )
 
 
 @contextmanager
@@ -204,7 +213,7 @@ def _has_data(log: LogStore, state: StateStore) -> bool:
         if entry.command[0] != KIND_COMMANDS:
             continue
         for command in map(decode_command, decode_entry(entry.command[1:]).commands):
-            if not isinstance(command, KeepEvents):
+            if not isinstance(command, KeepEvents | SetTime):
                 return True
     return False
 

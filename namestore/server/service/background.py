@@ -72,6 +72,7 @@ class _Due:
         expire: Ends expired reservations. None: there are none.
         next_ms: When the next reservation expires. None: there is none.
         ends_from: Where the next search for expired reservations starts.
+        time_set_ms: As in `StateMeta`.
         pending: The namespaces with a pending policy.
         keep: Changes how far back history reaches. None: no change is needed.
     """
@@ -79,6 +80,7 @@ class _Due:
     expire: Expire | None
     next_ms: int | None
     ends_from: bytes
+    time_set_ms: int
     pending: dict[str, NamespaceState]
     keep: KeepEvents | None
 
@@ -114,8 +116,8 @@ class Housekeeping:
         # The progress of each rollout at the last look. Rollouts that advance are left alone.
         self._seen: dict[str, NamespaceState] = {}
         self._seen_at = 0.0
-        # No reservation ends before this key: see `next_expiration`.
-        self._ends_from = b""
+        # No reservation ends before this key, unless the time is set: see `next_expiration`.
+        self._ends_from, self._time_set_ms = b"", 0
         self._adopted: set[tuple[str, int]] = set()
 
     async def run(self) -> None:
@@ -130,17 +132,18 @@ class Housekeeping:
             self._seen.clear()
             self._adopted.clear()
             return PAUSE_S
-        if status.log_time_ms is None:
+        if status.time_offset_ms is None:
             return _NEXT_TERM_S
+        now_ms = self._engine.time_ms()
         try:
             with self._proposer.unmeasured():
                 due = await self._proposer.read_in_thread(
-                    partial(self._look, status.log_time_ms), self._clock() + _TIMEOUT_S
+                    partial(self._look, now_ms), self._clock() + _TIMEOUT_S
                 )
-                self._ends_from = due.ends_from
+                self._ends_from, self._time_set_ms = due.ends_from, due.time_set_ms
                 if due.keep is not None:
                     await self._proposer.decide([encode_command(due.keep)], 1, _TIMEOUT_S)
-                wait_s = await self._expire(due, status.log_time_ms)
+                wait_s = await self._expire(due, now_ms)
                 return min(wait_s, await self._continue_rollouts(due))
         except NamestoreError as error:
             # Leadership or quorum was lost, or too much is waiting. The next leader continues.
@@ -151,11 +154,13 @@ class Housekeeping:
 
     def _look(self, now_ms: int, view: StateView) -> _Due:
         """Finds the work that is due at a time of the log. Runs in a thread."""
-        next_ms, ends_from = next_expiration(view, self._ends_from)
+        start = self._ends_from if view.meta.time_set_ms == self._time_set_ms else b""
+        next_ms, ends_from = next_expiration(view, start)
         return _Due(
             due_expirations(view, now_ms, EXPIRED_AT_ONCE, ends_from),
             next_ms,
             ends_from,
+            view.meta.time_set_ms,
             {
                 name: space
                 for name, space in (namespaces(view) if view.meta.namespace_count else ())

@@ -27,10 +27,12 @@ from namestore._logs import get_logger
 from namestore.core import queries
 from namestore.core.commands import (
     ALL_RIGHTS,
+    SET_TIME_MS_MAX,
     Close,
     Open,
     Reach,
     Register,
+    SetTime,
     encode_command,
     sent_by,
 )
@@ -39,6 +41,7 @@ from namestore.core.values import Cause, Decision, Verdict
 from namestore.errors import (
     DiskDamaged,
     DiskFailed,
+    InvalidRequest,
     NamestoreError,
     OutcomeUnknown,
     ShuttingDown,
@@ -67,6 +70,9 @@ from namestore.v1 import cluster_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 
 T = TypeVar("T")
+
+# The time is set only if the clocks of the caller and of the node differ by at most this much.
+_CLOCKS_APART_MS_MAX = 60_000
 
 _log = get_logger(__name__)
 
@@ -113,6 +119,7 @@ class Node:
         self._history = config.history
         self._raft = engine if isinstance(engine, RaftControls) else None
         self._clock = clock
+        self._wall_clock = wall_clock
         self._caller_warnings = caller_warnings
         self._certificate_warnings = certificate_warnings
         self._certificate_expiry = certificate_expiry
@@ -143,7 +150,7 @@ class Node:
         self._namespaces = namespaces = Namespaces(self, clock)
         self.get_namespace = namespaces.get
         self.list_namespaces = namespaces.list
-        previews = Previews(self.reads, self.unmeasured, clock, wall_clock)
+        previews = Previews(self.reads, self.unmeasured, clock, engine.time_ms)
         self.check, self.preview_policy = previews.check, previews.policy
 
         self.is_draining = False
@@ -285,6 +292,33 @@ class Node:
                 await self.catch_up(max(0.0, deadline - self._clock()))
             return cluster_pb2.OpenClusterResponse()
 
+    async def set_time(
+        self, request: cluster_pb2.SetTimeRequest, timeout: float
+    ) -> cluster_pb2.SetTimeResponse:
+        """Sets the cluster's time to this node's clock, if the caller's clock agrees."""
+        with self.unmeasured("SetTime"):
+            deadline = self._clock() + timeout
+            await self.catch_up(timeout)
+            now_ms = int(self._wall_clock() * 1000)
+            apart_ms = abs(now_ms - request.caller_time.seconds * 1000)
+            if apart_ms > _CLOCKS_APART_MS_MAX or not 0 < now_ms <= SET_TIME_MS_MAX:
+                raise InvalidRequest(
+                    f"the clocks of the caller and of {self._node_id} differ by {apart_ms // 1000} "
+                    "s, so the time was not set; correct the one that is wrong, and repeat this",
+                    field="caller_time",
+                )
+            step_ms = now_ms - self._engine.time_ms()
+            command = encode_command(SetTime(now_ms, self._engine.meta.time_set_ms))
+            ((outcome,),) = await self.writes.decide([command], 1, deadline - self._clock())
+            if outcome.verdict is Verdict.STALE_FENCE:
+                raise StaleFence("another call has set the time meanwhile; check the status")
+            _log.warning("cluster.time_set", node=self._node_id, step_s=step_ms / 1000)
+            with suppress(NamestoreError):  # so that this node's status shows it
+                await self.catch_up(max(0.0, deadline - self._clock()))
+            response = cluster_pb2.SetTimeResponse()
+            response.step.FromMilliseconds(step_ms)
+            return response
+
     async def close_registry(self, cause: Cause, timeout: float) -> None:
         """Closes the cluster, and waits until this node knows it. Safe to repeat. No rpc."""
         deadline = self._clock() + timeout
@@ -370,7 +404,9 @@ class Node:
         status = self._engine.status()
         serving, warnings = self._health(status)
         warnings = *warnings, *self._caller_warnings()
-        response = self._report.response(status, self.metrics.figures(), warnings)
+        response = self._report.response(
+            status, self._engine.time_ms(), self.metrics.figures(), warnings
+        )
         self._report.add_upkeep(
             response, self.backup_status, self.disk.free_bytes, self._certificate_expiry()
         )

@@ -58,7 +58,7 @@ class Previews:
         reads: The node's read path.
         calls: Returns a context for each call. Its duration says nothing about the node's speed.
         clock: Returns monotonic seconds.
-        wall_clock: Returns seconds since the epoch, which decide when held-back names become free.
+        time_ms: Returns the log time, which decides when held-back names become free.
     """
 
     def __init__(
@@ -66,12 +66,12 @@ class Previews:
         reads: ReadPath,
         calls: Callable[[str], AbstractContextManager[None]],
         clock: Callable[[], float],
-        wall_clock: Callable[[], float],
+        time_ms: Callable[[], int],
     ) -> None:
         self._reads = reads
         self._calls = calls
         self._clock = clock
-        self._wall_clock = wall_clock
+        self._time_ms = time_ms
 
     async def check(self, request: pb.CheckRequest, timeout: float) -> pb.CheckResponse:
         """Returns for each name whether a registration would be granted now.
@@ -87,7 +87,7 @@ class Previews:
                 names=names,
                 owner=request.owner or _NEW_OWNER,
                 override=request.override,
-                time_ms=int(self._wall_clock() * 1000),
+                time_ms=self._time_ms(),
             )
             return await self._reads.read(
                 read, freshness(request), timeout, names=names, only_records=False

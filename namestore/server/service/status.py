@@ -110,9 +110,9 @@ class StatusReport:
         self.processor = ProcessorUse(clock)
 
     def response(
-        self, status: EngineStatus, figures: CallFigures, warnings: Iterable[str]
+        self, status: EngineStatus, time_ms: int, figures: CallFigures, warnings: Iterable[str]
     ) -> pb.StatusResponse:
-        """Returns the present status."""
+        """Returns the present status. `time_ms` is the log time."""
         leader_id = status.writer_id or ""
         response = pb.StatusResponse(
             node_id=status.node_id,
@@ -134,8 +134,13 @@ class StatusReport:
             version=__version__,
             warnings=warnings,
         )
+        response.time.CopyFrom(timestamp(time_ms))
+        if status.time_offset_ms is not None:
+            response.time_offset.FromMilliseconds(status.time_offset_ms)
+        if status.meta.time_set_ms:
+            response.time_last_set.CopyFrom(timestamp(status.meta.time_set_ms))
         if status.meta.claim_count:
-            age_s = max(0.0, self._wall_clock() - status.meta.oldest_claim_ms / 1000)
+            age_s = max(0.0, (time_ms - status.meta.oldest_claim_ms) / 1000)
             response.oldest_claim_age.CopyFrom(_duration(age_s))
         if (closure := status.meta.closure) is not None:
             response.closure.missing_after.CopyFrom(timestamp(closure.missing_after_ms))

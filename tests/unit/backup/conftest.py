@@ -16,6 +16,7 @@ from namestore._config import BackupConfig, ClusterConfig, RaftConfig, dev_confi
 from namestore.backup.archive import Archive, Moment, archives, pieces_of
 from namestore.backup.log_reader import EntriesGone, LogReader
 from namestore.core import backup
+from namestore.core.commands import SetTime, encode_command
 from namestore.errors import Refused
 from namestore.raft.node import open_engine
 from namestore.rpc.request_ids import draw_request_id
@@ -51,8 +52,8 @@ class Registry:
 
     def archiver(self) -> Archiver:
         """That of a node that was just elected."""
-        clock = lambda: time.time() + self.later_s  # noqa: E731
-        return archiver_of(self.replica, self.node, self.config, "dev", clock)
+        clocks = lambda: time.monotonic() + self.later_s, lambda: time.time() + self.later_s
+        return archiver_of(self.replica, self.node, self.config, "dev", *clocks)
 
     async def begun(self) -> Archiver:
         """Returns an archiver that has archived its first state."""
@@ -91,6 +92,14 @@ class Registry:
             return self.replica.status().purged_index >= self.replica.meta.erased_index
 
         await asyncio.to_thread(eventually, is_purged, "the purge")
+
+    async def set_time(self, step_s: float) -> None:
+        """Moves the cluster's time."""
+        command = SetTime(
+            self.replica.time_ms() + int(step_s * 1000), self.replica.meta.time_set_ms
+        )
+        await self.node.decide([encode_command(command)], 1, _SECONDS)
+        await self._note_state()
 
     async def archive_state(self, archiver: Archiver) -> None:
         """Waits until the archive has the present state, which is due."""

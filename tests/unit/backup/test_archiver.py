@@ -28,7 +28,7 @@ from namestore.core.values import Cause, StateMeta
 from namestore.errors import ConfigError, DiskDamaged
 from namestore.raft.raft import KIND_NOTHING
 from namestore.raft.settings import timing
-from namestore.server.recovery.archiver import PAUSE_S
+from namestore.server.recovery.archiver import PAUSE_S, Archiver
 from namestore.v1.registry_pb2 import EraseRequest, RegisterManyRequest
 from tests.support.eventually import eventually
 from tests.support.running_node import until
@@ -36,6 +36,22 @@ from tests.support.served_node import served_node
 from tests.unit.backup.conftest import INTERVAL_S, Registry
 
 pytestmark = pytest.mark.slow
+
+DAY_S = 24 * 3600
+
+
+async def archive_and_prune(registry: Registry, archiver: Archiver) -> None:
+    registry.later_s += INTERVAL_S
+    await whole_round(archiver)
+
+
+async def whole_round(archiver: Archiver) -> None:
+    """Also waits until a state that is due is archived, and old ones are removed."""
+    if archiver._making is not None:
+        await archiver._making
+    await archiver.round()
+    if archiver._making is not None:
+        await archiver._making
 
 
 async def restored(archive: Archive, until: Until, directory: Path) -> tuple[Moment, list[str]]:
@@ -251,7 +267,7 @@ async def test_a_gap_in_the_log_is_followed_by_a_new_state(
 
 
 async def test_unchanged_pieces_are_reused_and_old_ones_are_removed(
-    registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    registry: Registry, tmp_path: Path
 ) -> None:
     """A piece stays for as long as a base needs it."""
     await registry.register_large(4)
@@ -263,32 +279,75 @@ async def test_unchanged_pieces_are_reused_and_old_ones_are_removed(
     uploads = sorted(path.parent.name for path in folder.glob("*/pieces/*/*"))
     first, last = uploads.count(uploads[0]), uploads.count(uploads[-1])
     assert first > 3 * last
-    time_ns = time.time_ns
-    monkeypatch.setattr(time, "time_ns", lambda: time_ns() + 40 * 24 * INTERVAL_S * 10**9)
-    await registry.use(noted=False)
-    await registry.archive_state(archiver)
+    await registry.set_time(40 * DAY_S)
+    registry.later_s += 40 * DAY_S
+    await archive_and_prune(registry, archiver)
     archive = await registry.archive()
-
-    async def has_two() -> bool:
-        return len(await archive.bases()) == 2  # the older one is needed until the new one
-
-    await until(has_two)
+    assert len(await archive.bases()) == 2  # the older one is needed until the new one
+    assert len(list(folder.glob("*/pieces/*/*"))) < len(uploads) + last
     assert await verify(archive, tmp_path / "verify") == registry.replica.meta
 
 
-async def test_a_leader_whose_clock_is_ahead_removes_no_states(registry: Registry) -> None:
-    """It also keeps archiving states after its clock is set back."""
+@pytest.mark.parametrize(
+    ("cluster_days", "wall_days", "removed"), ((40, 0, 0), (0, 40, 0), (40, 40, 3))
+)
+async def test_states_are_removed_only_if_both_times_agree_and_only_a_few(
+    registry: Registry, cluster_days: int, wall_days: int, removed: int
+) -> None:
     archiver = await registry.begun()
-    registry.later_s += 40 * 24 * INTERVAL_S
-    for _ in range(2):
-        await registry.use()
-        await registry.archive_state(archiver)
-    await archiver.finish()
-    assert len(await (await registry.archive()).bases()) == 3
-    registry.later_s = 0.0
+    for _ in range(5):
+        await registry.set_time(1)
+        await archive_and_prune(registry, archiver)
+    before = await (await registry.archive()).bases()
+    await registry.set_time(cluster_days * DAY_S)
+    registry.later_s += wall_days * DAY_S
+    await archive_and_prune(registry, archiver)
+    assert (await (await registry.archive()).bases())[:-1] == before[removed:]
+
+
+async def test_a_time_after_the_clusters_time_was_set_back_can_be_restored(
+    registry: Registry, tmp_path: Path
+) -> None:
+    """The replay of the log would end at the first change that is dated later."""
+    archiver = await registry.begun()
+    for step_s in (60 * DAY_S, -60 * DAY_S):
+        await registry.set_time(step_s)
+    await whole_round(archiver)
+    await registry.use(5)
     await archiver.round()
-    await registry.use()
-    await registry.archive_state(archiver)
+    newest = registry.replica.meta
+    found, _ = await restored(
+        await registry.archive(), Until(time_ms=newest.time_ms), tmp_path / "r"
+    )
+    assert found == Moment.of(newest)
+
+
+@pytest.mark.parametrize("lost", ("*", "*/bases/*", "*/pieces/*/*", "*/log/*"))
+@pytest.mark.parametrize("is_new_leader", (False, True))
+async def test_a_backup_that_loses_objects_is_reported_and_begun_anew(
+    registry: Registry, tmp_path: Path, lost: str, is_new_leader: bool
+) -> None:
+    """That takes no further change. A new leader knows only of objects that the base names."""
+    archiver = await registry.begun()
+    await registry.use(5)
+    registry.later_s += 60
+    await whole_round(archiver)
+    assert registry.node.health()[1] == ()
+    path = max((tmp_path / "backups").glob(lost))
+    shutil.rmtree(path) if path.is_dir() else path.unlink()
+    archiver = registry.archiver() if is_new_leader else archiver
+    registry.later_s += 60
+    await whole_round(archiver)
+    if not is_new_leader or "pieces" in lost:
+        assert registry.node.backup_status.succeeded_at is None
+        assert "had vanished" in registry.node.health()[1][0]
+    found, _ = await restored(await registry.archive(), NEWEST, tmp_path / "restored")
+    assert found == Moment.of(registry.replica.meta)
+    registry.later_s += DAY_S
+    await archiver.round()
+    await archiver.close()
+    assert registry.node.backup_status.succeeded_at is not None
+    assert registry.node.health()[1] == ()
 
 
 async def test_operators_are_warned_while_nothing_is_backed_up(
@@ -316,9 +375,7 @@ async def test_operators_are_warned_if_only_the_log_is_archived(
 ) -> None:
     """No data is missing, but a restore would take longer and longer."""
     archiver = await registry.begun()
-    (bases,) = (tmp_path / "backups").glob("*/bases")
-    bases.rename(tmp_path / "elsewhere")
-    bases.touch()
+    (pieces,) = (tmp_path / "backups").glob("*/pieces")
 
     async def is_told() -> bool:
         registry.later_s += 200
@@ -326,11 +383,13 @@ async def test_operators_are_warned_if_only_the_log_is_archived(
         return any("been incomplete" in warning for warning in registry.node.health()[1])
 
     await registry.use(10)
+    await registry.node.catch_up(30)
+    (in_the_way := pieces / f"{registry.replica.meta.applied_index:020d}").touch()
     registry.later_s += INTERVAL_S
     assert not await is_told()
     await until(is_told)
     await archiver.close()  # an attempt in progress may be about to fail
-    bases.unlink()
+    in_the_way.unlink()
     await registry.archive_state(archiver)
     assert not await is_told()
 
@@ -447,10 +506,11 @@ async def test_a_backup_is_verified_while_it_grows(
     archiver = await registry.begun()
     archive, log_after = await registry.archive(), Archive.log_after
 
-    async def grow(archive: Archive, index: int) -> Log:
-        log = await log_after(archive, index)
-        await registry.use(3)
-        await archiver.round()
+    async def grow(asked: Archive, index: int) -> Log:
+        log = await log_after(asked, index)
+        if asked is archive:  # the archiver also lists the log, to check it
+            await registry.use(3)
+            await archiver.round()
         return log
 
     monkeypatch.setattr(Archive, "log_after", grow)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from namestore._config import check_node, load
+from namestore._config import check_machine, check_node, load
 from namestore.errors import ConfigError
 from namestore.localcluster import LocalCluster, LocalClusterError
 from namestore.localcluster.files import choose_addresses
@@ -101,6 +101,7 @@ def test_each_node_gets_its_own_certificate(tmp_path: Path) -> None:
             assert (own.nodes, own.limits.request_timeout_ms) == (cluster.config.nodes, 1234)
             assert own.tls is not None
             check_node(own, node_id)
+            check_machine(own, node_id)
             load_contexts(own.tls, own.name, node_id)
         changed = [
             file.stem for file, before in certificates.items() if file.read_bytes() != before

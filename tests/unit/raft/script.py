@@ -38,7 +38,7 @@ from tests.support.messages import kind_of
 _DEFAULTS: dict[str, dict[str, Any]] = {
     "request_vote": {"pre_vote": False, "transfer": False},
     "vote_result": {"granted": True, "pre_vote": False},
-    "append_entries": {"commit_index": 0, "read_round": 0, "entries": []},
+    "append_entries": {"commit_index": 0, "read_round": 0, "entries": [], "reading_ms": 0},
     "append_result": {
         "success": True,
         "hint_index": 0,
@@ -79,6 +79,7 @@ class _Player:
         seams = Seams(
             self.log,
             state,
+            lambda: self.now,
             lambda: self.now,
             lambda: 0,
             random.Random(1),
@@ -167,6 +168,7 @@ def _written(message: Message) -> str:
     kind, left = kind_of(message), asdict(message)
     words = [kind]
     left.pop("clock_ms", None)
+    left.pop("reading_ms", None)
     for name, (index, term) in _PLACES.items():
         if index in left:
             place = left.pop(index), left.pop(term)

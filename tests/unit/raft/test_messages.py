@@ -21,8 +21,8 @@ GOLDEN: list[tuple[m.Message, str]] = [
     (m.RequestVote(7, 300, 6, True, False), "961007cd012c06c3c2"),
     (m.VoteResult(7, True, False), "941107c3c2"),
     (
-        m.AppendEntries(7, 9, 6, 8, 3, [(6, b"a"), (7, b"b")]),
-        "97120709060803929206c401619207c40162",
+        m.AppendEntries(7, 9, 6, 8, 3, [(6, b"a"), (7, b"b")], 5),
+        "98120709060803929206c401619207c4016205",
     ),
     (m.AppendResult(7, False, 0, 5, 4, 3, 1), "981307c20005040301"),
     (m.TimeoutNow(7), "921407"),

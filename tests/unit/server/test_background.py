@@ -14,7 +14,7 @@ import pytest
 from namestore import errors
 from namestore._config import HistoryConfig, dev_config
 from namestore._engine import PeerInfo
-from namestore.core.commands import IndexNames, PutNamespace
+from namestore.core.commands import IndexNames, PutNamespace, SetTime
 from namestore.core.commands import decode_command as decoded
 from namestore.core.keys import EXPIRY_PREFIX, expiry_key
 from namestore.core.policy import Policy, Profile
@@ -150,18 +150,20 @@ async def test_expiry_sleeps_until_a_reservation_is_due(house: House) -> None:
     assert await house.keeping.round() == PAUSE_S
 
 
-async def test_a_reservation_that_only_seems_expired_stays(house: House) -> None:
+async def test_a_reservation_that_only_seems_expired_stays(
+    house: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The command is conditional, and the leader pauses before it proposes it again."""
     house.reserve("a")
-    with house.reporting(log_time_ms=house.fake.registry.clock_ms + 3_600_000):
-        assert await house.keeping.round() >= 0.2
+    monkeypatch.setattr(house.fake, "time_ms", lambda: house.fake.registry.clock_ms + 3_600_000)
+    assert await house.keeping.round() >= 0.2
     assert len(house.proposed()) == 1
     assert house.fake.registry.names() == {"user:a"}
 
 
 @pytest.mark.parametrize(
     ("status", "looks_again_soon"),
-    (({"does_housekeeping": False}, False), ({"log_time_ms": None}, True)),
+    (({"does_housekeeping": False}, False), ({"time_offset_ms": None}, True)),
 )
 async def test_only_a_leader_that_knows_the_time_frees_reservations(
     house: House, status: dict[str, Any], looks_again_soon: bool
@@ -218,13 +220,27 @@ async def test_a_pending_policy_is_dropped_if_a_name_conflicts(house: House) -> 
     assert house.fake.registry.names() == {"user:Big"}
 
 
+async def test_reservations_end_after_the_time_was_set_back(house: House) -> None:
+    """The search for them does not begin where it ended under the old time."""
+    registry = house.fake.registry
+    house.reserve("a")
+    house.pass_seconds(3600)
+    for _ in range(2):
+        await house.keeping.round()
+    registry.apply(SetTime(registry.meta.time_ms - 3_000_000, 0))
+    house.reserve("b")
+    house.pass_seconds(60)
+    await house.keeping.round()
+    assert registry.names() == set()
+
+
 async def test_failed_background_work_is_retried(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.reserve("a")
     house.pass_seconds(60)
     house.fake.switches.quorum = False
-    leads = replace(house.fake.status(), does_housekeeping=True, log_time_ms=9_000_000)
+    leads = replace(house.fake.status(), does_housekeeping=True, time_offset_ms=0)
     monkeypatch.setattr(house.fake, "status", lambda: leads)
     assert await house.keeping.round() >= 0.5
     with monkeypatch.context() as patch:

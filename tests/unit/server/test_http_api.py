@@ -213,7 +213,7 @@ def test_every_operation_has_examples() -> None:
 def test_every_other_rpc_has_a_path() -> None:
     """The listed rpcs are available only over gRPC."""
     without = {"LookupMany", "Session", "Export", "Backup"}
-    without |= {"AddMember", "RemoveMember", "TransferLeadership", "OpenCluster"}
+    without |= {"AddMember", "RemoveMember", "TransferLeadership", "OpenCluster", "SetTime"}
     assert BY_NAME.keys() - {each.rpc for each in OPERATIONS} == without
 
 

@@ -19,13 +19,13 @@ from click.testing import CliRunner
 from namestore import __version__
 from namestore._config import ClusterConfig
 from namestore.errors import (
-    ConfigError,
     DirectoryInUse,
     DiskDamaged,
     DiskFailed,
     InvariantViolation,
     MemberRemoved,
     StorageError,
+    Unavailable,
 )
 from namestore.server import main as server_main
 from namestore.server.process import ServerProcess
@@ -120,8 +120,7 @@ def test_main_refuses_with_exit_code_two(
 @pytest.mark.parametrize(
     ("error", "code"),
     (
-        (ConfigError("the port"), 2),
-        (DirectoryInUse("the lock"), 3),
+        (Unavailable("the port"), 1),
         (DiskDamaged("the log"), 3),
         # As when it happens later: there may be room again soon.
         (unusable(Path("n1"), "open the log", OSError(errno.ENOSPC, "no room")), 70),
@@ -167,7 +166,7 @@ def test_serve_logs_unexpected_errors(
     assert server_main.serve(config, "dev") == 1
     assert "surprise" in caplog.text
     monkeypatch.setattr(ServerProcess, "run", Mock(side_effect=DirectoryInUse("lock")))
-    with pytest.raises(DirectoryInUse):
+    with pytest.raises(Unavailable, match="lock"):
         server_main.serve(config, "dev")
 
 

@@ -31,8 +31,7 @@ POLICY = Policy(
 async def node(fake: FakeEngine) -> Node:
     """With one name held and one given back, under a policy."""
     fake.registry.decide(PutNamespace(b"p", "user", encode_policy(POLICY), 0))
-    clock_ms = fake.registry.clock_ms
-    node = Node(fake, dev_config("unused"), "dev", wall_clock=lambda: clock_ms / 1000)
+    node = Node(fake, dev_config("unused"), "dev")
     for name in ("user:paypal", "user:gone"):
         assert (await node.register(pb.RegisterRequest(name=name, owner="ann"), 5.0)).registered
     await node.release(pb.ReleaseRequest(name="user:gone", owner="ann"), 5.0)

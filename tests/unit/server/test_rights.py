@@ -78,6 +78,7 @@ NEEDS = {
     "RemoveMember": "operate",
     "TransferLeadership": "operate",
     "OpenCluster": "operate",
+    "SetTime": "operate",
     "Backup": "operate",
 }
 # They concern more than the names of one prefix.
@@ -87,6 +88,7 @@ GLOBAL = {
     "RemoveMember",
     "TransferLeadership",
     "OpenCluster",
+    "SetTime",
     "Backup",
 }
 FILES: Any = {"certificate": Path("unused"), "key": Path("unused")}
