@@ -27,7 +27,7 @@ class Faults:
         self.world, self.network, self.hosts, self.plan = world, network, hosts, plan
         self.operators = operators
         self.until = world.now
-        self._coming_back = False
+        self._coming_back = self._leading_twice = False
         if plan.links.lame:
             source, target = world.rng.sample(self.ids, 2)
             network.link(source, target).extra = plan.links.lame
@@ -216,6 +216,23 @@ class Faults:
         if host.running and host.drive.is_intact and not host.disk_fails:
             copy = host.drive.copy(self.world.rng)
             self.world.after(self.world.rng.uniform(0.2, 3.0), lambda: self._go_back(host, copy))
+
+    def lead_twice(self) -> None:
+        """Of three nodes, one forgets its vote, and a second leader is elected in the same term."""
+        if self._leading_twice or not all(host.running for host in self.hosts):
+            return
+        self._leading_twice, leader = True, self._leader()
+        voter, absent = (host for host in self.hosts if host is not leader)
+        copies = {host: host.drive.copy(self.world.rng) for host in (leader, voter)}
+        self._split([absent.node_id], [3.5])
+        leader.kill()
+
+        def forget() -> None:
+            winner, loser = (voter, leader) if voter.leads else (leader, voter)
+            self._split([winner.node_id], [3.5])
+            self._go_back(loser, copies[loser])
+
+        self.world.after(3.5, forget)
 
     def _go_back(self, host: Any, copy: Any) -> None:
         operators = self.operators

@@ -40,7 +40,7 @@ CHANGES = ("grow", "shrink", "replace", "move", "meddle", "replicate")
 DAMAGES = ("rot", "rot_arrival", "empty", "old_copy")
 ENDS = ("drain",)
 # Only for the scenes that name them.
-DIRECTED = ("stall_leader",)
+DIRECTED = ("stall_leader", "lead_twice")
 ALL = (*KINDS, *CHANGES, *DAMAGES, *ENDS, *DIRECTED)
 
 

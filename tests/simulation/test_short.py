@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 from contextlib import nullcontext
+from dataclasses import replace
 from inspect import isfunction, signature
 from pathlib import Path
 from typing import Any
@@ -131,7 +132,8 @@ def test_a_crash_between_reserve_and_confirm_loses_no_name() -> None:
 @pytest.mark.full
 def test_states_that_differ_after_an_old_copy_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the comparison of checksums, the same run ends with different states."""
-    plans = (Plan.draw(seed, {"scene": "old-copies"}) for seed in range(100))
+    drawn = (Plan.draw(seed, {"scene": "old-copies", "size": 3}) for seed in range(100))
+    plans = (replace(plan, every={"lead_twice": 0.2}) for plan in drawn)
     for ending in map(attempt, plans):
         assert ending.result is not None, ending.told
         if ending.result.counts.get("stopped: StateDiverged"):
