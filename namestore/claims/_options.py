@@ -35,8 +35,9 @@ def name_options(
 ) -> Iterator[None]:
     """Gives options to all changes of names in a `with` block, in this thread or task.
 
-    They apply to Django's saves, deletions and forms, and to SQLAlchemy's flushes. The commit can
-    come after the block. None keeps the value of an enclosing block, or the default.
+    They apply to Django's saves, deletions and forms, to SQLAlchemy's flushes, and to `create`,
+    `set` and `delete` of `UniqueNames`. The commit can come after the block. None keeps the value
+    of an enclosing block, or the default.
 
     Args:
         override: True: a row can take a name that the policy refuses or holds back, as in

@@ -28,7 +28,7 @@ class Binding:
         database: str,
     ) -> None:
         self._names, self._collection, self._database = names, collection, database
-        self._own = f"namestore:database/{database}"
+        self._own = f"namestore:database/{database}:identity"
         self._bound = ""
         self._has_warned = False
 
@@ -75,7 +75,7 @@ class Binding:
         if record is None:
             return
         if not (owner := record.owner):
-            raise errors.PermissionDenied("this needs the right read:namestore:")
+            raise errors.PermissionDenied(f"this needs the right claim:{self._database}:")
         if name != self._own and owner != self._database:
             raise errors.WrongCollection(
                 f"this collection has its names under the database {owner!r}, not "

@@ -26,9 +26,9 @@ def endpoints(tmp_path: Path) -> Iterator[str]:
         yield cluster.endpoints
 
 
-def follow(guide: str, endpoints: str, mongodb_url: str = "", **environment: str) -> None:
+def follow(text: str, endpoints: str, mongodb_url: str = "", **environment: str) -> None:
     """Changes only the addresses, and the timeout for busy machines."""
-    code = "\n".join(re.findall(r"```python\n(.*?)```", (GUIDES / guide).read_text(), re.DOTALL))
+    code = "\n".join(re.findall(r"```python\n(.*?)```", text, re.DOTALL))
     code = re.sub(r'"127\.0\.0\.1:.*"', f'"{endpoints}", timeout=60', code)
     code = code.replace("mongodb://127.0.0.1:27017", mongodb_url)
     ran = run_python(code, env=os.environ | environment)
@@ -40,9 +40,10 @@ def follow(guide: str, endpoints: str, mongodb_url: str = "", **environment: str
 def test_the_guide_for_mongodb_can_be_followed(mongodb: ReplicaSet, endpoints: str) -> None:
     pytest.importorskip("beanie")
     pytest.importorskip("mongoengine")
-    follow("mongodb.md", endpoints, mongodb.url)
+    options = (GUIDES / "life-of-an-account.md").read_text().partition("## With documents")[2]
+    follow((GUIDES / "mongodb.md").read_text() + options, endpoints, mongodb.url)
 
 
 def test_the_guide_for_dynamodb_can_be_followed(dynamodb: DynamoDB, endpoints: str) -> None:
-    follow("dynamodb.md", endpoints, **dynamodb.environment)
+    follow((GUIDES / "dynamodb.md").read_text(), endpoints, **dynamodb.environment)
     dynamodb.client.delete_table(TableName="users")  # another guide has the same table

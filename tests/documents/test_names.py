@@ -12,11 +12,19 @@ from typing import Any
 
 import pytest
 
-from namestore import NameStore, Policy, Refusal, errors
+from namestore import PRESETS, NameStore, Policy, Refusal, errors
 from namestore.claims import Swept
 from namestore.contrib.dynamodb import DynamoStore
 from namestore.contrib.mongodb import MongoStore
-from namestore.documents import STAMP, AsyncUniqueNames, Scoped, Slug, Store, UniqueNames
+from namestore.documents import (
+    STAMP,
+    AsyncUniqueNames,
+    Scoped,
+    Slug,
+    Store,
+    UniqueNames,
+    name_options,
+)
 from namestore.reconcile import Kind
 from namestore.testing import MemoryStore
 
@@ -159,6 +167,33 @@ def test_the_policy_decides_and_the_document_keeps_its_spelling(site: Site) -> N
 def test_a_slug_comes_from_the_function_of_the_application(site: Site) -> None:
     slug = Slug("post", populate_from="title", slugify=lambda title: title.replace("ü", "ue"))
     assert site.open(fields={"slug": slug}).create({"_id": "1", "title": "für"})["slug"] == "fuer"
+
+
+def test_options_reach_the_registry_and_a_sweep_applies_them_after_a_crash(site: Site) -> None:
+    names, users = site.names, site.users
+    names.put_namespace("user", PRESETS["username"])
+
+    def look(name: str) -> tuple[Refusal | None, bool]:
+        return names.check(f"user:{name}").refusal, bool(names.resolve(f"user:{name}").redirect)
+
+    with pytest.raises(errors.NameRefused):
+        users.create({"_id": "1", "username": "admin"})
+    users.create({"_id": "2", "username": "first"})
+    with name_options(override=True):
+        users.create({"_id": "1", "username": "admin"})
+        with pytest.raises(errors.NameRefused):
+            users.set("2", username="admin")
+    users.set("2", username="second")
+    assert look("first") == (Refusal.HELD_BACK, True)
+    with site.dying("update", after=True), name_options(redirect=False):
+        users.set("2", username="third")
+    users.sweep()
+    assert look("second") == (Refusal.HELD_BACK, False)
+    with site.dying("delete", after=True), name_options(skip_hold_back=True):
+        users.delete("2")
+    users.sweep()
+    assert look("third") == (None, False)
+    site.assert_has(admin="1")
 
 
 def test_slugs_are_generated_unless_they_are_chosen(site: Site) -> None:

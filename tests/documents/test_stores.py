@@ -16,13 +16,16 @@ from bson import Binary, Decimal128, Int64, ObjectId
 from pymongo import AsyncMongoClient, MongoClient, monitoring
 from pymongo.errors import DuplicateKeyError
 
-from namestore import errors
+from namestore import NameStore, errors
+from namestore._config import CallersConfig, TokenConfig
 from namestore.contrib.dynamodb import DynamoStore
 from namestore.contrib.mongodb import MongoStore
 from namestore.documents import AsyncUniqueNames, Store, UniqueNames
 from namestore.testing import MemoryStore
+from tests.support.certificates import Authority
 from tests.support.dynamodb import DynamoDB
 from tests.support.mongodb import Mongod, ReplicaSet, ShardedCluster
+from tests.support.served_node import served_node
 
 pytestmark = pytest.mark.slow
 
@@ -172,6 +175,40 @@ async def test_all_calls_work_with_asyncio(mongodb: ReplicaSet, namestore: Memor
         await users.set(alice, username="bob")
         assert await users.sweep() == (0, 0, 0)
     assert (await names.lookup("user:bob")).owner == f"oid:{alice['_id']}"
+
+
+def test_the_right_claim_includes_the_binding_of_its_database_only(
+    dynamodb: DynamoDB, authority: Authority, tmp_path: Path
+) -> None:
+    rights, files = ("register:user:", "change:user:", "read:user:"), authority.issue("server")
+    tokens = tuple(
+        TokenConfig(each, hashlib.sha256(each.encode()).digest(), (*rights, f"claim:{each}:"))
+        for each in ("eu", "e")
+    )
+    first, restored = (DynamoStore(dynamodb.new_table(id="S")) for _ in range(2))
+    with (
+        served_node(tmp_path, CallersConfig(files.certificate, files.key, tokens=tokens)) as node,
+        NameStore(node.endpoint, tls=authority.certificate, token="eu", timeout=60) as own,
+        NameStore(node.endpoint, tls=authority.certificate, token="e", timeout=60) as other,
+    ):
+        with pytest.raises(errors.PermissionDenied, match="right claim for 'eu:'"):
+            UniqueNames(other, first, **SETTINGS).create({"id": "1", "username": "alice"})
+        with pytest.raises(errors.PermissionDenied):
+            other.register("namestore:database/eu:identity", "squatter")
+        users = UniqueNames(own, first, **SETTINGS)
+        users.create({"id": "1", "username": "alice"})
+        identity = users.identity()
+        with pytest.raises(errors.PermissionDenied):
+            other.release("namestore:database/eu:identity", identity)
+        with pytest.raises(errors.PermissionDenied):
+            other.release(f"namestore:field/{identity}/username", "eu")
+        with pytest.raises(errors.PermissionDenied):
+            list(other.list("namestore:field/"))
+        with pytest.raises(errors.WrongCollection, match="pass database='eu'"):
+            UniqueNames(other, first, **SETTINGS | {"database": "e"}).delete("1")
+        UniqueNames(own, restored, **SETTINGS, replaces=[identity]).create({"id": "2"})
+        with pytest.raises(errors.WrongCollection):
+            UniqueNames(own, first, **SETTINGS).sweep()
 
 
 @pytest.mark.full

@@ -27,9 +27,9 @@ from tests.support.servers import closed_port
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 GUIDE = Guide("javascript.md")
+GUIDE.files |= Guide("life-of-an-account.md").files
 # Only the rights that the guide names.
 RIGHTS = ("register:user:", "change:user:", "read:user:", "claim:edge-users:")
-RIGHTS += ("register:namestore:", "read:namestore:")
 
 WORKERD = """
 using Workerd = import "/workerd/workerd.capnp";
@@ -142,6 +142,7 @@ def test_documents_in_nodejs(project: Path, node: ServedNode, mongodb: Any) -> N
     for name in ("try.mjs", "posts.mjs", "pages.mjs"):
         GUIDE.run(project, name, **variables)
     assert users.count_documents({}) == 2
+    GUIDE.run(project, "exceptions.mjs", **variables)
 
 
 def test_client_in_nodejs(project: Path, node: ServedNode) -> None:

@@ -35,6 +35,7 @@ import { Client } from "namestore";
 import { uniqueNames } from "namestore/mongoose";
 import { User } from "./user.mjs";
 
+await User.names().set("id", { username: "admin" }, { override: true });
 // @ts-expect-error
 await User.names().find({ usernme: "alice" });
 // @ts-expect-error

@@ -29,10 +29,11 @@ export class Binding {
     const { database, collection } = this;
     const fieldsOf = (each: string) =>
       collection.fields.map(({ path }) => `namestore:field/${each}/${path}`).sort();
-    const own = `namestore:database/${database}`;
+    const own = `namestore:database/${database}:identity`;
     const fields = fieldsOf(identity);
     const all = [own, ...fields, ...collection.replaces.flatMap(fieldsOf)];
-    const found = await Promise.all(all.map((name) => this.#ownerOf(name)));
+    const found = [await this.#ownerOf(own)]; // first, because its error names a missing right
+    found.push(...(await Promise.all(all.slice(1).map((name) => this.#ownerOf(name)))));
 
     const compare = (name: string, owner: string | undefined) => {
       if (owner === undefined || owner === (name === own ? identity : database)) return;
@@ -70,7 +71,9 @@ export class Binding {
 
   async #ownerOf(name: string): Promise<string | undefined> {
     const record = await this.client.lookup(name);
-    if (record && !record.owner) throw new AccessDenied("this needs the right read:namestore:");
+    if (record && !record.owner) {
+      throw new AccessDenied(`this needs the right claim:${this.database}:`);
+    }
     return record?.owner;
   }
 

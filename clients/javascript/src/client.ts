@@ -192,6 +192,19 @@ export class Client {
   }
 }
 
+/** Exceptions for one change of names. The registry keeps them with the claim. */
+export interface NameOptions {
+  /**
+   * True: take a reserved word, a look-alike or a name that is held back, but never a name that
+   * has a holder. It needs the right `override`.
+   */
+  override?: boolean | undefined;
+  /** True: the old name is free at once, without a redirect. It needs the right `override`. */
+  skipHoldBack?: boolean | undefined;
+  /** False: nothing leads from the old name to the new one. It needs no right. */
+  redirect?: boolean | undefined;
+}
+
 /** `Client.claims`. docs/claims.md explains the calls. Repeating any of them is safe. */
 export class ClaimCalls {
   readonly #transport: Transport;
@@ -208,8 +221,10 @@ export class ClaimCalls {
   async claim(
     claimId: string,
     claim: { database: string; owner: string; names?: string[]; oldName?: string | undefined },
+    { override = false, skipHoldBack = false, redirect = true }: NameOptions = {},
   ): Promise<NameRecord | undefined> {
-    return (await this.#transport.call("Claim", { id: claimId, body: claim })).record;
+    const body = { ...claim, override, skipHoldBack, skipRedirect: !redirect };
+    return (await this.#transport.call("Claim", { id: claimId, body })).record;
   }
 
   /** Ends 1 to 1000 claims, and returns the ids of those that were still open. */

@@ -1,6 +1,6 @@
 /** `UniqueNames`: checks what an application asks for, and hands it to the protocol. */
 
-import type { Client } from "./client.js";
+import type { Client, NameOptions } from "./client.js";
 import { Collection, newSignUp, type Snapshot } from "./collection.js";
 import {
   ConfigError,
@@ -44,7 +44,7 @@ export interface UniqueNamesOptions<Field extends string, Other extends string =
  * Keeps the names in a collection unique, also across collections, wherever a process dies.
  *
  * Change these fields, and delete documents, only through this class; see `protect`. Call `sweep`
- * once a minute.
+ * once a minute. `create`, `set` and `delete` take `NameOptions`.
  * A `key` is the value of the key's only field, or an object with all, such as the document.
  *
  * Besides its own errors, each method can throw `RegistryUnavailable`, `WrongCollection`,
@@ -91,7 +91,9 @@ export class UniqueNames<Field extends string, Other extends string = never> {
    */
   async create<Given extends object>(
     document: Given,
+    options: NameOptions = {},
   ): Promise<Given & Record<Field, string | null> & Document> {
+    checkOptions(options);
     let rest = checkedObject(document, "the document");
     const values = this.#collection.valuesOf(rest);
     const hidden = Object.keys(rest).find(
@@ -116,7 +118,8 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     await translated(this.#stamps.binding.check(true));
     const { stored, inserted } = await this.#insert(rest, hasNames ? newSignUp() : null);
     try {
-      const written = await translated(this.#stamps.change(inserted.key, plan, { inserted }));
+      const change = this.#stamps.change(inserted.key, plan, { ...options, inserted });
+      const written = await translated(change);
       const add = (all: Document, field: NameField) =>
         withValue(all, field.path, field.labelIn(written));
       return this.fields.reduce(add, stored) as Given & Record<Field, string | null>;
@@ -141,9 +144,9 @@ export class UniqueNames<Field extends string, Other extends string = never> {
   async set(
     key: unknown,
     names: Values<Field, Other>,
-    options: { write?: Store["update"] } = {},
+    options: NameOptions & { write?: Store["update"] } = {},
   ): Promise<Record<Field, string | null>> {
-    checkKeys(options, ["write"], InvalidRequest);
+    checkOptions(options, "write");
     const given = this.#checked(names);
     const plan = (now: Snapshot) => this.#plan(now, given);
     const change = this.#stamps.change(await this.#collection.keyOf(key), plan, options);
@@ -158,8 +161,11 @@ export class UniqueNames<Field extends string, Other extends string = never> {
    * @param options `write` takes the place of the store's `delete`, as for `set`.
    * @throws {DocumentMissing} The key has no document.
    */
-  async delete(key: unknown, options: { write?: Store["delete"] } = {}): Promise<void> {
-    checkKeys(options, ["write"], InvalidRequest);
+  async delete(
+    key: unknown,
+    options: NameOptions & { write?: Store["delete"] } = {},
+  ): Promise<void> {
+    checkOptions(options, "write");
     const none = Object.fromEntries(this.fields.map(({ path }) => [path, null]));
     const plan = (now: Snapshot) => this.#plan(now, none);
     const found = await this.#collection.keyOf(key);
@@ -362,6 +368,14 @@ export class UniqueNames<Field extends string, Other extends string = never> {
 }
 
 const IDENTITY = /^[0-9a-f]{12}$/;
+
+/** Refuses unknown options, and a value such as "false", which would count as true. */
+function checkOptions(options: NameOptions, ...more: string[]): void {
+  const flags = ["override", "skipHoldBack", "redirect"] as const;
+  checkKeys(options, [...flags, ...more], InvalidRequest);
+  const field = flags.find((each) => !["boolean", "undefined"].includes(typeof options[each]));
+  if (field) throw new InvalidRequest(`${field} must be true or false`, { field });
+}
 
 /** Refuses objects whose fields are not their own properties: their names would be ignored. */
 function checkedObject(value: unknown, what: string): Document {

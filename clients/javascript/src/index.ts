@@ -6,6 +6,7 @@ export {
   type ChangeOptions,
   type ClaimCalls,
   Client,
+  type NameOptions,
   type OwnerOptions,
   type RegisterOptions,
   type ReleaseOptions,

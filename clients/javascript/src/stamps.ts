@@ -7,7 +7,7 @@
 
 import type { NameRecord } from "./api.js";
 import { Binding } from "./binding.js";
-import type { Client } from "./client.js";
+import type { Client, NameOptions } from "./client.js";
 import { type Collection, isAbandoned, type Snapshot, wrongCollection } from "./collection.js";
 import {
   AccessDenied,
@@ -47,7 +47,7 @@ export interface Plan {
   others?: Document;
 }
 
-interface Options {
+interface Options extends NameOptions {
   deletes?: boolean;
   /** A document that the caller has just inserted with the mark of a sign-up. */
   inserted?: Snapshot;
@@ -110,7 +110,7 @@ export class Stamps {
       await this.binding.check(true);
       if (document !== inserted) await this.#settle("committed", document.ids);
 
-      const claimed = await this.#claimAll(document, changes);
+      const claimed = await this.#claimAll(document, changes, options);
       if (!claimed) continue;
       const { claims, names } = claimed;
       // A scope is written with its name, in case another writer has changed it meanwhile.
@@ -235,13 +235,14 @@ export class Stamps {
   async #claimAll(
     document: Snapshot,
     changes: readonly Change[],
+    options: NameOptions,
   ): Promise<{ claims: Claim[]; names: Names } | undefined> {
     const claims: Claim[] = [];
     const names: Names = {};
     try {
       for (const change of changes) {
         const claimId = await this.collection.newId();
-        const name = await this.#claim(claimId, document.owner, change);
+        const name = await this.#claim(claimId, document.owner, change, options);
         claims.push({ claimId, name });
         names[change.field.path] = name || null;
       }
@@ -254,19 +255,25 @@ export class Stamps {
   }
 
   /** Returns the name that was granted, as the field gets it. Empty: the field has none. */
-  async #claim(claimId: string, owner: string, change: Change): Promise<string> {
+  async #claim(
+    claimId: string,
+    owner: string,
+    change: Change,
+    options: NameOptions,
+  ): Promise<string> {
     const { old, candidates } = change;
     const field = change.field.path;
     if (old === null && !candidates.length) return "";
     try {
       if (!isSendable(old ?? "")) throw invalidName("old_name");
       if (!candidates.every(isSendable)) throw invalidName("names");
-      const record = await this.client.claims.claim(claimId, {
+      const claim = {
         database: this.database,
         owner,
         names: candidates,
         oldName: old ?? undefined,
-      });
+      };
+      const record = await this.client.claims.claim(claimId, claim, options);
       return record && candidates.length ? change.field.labelOf(record.displayName) : "";
     } catch (cause) {
       if (cause instanceof NameRefused) {
@@ -275,7 +282,9 @@ export class Stamps {
       }
       if (!(cause instanceof InvalidRequest && cause.reason === "INVALID_NAME")) throw cause;
       // The registry never had it.
-      if (cause.field === "old_name") return this.#claim(claimId, owner, { ...change, old: null });
+      if (cause.field === "old_name") {
+        return this.#claim(claimId, owner, { ...change, old: null }, options);
+      }
       const finding = cause.message.replace(`${cause.field}: `, "");
       const message = `${finding.charAt(0).toUpperCase()}${finding.slice(1)}.`;
       throw new NameRefused(message, { refusal: "INVALID_BY_POLICY", field, cause });

@@ -140,6 +140,16 @@ for (const [kind, names] of Object.entries({ node, memory })) {
       }
     });
 
+    test("an override passes the rules for letters, but no holder and no other character", async () => {
+      const claim = (name, owner = "ann") =>
+        names.claims.claim(unique(), { database: "eu", owner, names: [name] }, { override: true });
+      for (const name of ["person:54321", "person:-bob", "article:.well-known"]) await claim(name);
+      await thrown(claim("person:54321", "bob"), "NameRefused", { refusal: "TAKEN" });
+      for (const name of ["person:al", "person:a b c", "address:ann"]) {
+        await thrown(claim(name), "NameRefused", { refusal: "INVALID_BY_POLICY" });
+      }
+    });
+
     test("a refusal as JSON or in a log has its message, and not the holder", async () => {
       const name = unique("room:");
       await names.register(name, { owner: "secret-key" });

@@ -132,6 +132,45 @@ test("names change together, or not at all", async () => {
   );
 });
 
+test("options reach the registry, and a sweep applies them after a crash", async () => {
+  const { users, faulty, store, user, held } = await site();
+  await setPolicy(user, { preset: "username" });
+  const dying = faulty({
+    read: (...given) => (hasDied ? crash() : store.read(...given)),
+    async update(...given) {
+      hasDied = await store.update(...given);
+      await crash();
+    },
+  });
+  let hasDied = false;
+  const look = async (name) => {
+    const { redirect } = await (await fetch(`${url}/v1/names/${user}:${name}`)).json();
+    return [(await client.check(`${user}:${name}`)).refusal, redirect?.name];
+  };
+  const refused = (work, refusal) => thrown(work, "NameRefused", { refusal });
+
+  await refused(users.create({ [id]: "a", name: "admin" }), "RESERVED_WORD");
+  await users.create({ [id]: "a", name: "admin" }, { override: true });
+  await users.create({ [id]: "b", name: "first" });
+  await refused(users.set("b", { name: "admin" }, { override: true }), "TAKEN");
+  await users.set("b", { name: "second" });
+  assert.deepEqual(await look("first"), ["HELD_BACK", `${user}:second`]);
+  await users.set("b", { name: "third" }, { redirect: false });
+  assert.deepEqual(await look("second"), ["HELD_BACK", undefined]);
+  await assert.rejects(dying.set("b", { name: "fourth" }, { skipHoldBack: true }), /crash/);
+  assert.equal((await users.sweep()).committed, 1);
+  assert.deepEqual(await look("third"), [undefined, undefined]);
+  await users.delete("b", { skipHoldBack: true });
+  assert.deepEqual(await look("fourth"), [undefined, undefined]);
+
+  for (const options of [{ override: "false" }, { skip_hold_back: true }]) {
+    await thrown(users.create({ [id]: "c", name: "root" }, options), "InvalidRequest");
+    await thrown(users.set("a", { name: "root" }, options), "InvalidRequest");
+    await thrown(users.delete("a", options), "InvalidRequest");
+  }
+  assert.deepEqual(await held(), { admin: "a" });
+});
+
 test("one of several sign-ups with the same names gets them", async () => {
   const { users, documents, held } = await site();
   await Promise.allSettled(

@@ -45,6 +45,8 @@ _log = get_logger(__name__)
 
 # The candidates for one slug count as one write. Longer lists cost more, since refusals are stored.
 _CANDIDATES_PER_WRITE = 16
+# The names that tie a collection to its database: see "The binding" in docs/documents.md.
+_BOUND_DATABASE, _BOUND_FIELD = "namestore:database/", "namestore:field/"
 
 
 class Rights:
@@ -59,9 +61,10 @@ class Rights:
         reads_all: True if the caller may read every name.
         reach: The rights that depend on the state. The caller may see and settle the claims that
             it could have made, and change the records of its databases.
+        granted: The given verbs, each with the prefixes of the names for which it is allowed.
     """
 
-    __slots__ = ("_divided", "_prefixes", "is_empty", "reach", "reads_all")
+    __slots__ = ("_divided", "_prefixes", "granted", "is_empty", "reach", "reads_all")
 
     def __init__(self, rights: Iterable[str]) -> None:
         prefixes: dict[str, set[str]] = {verb: set() for verb in VERBS}
@@ -72,18 +75,17 @@ class Rights:
                     # The prefix of `claim` is a database, and that of `*` is a prefix of names.
                     if each != "claim" or verb == "claim" or not prefix:
                         prefixes[each].add(unicodedata.normalize("NFC", prefix))
-        self._prefixes = {verb: tuple(found) for verb, found in prefixes.items()}
+        given = {verb: tuple(sorted(found)) for verb, found in prefixes.items()}
+        self.granted = {verb: found for verb, found in given.items() if found and verb != "*"}
         self.is_empty = not any(prefixes.values())
+        self.reach = Reach(given["register"], given["change"], given["claim"])
+        for database in given["claim"]:  # it includes the binding, but changes none of another's
+            for verb in ("read", "register"):
+                prefixes[verb] |= {_BOUND_DATABASE + database, _BOUND_FIELD}
+            prefixes["change"].add(_BOUND_DATABASE + database)
+        self._prefixes = {verb: tuple(found) for verb, found in prefixes.items()}
         self.reads_all = self.allow(("read",), "")
-        verbs = "register", "change", "claim"
-        self.reach = Reach(*(tuple(sorted(prefixes[verb])) for verb in verbs))
         self._divided: dict[tuple[str, ...], tuple[str, ...]] = {}
-
-    @property
-    def granted(self) -> dict[str, tuple[str, ...]]:
-        """The allowed verbs, each with the prefixes of the names for which it is allowed."""
-        found = {verb: tuple(sorted(prefixes)) for verb, prefixes in self._prefixes.items()}
-        return {verb: prefixes for verb, prefixes in found.items() if prefixes and verb != "*"}
 
     def allow(self, verbs: Iterable[str], name: str) -> bool:
         """Returns True if a verb is allowed for a name, or for all names with that prefix."""
@@ -602,6 +604,9 @@ class GuardedNode:
         return rights.beyond(rule.verbs, names)
 
     def _lacks(self, rule: Rule, name: str) -> PermissionDenied:
+        if name.startswith(_BOUND_DATABASE) and rule.verbs[0] in ("read", "register", "change"):
+            database = name.removeprefix(_BOUND_DATABASE).partition(":")[0]
+            return self._denied(f"lacks the right claim for {shown(database + ':')}")
         scope = f" for {shown(name)}" if name else ""
         return self._denied(f"lacks the right {rule.verbs[0]}{scope}")
 

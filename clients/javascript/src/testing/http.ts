@@ -20,6 +20,7 @@ interface Given {
   toName?: string;
   oldName?: string;
   database?: string;
+  override?: boolean;
   committed?: string[];
   rolledBack?: string[];
   prefix?: string;
@@ -79,11 +80,11 @@ const CALLS: Record<Exclude<Call, "Status">, (state: State, given: Given) => obj
     return { released: true };
   },
 
-  Claim(state, { id, names, oldName, owner = "", database = "" }) {
+  Claim(state, { id, names, oldName, owner = "", database = "", override }) {
     const row = { owner, database };
     const old = oldName ? wellFormed(state, oldName, "old_name").name : "";
     const isFree = (name: string) => state.mayClaim(name, old, row);
-    const taken = names.length ? firstAllowed(state, names, "names", isFree) : undefined;
+    const taken = names.length ? firstAllowed(state, names, "names", isFree, override) : undefined;
     return { claimed: true, record: state.claim(id, row, taken, old) };
   },
 
@@ -183,8 +184,11 @@ function firstAllowed(
   names: string[],
   field: string,
   isFree: (name: string) => boolean,
+  override = false,
 ): Spelled {
-  const all = names.map((each) => wellFormed(state, each, field));
+  const all = names
+    .map((each) => wellFormed(state, each, field))
+    .map((each) => (override && each.canOverride ? { ...each, finding: undefined } : each));
   const granted = all.find(({ name, finding }) => !finding && isFree(name));
   if (granted) return granted;
   const { name, finding } = all.find((each) => !each.finding) ?? (all[0] as Spelled);

@@ -17,22 +17,28 @@ export interface Spelled {
   displayName: string;
   /** Why it is not granted. Undefined: it is allowed. */
   finding?: string | undefined;
+  /** True if `override` passes the finding. */
+  canOverride?: boolean;
   /** True if it is no name under any policy. */
   isMalformed?: boolean;
 }
 
 const LABEL_BYTES_MAX = 512;
 
+// `override` passes `start`, but not `pattern`.
 const PRESETS = {
   username: {
-    pattern: /^(?=.*\p{L})(?![.-])[\p{L}\p{M}\p{Nd}_.'-]{3,30}$/u,
+    start: /^(?=.*\p{L})(?![.-])/u,
+    pattern: /^[\p{L}\p{M}\p{Nd}_.'-]{3,30}$/u,
     rule: "use 3 to 30 letters, digits and _ . ' -, with a letter, and no dot or hyphen first",
   },
   slug: {
-    pattern: /^(?=.*[\p{L}\p{Nd}])(?![.-])[\p{L}\p{M}\p{Nd}_.-]{1,200}$/u,
+    start: /^(?=.*[\p{L}\p{Nd}])(?![.-])/u,
+    pattern: /^[\p{L}\p{M}\p{Nd}_.-]{1,200}$/u,
     rule: "use 1 to 200 letters, digits and _ . -, and no dot or hyphen first",
   },
   email: {
+    start: /^/,
     pattern: /^[^\s@]+@[^\s@.]+(\.[^\s@.]+)+$/u,
     rule: "write an email address, such as ann@example.org",
   },
@@ -73,8 +79,10 @@ export function spell(policies: Policies, displayName: string): Spelled {
   if (policy.scoped && scope.length < 2) {
     return { name, displayName, finding: "write a scope and a slash before the name" };
   }
-  const { pattern, rule } = PRESETS[policy.preset];
+  const { start, pattern, rule } = PRESETS[policy.preset];
   // Wide characters count twice towards the least length.
   const wide = label.length === 2 ? label.replace(/[\u2e80-\ud7a3]/g, "$&$&") : label;
-  return { name, displayName, finding: pattern.test(wide) ? undefined : rule };
+  const fits = pattern.test(wide);
+  const finding = fits && start.test(label) ? undefined : rule;
+  return { name, displayName, finding, canOverride: fits };
 }
