@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -15,10 +16,14 @@ from django.db.models import F
 from django.db.models.functions import Now
 from django.db.transaction import atomic, set_rollback
 from django.forms import modelform_factory
+from django.test import RequestFactory
+from django.utils.module_loading import import_string
 
 from namestore import PRESETS, Refusal
 from namestore.claims._options import current_options
 from namestore.contrib.django import bypass, get_by_name, move, name_options
+from namestore.contrib.django.fields import PartialUniqueConstraint
+from namestore.contrib.django.views import LiveCheckView
 from namestore.errors import ConfigError, InvalidRequest, NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
@@ -105,6 +110,12 @@ def test_a_slug_comes_from_the_function_of_its_field_and_is_no_route() -> None:
     assert field.clone().slugify is field.slugify  # as in a migration
 
 
+@pytest.mark.parametrize("database_url", ("sqlite",), indirect=True)
+def test_a_migration_keeps_the_index_that_mysql_can_leave_out() -> None:
+    (index,) = Draft._meta.constraints
+    assert import_string(index.deconstruct()[0]) is type(index) is PartialUniqueConstraint
+
+
 def test_the_columns_of_a_condition_are_guarded(names: MemoryStore) -> None:
     jane = Person.objects.create(username="jane")
     with pytest.raises(InvalidRequest):
@@ -166,13 +177,34 @@ def test_two_columns_neither_share_a_name_nor_take_that_of_another_row(names: Me
 def test_an_override_passes_the_policy_in_saves_and_forms_but_never_a_row(
     names: MemoryStore,
 ) -> None:
+    def live_check() -> str | None:
+        view = LiveCheckView.as_view(model=Person, field="username")
+        return json.loads(view(RequestFactory().get("/", {"name": "root"})).content)["code"]
+
     assert errors(None, username="root") == {"username": "reserved_word"}
+    assert live_check() == "reserved_word"
     with name_options(override=True):
+        assert live_check() is None
         assert errors(None, username="root") == {}
         Person.objects.using("other").create(username="root")
         assert errors(None, username="root") == {"username": "taken"}
         assert refusal(Person.objects.create(username="jane"), username="root") is Refusal.TAKEN
     assert [each.override for each in names.history("user:root").holdings] == [True]
+
+
+def test_a_merge_in_one_transaction_happens_wholly_or_not_at_all(names: MemoryStore) -> None:
+    for username in ("carol", "carol2"):
+        Person.objects.create(username=username)
+    for commits, left in ((False, ["user:carol", "user:carol2"]), (True, ["user:carol"])):
+        duplicate, survivor = Person.objects.order_by("username")
+        with atomic():
+            duplicate.delete()
+            with name_options(override=True):
+                change(survivor, username="carol")
+            set_rollback(not commits)
+        command("namestore_sweep")
+        assert held(names) == left
+    assert names.resolve("user:carol2").redirect.owner == str(survivor.pk)
 
 
 def test_options_decide_how_the_old_name_ends_even_if_the_commit_comes_later(

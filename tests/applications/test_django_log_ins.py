@@ -40,7 +40,7 @@ def test_addresses_generated_names_and_remote_users() -> None:
 @pytest.mark.full
 def test_a_lock_out_holds_for_all_spellings() -> None:
     pytest.importorskip("axes")
-    assert run_tests("lockouts", settings="lockout_settings") == 16
+    assert run_tests("lockouts", settings="lockout_settings") == 18
 
 
 def test_parallel_workers_keep_the_names_from_migrating() -> None:

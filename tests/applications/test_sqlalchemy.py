@@ -25,6 +25,7 @@ from namestore.errors import ConfigError, InvalidRequest, NameRefused, RegistryU
 from namestore.policy import Policy, Profile, policy_from
 from namestore.testing import MemoryStore
 from tests.applications.databases import MYSQLS, SCOPES, keep_deleted_rows
+from tests.applications.sqlalchemy_fixtures import attached_fixtures
 from tests.support.programs import run_python
 
 
@@ -91,23 +92,7 @@ def names() -> Iterator[MemoryStore]:
         yield made
 
 
-@pytest.fixture
-def sql_engine(database_url: str) -> Iterator[sa.Engine]:
-    made = sa.create_engine(database_url)
-    Base.metadata.create_all(made)
-    yield made
-    made.dispose()
-
-
-@pytest.fixture
-def database(sql_engine: sa.Engine, names: MemoryStore) -> Database:
-    return attach(sql_engine, names, database="eu")
-
-
-@pytest.fixture
-def session(sql_engine: sa.Engine, database: Database) -> Iterator[Session]:
-    with Session(sql_engine) as opened:
-        yield opened
+sql_engine, database, session = attached_fixtures(Base.metadata)
 
 
 def saved(session: Session, row: Any) -> Any:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from datetime import datetime
 from enum import Enum
 from typing import Any
@@ -20,6 +19,7 @@ from namestore.contrib.sqlalchemy import Database, attach, name_options, unique_
 from namestore.errors import ConfigError, InvalidRequest, NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
+from tests.applications.sqlalchemy_fixtures import attached_fixtures
 
 
 class Base(DeclarativeBase):
@@ -42,11 +42,13 @@ class Person(Base):
     alias: Mapped[str | None] = unique_name("user", sa.String(60))
     is_active: Mapped[bool] = mapped_column("active", default=True)
     left: Mapped[datetime | None]
+    drafts: Mapped[list[Draft]] = orm.relationship(cascade="all, delete-orphan")
 
 
 class Draft(Base):
     __tablename__ = "drafts"
     id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
+    author_id: Mapped[UUID | None] = mapped_column(sa.ForeignKey(Person.id))
     title: Mapped[str] = mapped_column(sa.Text)
     state: Mapped[State] = mapped_column(default=State.DRAFT)
     slug: Mapped[str] = unique_slug(
@@ -65,23 +67,7 @@ def names(namestore: MemoryStore) -> MemoryStore:
     return namestore
 
 
-@pytest.fixture
-def sql_engine(database_url: str) -> Iterator[sa.Engine]:
-    made = sa.create_engine(database_url)
-    Base.metadata.create_all(made)
-    yield made
-    made.dispose()
-
-
-@pytest.fixture
-def database(sql_engine: sa.Engine, names: MemoryStore) -> Database:
-    return attach(sql_engine, names, database="eu")
-
-
-@pytest.fixture
-def session(sql_engine: sa.Engine, database: Database) -> Iterator[Session]:
-    with Session(sql_engine) as opened:
-        yield opened
+sql_engine, database, session = attached_fixtures(Base.metadata)
 
 
 def held(names: MemoryStore) -> list[str]:
@@ -201,6 +187,41 @@ def test_options_apply_to_the_flushes_in_their_block(session: Session, names: Me
     assert (held(names), names.resolve("user:jane").redirect) == (["user:root"], None)
     save(session, jane, is_active=False)
     assert held(names) == []
+
+
+@pytest.mark.parametrize("how", ("delete", "deactivate", "orphan"))
+def test_a_name_that_is_given_up_in_a_block_never_loses_its_options(
+    session: Session, names: MemoryStore, how: str
+) -> None:
+    jane = save(session, Person(username="jane", drafts=[Draft(title="Hi", state=State.PUBLIC)]))
+    give_up = {
+        "delete": lambda: session.delete(jane),
+        "deactivate": lambda: setattr(jane, "is_active", False),
+        "orphan": lambda: jane.drafts.clear(),  # a rollback replaces the list
+    }[how]
+    with name_options(skip_hold_back=True):
+        give_up()
+    with pytest.raises(InvalidRequest, match="flush or commit inside the block"):
+        session.flush()
+    session.rollback()
+    with name_options(skip_hold_back=True):
+        give_up()
+        session.flush()
+    session.commit()
+    assert names.check("post:hi" if how == "orphan" else "user:jane")
+    session.delete(save(session, Person(username="bob")))
+    session.commit()
+    assert names.check("user:bob").refusal is Refusal.HELD_BACK
+
+
+def test_a_merge_takes_one_transaction(session: Session, names: MemoryStore) -> None:
+    duplicate, survivor = (save(session, Person(username=each)) for each in ("carol", "carol2"))
+    session.delete(duplicate)
+    session.flush()
+    with name_options(override=True):
+        save(session, survivor, username="carol")
+    assert held(names) == ["user:carol"]
+    assert names.resolve("user:carol2").redirect.owner == str(survivor.id)
 
 
 def test_options_reach_the_flush_of_an_async_session(names: MemoryStore, tmp_path: Any) -> None:

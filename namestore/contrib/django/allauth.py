@@ -9,7 +9,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest
 from django.views.decorators.debug import sensitive_variables
 
-from namestore.contrib.django.auth import lockout_key
+from namestore.contrib.django.auth import counted_name
 
 __all__ = ["AccountAdapter"]
 
@@ -28,8 +28,9 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]
 
     @sensitive_variables()
     def pre_authenticate(self, request: HttpRequest, **credentials: Any) -> None:
-        """Counts the attempt under its `lockout_key`. Raises `ValidationError` if it is locked."""
+        """Counts the attempt for its account. Raises `ValidationError` if that is locked."""
+        # Not the hash of `lockout_key`: allauth ends a lock-out by the stored address.
         for kind in ("email", "username"):
             if credentials.get(kind):
-                credentials[kind] = lockout_key(request, {kind: credentials[kind]})
+                credentials[kind] = counted_name(request, {kind: credentials[kind]})
         super().pre_authenticate(request, **credentials)

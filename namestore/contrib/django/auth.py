@@ -18,6 +18,7 @@ from django.contrib.auth import backends, get_backends, get_user_model
 from django.core.exceptions import ObjectDoesNotExist
 from django.db import IntegrityError, router, transaction
 from django.http import HttpRequest
+from django.utils.crypto import salted_hmac
 from django.views.decorators.debug import sensitive_variables
 
 from namestore.contrib.django.fields import all_rows
@@ -26,7 +27,7 @@ from namestore.errors import NamestoreError
 
 __all__ = ["ModelBackend", "RemoteUserBackend", "lockout_key"]
 
-# The attribute of a request with the key of each name that `lockout_key` was asked for.
+# The attribute of a request with each result of `counted_name`, by the typed name.
 _KEYS = "namestore_lockout_keys"
 
 _log = logging.getLogger("namestore.auth")
@@ -140,9 +141,9 @@ class RemoteUserBackend(backends.RemoteUserBackend):
 def lockout_key(request: HttpRequest, credentials: Mapping[str, Any] | None = None) -> str | None:
     """Returns the text under which to count a failed log-in: the same for all spellings of a name.
 
-    It is the name as the user's row has it. Without such a user, it is the registry's spelling, so
-    it is locked in the same way. While the registry is down, only an exact name
-    finds its row. Another one is its own key, and `ModelBackend` refuses it in this request.
+    It is a hash that depends on `SECRET_KEY`, so a page that repeats it shows neither whether the
+    user exists nor how the name is spelled. While the registry is down, only an exact name finds
+    its row. Another one has its own key, and `ModelBackend` refuses it in this request.
 
     It makes two calls for each field with which users log in, once in a request. It writes nothing,
     and raises no error of the registry.
@@ -155,6 +156,16 @@ def lockout_key(request: HttpRequest, credentials: Mapping[str, Any] | None = No
     Returns:
         The key. None: the credentials have no name.
     """
+    name = counted_name(request, credentials)
+    if name is None:
+        return None
+    text = name.encode(errors="surrogatepass")
+    return salted_hmac("namestore.lockout_key", text, algorithm="sha256").hexdigest()
+
+
+@sensitive_variables()
+def counted_name(request: HttpRequest, credentials: Mapping[str, Any] | None) -> str | None:
+    """Returns the name as the user's row has it, or else as the registry spells it."""
     model: Any = get_user_model()
     own = (each for each in get_backends() if isinstance(each, ModelBackend))
     fields = [backend.field or model.USERNAME_FIELD for backend in own]

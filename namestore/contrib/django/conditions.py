@@ -32,6 +32,22 @@ _STABLE = (
 _NAME_CHARS_MAX = 63
 
 
+class PartialUniqueConstraint(models.UniqueConstraint):
+    """The unique index that a field with a `condition` adds to its model. Migrations refer to it.
+
+    MySQL and MariaDB have no such index, and leave it out.
+    """
+
+    def create_sql(self, model: Any, schema_editor: Any) -> Any:
+        """Returns a statement in any case: for a table with a `db_default`, Django runs a None."""
+        return super().create_sql(model, schema_editor) or "DO 0"
+
+    def deconstruct(self) -> Any:
+        """Returns the arguments for migrations, with the public name."""
+        _, args, kwargs = super().deconstruct()
+        return "namestore.contrib.django.fields.PartialUniqueConstraint", args, kwargs
+
+
 def columns_of(field: Any) -> list[Any]:
     """Returns the fields of its own table that a field's condition reads."""
     if not isinstance(field.condition, models.Q):
@@ -108,7 +124,7 @@ def add_index(field: Any) -> None:
     meta = field.model._meta
     name = truncate_name(f"{meta.app_label}_{meta.model_name}_{field.name}_unique", _NAME_CHARS_MAX)
     if isinstance(field.condition, models.Q) and all(c.name != name for c in meta.constraints):
-        index = models.UniqueConstraint(fields=[field.name], condition=field.condition, name=name)
+        index = PartialUniqueConstraint(fields=[field.name], condition=field.condition, name=name)
         meta.original_attrs["constraints"] = meta.constraints = [*meta.constraints, index]
 
 

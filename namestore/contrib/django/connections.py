@@ -189,7 +189,8 @@ def check_stale(wanted: Sequence[str], owner: str) -> list[CheckResult]:
     """Checks names for a live check: at any node, and without a long wait."""
     names = client()
     with brief_read(names, stale=True) as timeout:
-        return names.check_many(wanted, owner, stale=True, timeout=timeout)
+        override = current_options().override
+        return names.check_many(wanted, owner, override=override, stale=True, timeout=timeout)
 
 
 def _is_test() -> bool:

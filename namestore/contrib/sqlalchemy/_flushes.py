@@ -15,7 +15,6 @@ from sqlalchemy import event, orm
 
 from namestore.claims import TABLE, Claims, check_table, leaving_to_sweep, lock_sqlite
 from namestore.claims._columns import Renaming, claim_columns
-from namestore.claims._options import Options, current_options
 from namestore.claims._rows import check_written, label_of, spelled, translated_errors
 from namestore.contrib.sqlalchemy._columns import (
     Field,
@@ -29,6 +28,11 @@ from namestore.contrib.sqlalchemy._columns import (
 from namestore.contrib.sqlalchemy._conditions import reads_columns
 from namestore.contrib.sqlalchemy._connection import KEY, Connection
 from namestore.contrib.sqlalchemy._errors import InvalidRequest, NameRefused, RegistryUnavailable
+from namestore.contrib.sqlalchemy._options import (
+    require_options_of_assignments,
+    require_options_of_deletions,
+    watch_assignments,
+)
 from namestore.errors import ConfigError
 
 
@@ -77,7 +81,7 @@ def _prepare(mapper: Any, columns: Any) -> None:
         if fields_of(mapper) == [own]:  # these claim all names of a row together
             event.listen(mapper, "before_insert", _before_insert)
             event.listen(mapper, "before_update", _before_update)
-        event.listen(mapper.class_manager[own.keys[0]], "set", partial(_note_options, own))
+        watch_assignments(own)
         event.listen(mapper, "after_insert", partial(_after_write, own))
         event.listen(mapper, "after_update", partial(_after_write, own))
         event.listen(mapper, "before_delete", partial(_before_delete, own))
@@ -110,11 +114,6 @@ def _end_writes(_mapper: Any, connection: sa.Connection, _target: Any) -> None:
     """A flush writes a batch of rows before it calls the first listener for any of them."""
     if work := connection.info.get(KEY):
         work.writing = None
-
-
-def _note_options(own: Field, target: Any, *_: Any) -> None:
-    """Remembers the options under which a name was assigned, because the flush comes later."""
-    sa.inspect(target).info[own, Options] = current_options()
 
 
 def _before_insert(mapper: Any, connection: sa.Connection, target: Any) -> None:
@@ -188,6 +187,7 @@ def _after_delete(own: Field, _mapper: Any, connection: sa.Connection, target: A
     held = own.holding(state.info.pop(own))
     first = fields_in(column.table)[column]  # its query joins no table of a subclass
     if held and first.stored(connection, state.identity) is None:
+        require_options_of_deletions(target)
         claim(own, connection, target, *held, [])
 
 
@@ -233,13 +233,7 @@ def _plan(
             f"{own.title}: {own.keys[1]} is the owner of the name and cannot change"
         )
     _, old = own.holding(stored) or (None, None)
-    assigned_under = sa.inspect(target).info.get((own, Options), Options())
-    is_late = assigned_under not in (Options(), current_options())
-    if is_late and own.assigned(target)[own.keys[0]]:
-        raise InvalidRequest(
-            f"{own.title} was assigned inside name_options(), but is flushed with other options; "
-            "flush or commit inside the block"
-        )
+    require_options_of_assignments(own, target)
     is_same = value and old == own.name(value, scope)
     labels = [value] if is_same else own.candidates(target, value)
     facts = [labels[0] if labels and each is own.columns[0] else values[each] for each in own.facts]

@@ -98,7 +98,6 @@ class Draft(models.Model):
         populate_from="title",
         slugify=german,
         condition=models.Q(stars__gt=9),
-        unique=False,
     )
 
 

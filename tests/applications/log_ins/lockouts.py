@@ -16,6 +16,7 @@ from namestore.contrib.django import client
 from namestore.contrib.django.auth import ModelBackend
 from namestore.errors import NoQuorum
 from tests.applications.log_ins.models import User
+from tests.support.guides import code_in
 
 urlpatterns = [path("accounts/", include("allauth.urls")), path("log-in/", LoginView.as_view())]
 
@@ -95,6 +96,18 @@ class Allauth(Limit, TestCase):
 @override_settings(AXES_ENABLED=True)
 class Axes(Limit, TestCase):
     url, field = "/log-in/", "username"
+
+    def test_the_answer_does_not_show_how_the_account_spells_its_name(self) -> None:
+        self.lock(ADDRESSES)
+        form = {"username": ADDRESSES[1], "password": "a guess"}
+        page = Client().post(self.url, form, headers={"x-requested-with": "XMLHttpRequest"})
+        assert page.status_code == 429
+        assert "gmail" not in page.json()["username"]
+
+    def test_the_recipe_unlocks_an_account(self) -> None:
+        self.lock(HANDLES)
+        exec(code_in("django-log-ins.md", "axes.utils"), {})  # noqa: S102  (ours)
+        assert self.log_in(HANDLES[1]) == "welcome"
 
 
 @override_settings(AXES_ENABLED=True)
