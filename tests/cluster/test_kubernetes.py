@@ -141,9 +141,9 @@ def test_objects_are_valid_and_pods_are_restricted(kubernetes: Kubernetes, case:
         if kind in ("StatefulSet", "Deployment", "Job"):
             pod = {"apiVersion": "v1", "kind": "Pod", **each["spec"]["template"]}
             # The controller would add these.
-            pod["metadata"]["name"] = f"{name}-11"
+            pod["metadata"]["generateName"] = f"{name}-"
             if kind == "StatefulSet":
-                pod["spec"]["hostname"] = f"{name}-11"
+                pod["metadata"]["name"] = pod["spec"]["hostname"] = f"{name}-11"
                 pod["metadata"]["labels"]["controller-revision-hash"] = f"{name}-0123456789"
             for claim in each["spec"].get("volumeClaimTemplates", ()):
                 volume = {"name": claim["metadata"]["name"]}
