@@ -117,6 +117,7 @@ _SQLITE = _Queries(
         ON coalesce(c.name = k."to" COLLATE NOCASE, c.pk = k.seq + 1)
     ORDER BY t.schema, t.name, k.id, k.seq""",
 )
+_HAS_TABLE_LIST = "SELECT 1 FROM pragma_pragma_list WHERE name = 'table_list'"
 _QUERIES = {"postgresql": _POSTGRESQL, "sqlite": _SQLITE, "mysql": _MYSQL, "mariadb": _MYSQL}
 
 
@@ -154,6 +155,8 @@ class Catalogue:
 
     def foreign_keys(self) -> list[ForeignKey]:
         """Returns the foreign keys of all tables in all schemas."""
+        if self._queries is _SQLITE and not self._reader.query(_HAS_TABLE_LIST, ()):
+            raise ConfigError("this SQLite cannot list its foreign keys; use 3.37 or newer")
         keys = []
         rows = self._reader.query(self._queries.foreign_keys, ())
         for key, parts in groupby(rows, lambda row: row[:6]):

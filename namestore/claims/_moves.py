@@ -98,14 +98,15 @@ def move(
     with source.transaction():
         original = source.lock(wait=True)
         dependents = None if original is None else _deletable(source, original)
+        to_copy = dependents.missing_in(None) if dependents else Counter()
         leaving = set() if original is None else source.names(original)
         with target.transaction(), copying(source.database, target.database, leaving) as unclaimed:
             # A move in the other direction would hold this lock, and wait for the original's.
             moved = target.lock(wait=False)
             are_both_there = moved is not None and original is not None
             if moved is None and original is not None:
-                if copy is None and dependents:
-                    _require_copies(dependents.missing_in(None), drop, target.database)
+                if copy is None:
+                    _require_copies(to_copy, drop, target.database)
                 (copy or target.insert)(original)
                 moved = target.lock(wait=False)
             if moved is None:
@@ -120,7 +121,7 @@ def move(
                     f"{target.database} has a row of this owner with other names, which may not be "
                     f"a copy of that in {source.database}; compare them, and delete the wrong one"
                 )
-            if dependents and dependents.missing_in(None).keys() - set(drop):
+            if dependents and to_copy.keys() - set(drop):
                 copies = Dependents(target.reader, target.deletion(moved))
                 _require_copies(dependents.missing_in(copies), drop, target.database)
             # The registry may not know a copy that is older than a restore, or that bypassed it.

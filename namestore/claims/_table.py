@@ -83,7 +83,11 @@ class Table(ABC):
         self._connection = connection
         self._schema = connection.schema or self._SCHEMA_DEFAULT
         check_schema(self._schema)
-        self._name = f"{self._QUOTE}{self._schema}{self._QUOTE}.{TABLE}"
+        self._name = self.beside(TABLE)
+
+    def beside(self, table: str) -> str:
+        """Returns the name for SQL of a table in the same schema."""
+        return f"{self._QUOTE}{self._schema}{self._QUOTE}.{table}"
 
     def identity(self) -> str:
         """Returns a text that differs between databases, also between an original and its dump.
@@ -172,7 +176,7 @@ class Table(ABC):
         return identity == self.identity()
 
     def _meaning(self, error: Exception) -> Transaction:
-        found = self._MEANINGS.get(_code_of(error))
+        found = self._MEANINGS.get(code_of(error))
         if found is None:
             raise error
         return found
@@ -499,7 +503,7 @@ def _among(claim_ids: Sequence[str]) -> tuple[str, dict[str, str]]:
     return f" WHERE id IN ({', '.join(f':{name}' for name in parameters)})", parameters
 
 
-def _code_of(error: BaseException | None) -> str:
+def code_of(error: BaseException | None) -> str:
     """Returns the code of a driver's error; may be empty."""
     while error is not None:
         if error.args and isinstance(error.args[0], int):  # the drivers of MySQL

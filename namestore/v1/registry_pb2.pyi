@@ -1260,7 +1260,7 @@ class ClaimRequest(_message.Message):
     override: _builtins.bool
     """For `names`, as in RegisterRequest. The row can then also take a name that another owner has given
     up in a claim of `follows`. The registry keeps this option and the next two with the claim, so
-    Settle applies them, whoever sends it.
+    a sweep after a crash applies them, too.
     """
     skip_hold_back: _builtins.bool
     """For `old_name`, as in RenameRequest."""

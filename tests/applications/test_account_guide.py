@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -39,7 +40,8 @@ sign_up
 
 
 def test_the_recipes_for_django_work(tmp_path: Path, endpoints: str) -> None:
-    pytest.importorskip("guardian")
+    if find_spec("guardian") is None:  # importing it would add its system check to other tests
+        pytest.skip("guardian is not installed")
     start = "python -m django startproject mysite . && python -m django startapp accounts"
     shell(tmp_path, start, endpoints)
     for code in (blocks(SET_UP, "python")[0] + SETTINGS, *blocks(GUIDE, "python")):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import sys
 from importlib.util import find_spec
 from pathlib import Path
@@ -17,11 +18,16 @@ from tests.support.programs import run_program
 pytestmark = pytest.mark.full
 
 LANGUAGES = {"LANGUAGE_CODE": "en", "LANGUAGES": [("en", "English"), ("de", "German")]}
+CACHEOPS = {
+    "CACHEOPS_REDIS": {"unix_socket_path": "redis.sock"},
+    "CACHEOPS": {"packages.*": {"ops": "all", "timeout": 600}},
+}
 USERS = {"AUTH_USER_MODEL": "packages.User", "SECRET_KEY": "not secret"}
 # For each application: the modules that it needs, and Django's settings. None: SQLAlchemy.
 APPLICATIONS: dict[str, tuple[str, dict[str, Any] | None]] = {
     "bakery": ("model_bakery", {"apps": []}),
     "cachalot": ("cachalot", {"apps": ["cachalot"]}),
+    "cacheops": ("cacheops", {"apps": ["cacheops"], **CACHEOPS}),
     "clone": ("model_clone", {"apps": []}),
     "continuum": ("sqlalchemy_continuum", None),
     "djoser": ("djoser", {"apps": ["rest_framework", "djoser"], **USERS}),
@@ -52,6 +58,8 @@ def test_a_package_keeps_the_registry_right_or_is_refused(
     modules, settings = APPLICATIONS[application]
     if missing := [each for each in modules.split() if find_spec(each) is None]:
         pytest.skip(f"{missing[0]} is not installed")
+    if application == "cacheops" and not shutil.which("redis-server"):
+        pytest.skip("redis-server is not installed")
     url = postgres.new_database().replace("postgresql:", "postgresql+psycopg:")
     result = run_program(
         *(sys.executable, "-m", "tests.applications.packages"),

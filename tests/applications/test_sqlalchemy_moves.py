@@ -16,6 +16,7 @@ from namestore.contrib.sqlalchemy import Database, attach, unique_name
 from namestore.errors import InvalidRequest
 from namestore.testing import MemoryStore
 from tests.applications.databases import Databases
+from tests.applications.pages import Page, Site
 
 
 class Base(DeclarativeBase):
@@ -207,3 +208,24 @@ async def test_asyncio_engines_move_rows(databases: Databases) -> None:
         assert (await eu.move(Person, uid, to=us, copy=copy_with_songs)).name == "alice"
         record = await names.lookup("song:hit")
         assert (record.database, record.moving_from, record.pending) == ("us", "", False)
+
+
+def test_a_move_fails_if_row_level_security_hides_dependent_rows(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack
+) -> None:
+    """A cascade would delete them all the same."""
+    url, role = databases.new("postgresql"), f"role_{uuid4().hex}"
+    owner, us = Site(url, namestore, stack), Site(databases.new("sqlite"), namestore, stack)
+    owner.begin(Page(id=(key := uuid4()), name="home")).commit()
+    with owner.engine.begin() as connection:
+        for statement in (
+            "CREATE TABLE likes (page uuid REFERENCES pages ON DELETE CASCADE)",
+            "INSERT INTO likes SELECT id FROM pages",
+            "ALTER TABLE likes ENABLE ROW LEVEL SECURITY",
+            f"CREATE ROLE {role}",
+            f"GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}",
+        ):
+            connection.exec_driver_sql(statement)
+    narrow = Site(url, namestore, stack, connect_args={"options": f"-c role={role}"})
+    with pytest.raises(sa.exc.DBAPIError, match="row-level security"):
+        narrow.database.move(Page, key, to=attach(us.engine, namestore, database="us"))

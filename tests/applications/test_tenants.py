@@ -7,6 +7,7 @@ import os
 import re
 import sys
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
@@ -92,7 +93,10 @@ def test_reconciling_reads_all_tenants(
     assert site.held() == ["page:home", "page:public"]
     # On MySQL, such a schema may be a database of its own.
     assert report.matching == (1 if has_claims and vendor != "postgresql" else 2)
-    site.database.reconcile(Base.metadata, fix=True, release=True, skip_schemas=[tenant])
+    release = partial(site.database.reconcile, fix=True, release=True, skip_schemas=[tenant])
+    with pytest.raises(ConfigError, match=f"were not read: {tenant}.pages.name"):
+        release(Base.metadata)
+    release(Base.metadata, forget=[f"{tenant}.pages.name"])
     assert site.held() == ["page:public"]
     with site.engine.begin() as connection:  # other tests share the server
         connection.exec_driver_sql(f"DROP TABLE {tenant}.{Page.__tablename__}")
@@ -102,10 +106,10 @@ def test_reconciling_reads_all_tenants(
 def test_the_set_up_of_the_guide_works_and_a_clone_in_sql_is_reported(
     databases: Databases, namestore: MemoryStore, vendor: str
 ) -> None:
-    """The database has no table outside its tenants, apart from that of the claims."""
+    """The database has no table outside its tenants, apart from namestore's."""
     engine = sa.create_engine(databases.new(vendor), poolclass=sa.NullPool)
     database = attach(engine, namestore, database="eu")
-    (creation,) = re.findall(r"(?m)^    (Base\.metadata.*)", GUIDE.read_text())
+    creation = "\n".join(re.findall(r"(?m)^    (Base\.metadata.*)", GUIDE.read_text()))
     exec(creation, {"Base": Base, "engine": engine})  # noqa: S102
     first, second = new_tenant(engine), new_tenant(engine)
     with engine.begin() as connection:

@@ -57,6 +57,10 @@ def hanging_after_its_read(engine: DatabaseEngine) -> Iterator[threading.Event]:
         resumed.set()
 
 
+# Large batches are read by the threads for pages.
+_COUNTED_THREADS = ("database-write", "database-read", "database-page")
+
+
 @pytest.fixture
 def trips(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The round trips for writes and look-ups. Polls and housekeeping do not count."""
@@ -66,7 +70,7 @@ def trips(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         method = getattr(Tables, name)
 
         def run(*arguments: Any, **options: Any) -> Any:
-            if threading.current_thread().name.startswith(("database-write", "database-read")):
+            if threading.current_thread().name.startswith(_COUNTED_THREADS):
                 made.append(name)
             return method(*arguments, **options)
 

@@ -25,7 +25,16 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.dispatch import receiver
 
 from namestore import _test_registries
-from namestore.claims import Claims, Swept, check_database, check_schema, check_table, check_vendor
+from namestore.claims import (
+    Claims,
+    Source,
+    Swept,
+    check_database,
+    check_schema,
+    check_table,
+    check_vendor,
+    note_source,
+)
 from namestore.claims._options import current_options
 from namestore.claims._outages import brief_read
 from namestore.client.sync_client import NameStore
@@ -307,15 +316,16 @@ class Database:
         """See `claims.Connection`."""
         return transaction.atomic(self._connection.alias)
 
-    def change(self, table: str, owner: str, old: str | None, new: Sequence[str]) -> str | None:
+    def change(self, source: Source, owner: str, old: str | None, new: Sequence[str]) -> str | None:
         """Claims names inside `atomic`, and settles them after the commit. See `Claims.change`."""
-        schema, _, table = table.strip("`").rpartition("`.`")  # as `db_table` can give it
-        check_table(self, table, schema or None)
+        check_table(self, source.table_name, source.schema_name or None)
         self._claims.drop_undone(self, self._claim_ids)
         self._drop_claims_of_earlier_tests()
         claim_id, name = self._claims.change(self, owner, old=old, new=new)
         self._claim_ids.append(claim_id)
         self._connection.on_commit(self.finish)
+        if new:
+            note_source(self, source)
         return name
 
     def finish(self) -> None:

@@ -1,10 +1,10 @@
-"""The table of claims. Only `namestore.claims` reads and writes it."""
+"""namestore's two tables. Only `namestore.claims` reads and writes them."""
 
 from __future__ import annotations
 
 from django.db import models
 
-from namestore.claims import TABLE
+from namestore.claims import SOURCES, TABLE
 
 
 class Claim(models.Model):
@@ -16,4 +16,20 @@ class Claim(models.Model):
         """The table has the same name in all frameworks."""
 
         db_table = TABLE
+        default_permissions = ()
+
+
+class Source(models.Model):
+    """A column that has names in a namespace. Reconciling must read it before it releases any."""
+
+    id: models.CharField[str, str] = models.CharField(primary_key=True, max_length=64)
+    namespace: models.CharField[str, str] = models.CharField(max_length=255)
+    schema_name: models.CharField[str, str] = models.CharField(max_length=255)
+    table_name: models.CharField[str, str] = models.CharField(max_length=255)
+    column_name: models.CharField[str, str] = models.CharField(max_length=255)
+
+    class Meta:
+        """The table has the same name in all frameworks."""
+
+        db_table = SOURCES
         default_permissions = ()

@@ -10,7 +10,7 @@ of a flush. On any other engine, such a flush fails.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
@@ -27,9 +27,9 @@ from namestore.contrib.sqlalchemy._connection import KEY, SCHEMA, Connection
 from namestore.contrib.sqlalchemy._guard import refuse_bulk
 from namestore.contrib.sqlalchemy._lookups import get_by_name
 from namestore.contrib.sqlalchemy._moves import Copy, move
-from namestore.contrib.sqlalchemy._reconcile import Row, comparisons, read_rows
+from namestore.contrib.sqlalchemy._reconcile import Reconciling, Row
 from namestore.errors import ConfigError
-from namestore.reconcile import Report, reconcile
+from namestore.reconcile import Report
 
 if TYPE_CHECKING:  # it needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
@@ -136,30 +136,47 @@ class Database:
 
     def reconcile(
         self,
-        metadata: sa.MetaData,
+        metadata: sa.MetaData | Iterable[sa.MetaData],
         *,
         fix: bool = False,
         release: bool = False,
         shared: bool = False,
         skip_schemas: Collection[str] = (),
+        forget: Collection[str] = (),
     ) -> dict[str, Report]:
         """Compares the unique columns of all tables with the registry. Also the first import.
 
-        It reads each table in every schema that has it, except in `skip_schemas`. It raises the
-        database's error if it may not read all rows, and `ConfigError` if a table does not fit
-        the model. See `namestore.reconcile.reconcile` for the other options and errors.
-        `release` affects only names that this database claimed.
+        See `namestore.reconcile.reconcile` for the rights, and for further errors.
+
+        Args:
+            metadata: One `MetaData`, or several. Each table is read in every schema that has it.
+            fix: Register the missing names, and correct wrong databases.
+            release: With `fix`: also release this database's names that no row has, and correct
+                their owners.
+            shared: Imported names, which no database claimed, need no row.
+            skip_schemas: Schemas whose tables only look like the application's.
+            forget: With `fix`: columns that were renamed or have no names any more, such as
+                ["public.users.login"]. Without the schema, a column is forgotten in all schemas in
+                which it no longer exists.
 
         Returns:
             The report for each namespace.
+
+        Raises:
+            ConfigError: A table does not fit its model. Or with `release`, the database knows a
+                column with names that was not read; nothing was released in that namespace.
+            sqlalchemy.exc.DBAPIError: The role may not read all rows.
+
+        Retry: safe.
         """
+        work = Reconciling(metadata, fix, release, shared, skip_schemas, forget)
 
         def read(fields: Sequence[Field]) -> list[Row]:
             with self._engine.connect() as connection:
-                return read_rows(connection, fields, skip_schemas)
+                return work.read_rows(connection, fields)
 
-        compare = partial(reconcile, self._names, fix=fix, release=release, shared=shared)
-        return {key: run() for key, run in comparisons(compare, self._claims, metadata, read)}
+        runs = work.comparisons(self._names, self._claims.database, read)
+        return {key: run() for key, run in runs}
 
 
 class AsyncDatabase:
@@ -205,25 +222,26 @@ class AsyncDatabase:
 
     async def reconcile(
         self,
-        metadata: sa.MetaData,
+        metadata: sa.MetaData | Iterable[sa.MetaData],
         *,
         fix: bool = False,
         release: bool = False,
         shared: bool = False,
         skip_schemas: Collection[str] = (),
+        forget: Collection[str] = (),
     ) -> dict[str, Report]:
         """See `Database.reconcile`. The comparison runs in a thread."""
         loop, names = asyncio.get_running_loop(), NameStore._wrapping(self._names)
+        work = Reconciling(metadata, fix, release, shared, skip_schemas, forget)
 
         async def read(fields: Sequence[Field]) -> list[Row]:
             async with self._engine.connect() as connection:
-                return await connection.run_sync(read_rows, fields, skip_schemas)
+                return await connection.run_sync(work.read_rows, fields)
 
         def wait(fields: Sequence[Field]) -> list[Row]:
             return asyncio.run_coroutine_threadsafe(read(fields), loop).result()
 
-        compare = partial(reconcile, names, fix=fix, release=release, shared=shared)
-        runs = comparisons(compare, self._claims, metadata, wait)
+        runs = work.comparisons(names, self._claims.database, wait)
         return {key: await asyncio.to_thread(run) for key, run in runs}
 
 

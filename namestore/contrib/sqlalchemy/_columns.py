@@ -12,6 +12,7 @@ from weakref import WeakKeyDictionary
 import sqlalchemy as sa
 from sqlalchemy import orm
 
+from namestore.claims import Source
 from namestore.claims._rows import (
     SLUG_CHARS_MIN,
     candidates,
@@ -22,7 +23,7 @@ from namestore.claims._rows import (
 )
 from namestore.client.slugs import Slugify
 from namestore.contrib.sqlalchemy._conditions import Condition
-from namestore.contrib.sqlalchemy._connection import KEY
+from namestore.contrib.sqlalchemy._connection import KEY, fetch
 from namestore.core.names import NAMESPACE
 from namestore.errors import ConfigError
 
@@ -218,6 +219,11 @@ class Field:
         """Returns the name in the registry. `scope` has the value of the scope, or is empty."""
         return f"{self.options.namespace}:{label_of(value, scope)}"
 
+    def source(self, schema: str | None) -> Source:
+        """Returns the column of the name, in a schema. None: the one that a query would use."""
+        column = self.columns[0]
+        return Source(self.options.namespace, schema or "", column.table.name, column.name)
+
     def holding(self, row: Row | None) -> tuple[str, str] | None:
         """Returns the owner and the name of a row. None: there is no name."""
         if row is None or not row.values[0] or not row.is_inside:
@@ -260,7 +266,8 @@ class Field:
         if self.condition:
             verdict = sa.case((self.condition.expression, 1), else_=0)
             query = query.add_columns(*(each.label(None) for each in self.facts), verdict)
-        found = connection.execute(query.with_for_update(key_share=True) if lock else query).first()
+        rows = fetch(connection, query.with_for_update(key_share=True) if lock else query)
+        found = rows[0] if rows else None
         if found is None or not self.condition:
             return None if found is None else Row(found)
         count = len(self.columns)
@@ -272,7 +279,7 @@ class Field:
             return True
         if old is not None and repr([*facts]) == repr([*old.facts]):  # for Python, 1 equals True
             return old.is_inside
-        return connection.execute(self.condition.query(facts)).first() is not None
+        return bool(fetch(connection, self.condition.query(facts)))
 
 
 def column_names(columns: Any) -> set[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from itertools import count
 from typing import Any
@@ -14,6 +14,45 @@ import sqlalchemy as sa
 KEY = "namestore"
 # The execution option with the schema of the table of claims.
 SCHEMA = "namestore_schema"
+
+
+def fetch(
+    connection: sa.Connection, query: sa.Select[Any], schemas: Mapping[Any, Any] | None = None
+) -> list[tuple[Any, ...]]:
+    """Runs a query as plain SQL, so that no listener for `before_execute` can filter its rows.
+
+    Args:
+        connection: The connection.
+        query: The query.
+        schemas: A `schema_translate_map`. None: that of the connection.
+    """
+    dialect = connection.dialect
+    schemas = schemas or connection.get_execution_options().get("schema_translate_map")
+    compiled: Any = query.compile(
+        dialect=dialect, schema_translate_map=schemas, render_schema_translate=bool(schemas)
+    )
+    state = compiled.construct_expanded_state(escape_names=False)
+    writers = {
+        name: bind.type.dialect_impl(dialect).bind_processor(dialect)
+        for bind, name in compiled.bind_names.items()
+        if not bind.expanding
+    } | dict(state.processors)
+    values = {name: _converted(writers.get(name), each) for name, each in state.parameters.items()}
+    result = connection.exec_driver_sql(
+        state.statement,
+        tuple(values[name] for name in state.positiontup)
+        if dialect.positional
+        else {compiled.escaped_bind_names.get(name, name): values[name] for name in values},
+    )
+    readers = [
+        column.type.dialect_impl(dialect).result_processor(dialect, described[1])
+        for column, described in zip(query.selected_columns, result.cursor.description, strict=True)
+    ]
+    return [tuple(map(_converted, readers, row)) for row in result]
+
+
+def _converted(convert: Callable[[Any], Any] | None, value: Any) -> Any:
+    return convert(value) if convert else value
 
 
 class Connection:

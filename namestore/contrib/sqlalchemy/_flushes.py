@@ -13,7 +13,16 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy import event, orm
 
-from namestore.claims import TABLE, Claims, check_table, leaving_to_sweep, lock_sqlite
+from namestore.claims import (
+    SOURCES,
+    TABLE,
+    Claims,
+    Source,
+    check_table,
+    leaving_to_sweep,
+    lock_sqlite,
+    note_source,
+)
 from namestore.claims._columns import Renaming, claim_columns
 from namestore.claims._rows import check_written, label_of, spelled, translated_errors
 from namestore.contrib.sqlalchemy._columns import (
@@ -65,7 +74,7 @@ def _refuse_dropped_columns(class_: Any) -> None:
 
 
 def _prepare(mapper: Any, columns: Any) -> None:
-    """Makes flushes claim the unique columns among these, and defines the table of claims."""
+    """Makes flushes claim the unique columns among these, and defines namestore's tables."""
     for column in columns:
         if not isinstance(column, sa.Column) or KEY not in column.info or is_version(column):
             continue
@@ -75,9 +84,7 @@ def _prepare(mapper: Any, columns: Any) -> None:
         column.info[KEY] = replace(column.info[KEY], table=column.table)
         own = Field(mapper, column)
         add_field(own)
-        if TABLE not in column.table.metadata.tables:
-            key = sa.Column("id", sa.String(64), primary_key=True)
-            sa.Table(TABLE, column.table.metadata, key, schema=sa.BLANK_SCHEMA)
+        _define_own_tables(column.table.metadata)
         if fields_of(mapper) == [own]:  # these claim all names of a row together
             event.listen(mapper, "before_insert", _before_insert)
             event.listen(mapper, "before_update", _before_update)
@@ -91,6 +98,14 @@ def _prepare(mapper: Any, columns: Any) -> None:
                 event.listen(base, moment, _allow_writes, propagate=True)
             for moment in ("after_insert", "after_update", "after_delete"):
                 event.listen(base, moment, _end_writes, propagate=True, insert=True)
+
+
+def _define_own_tables(metadata: sa.MetaData) -> None:
+    for table, names in ((TABLE, ()), (SOURCES, Source._fields)):
+        if table not in metadata.tables:
+            key = sa.Column("id", sa.String(64), primary_key=True)
+            others = (sa.Column(name, sa.String(255), nullable=False) for name in names)
+            sa.Table(table, metadata, key, *others, schema=sa.BLANK_SCHEMA)
 
 
 @dataclass(slots=True)
@@ -262,7 +277,8 @@ def claim(
 ) -> str | None:
     claims: Claims = connection.get_execution_options()[KEY]
     table = own.columns[0].table
-    check_table(Connection(connection), table.name, connection.schema_for_object(table))
+    schema = connection.schema_for_object(table)
+    check_table(Connection(connection), table.name, schema)
     with translated_errors(
         NameRefused,
         RegistryUnavailable,
@@ -272,6 +288,8 @@ def claim(
         change = claims.change(Connection(connection), owner, old=old, new=new)
     work: Work = sa.inspect(target).session.info[KEY]
     work.claim_ids.setdefault(connection, []).append(change.claim_id)
+    if new:
+        note_source(Connection(connection), own.source(schema))
     return change.name
 
 

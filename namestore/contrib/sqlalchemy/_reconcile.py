@@ -2,43 +2,105 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 import sqlalchemy as sa
 
-from namestore.claims import Claims
 from namestore.claims._rows import label_of, spelled
 from namestore.claims._schemas import reading, schemas_with
+from namestore.claims._sources import Reading, Source, located
+from namestore.client.sync_client import NameStore
 from namestore.client.values import several
 from namestore.contrib.sqlalchemy._columns import Field, fields_in
-from namestore.contrib.sqlalchemy._connection import KEY, Connection
-from namestore.reconcile import Report
+from namestore.contrib.sqlalchemy._connection import KEY, Connection, fetch
+from namestore.reconcile import Report, reconcile
 
 # A label, its owner and its database, for `reconcile`.
 Row = tuple[str, str, str | None]
 
 
-def comparisons(
-    compare: Callable[..., Report], claims: Claims, metadata: sa.MetaData, read: Callable[..., Any]
-) -> Iterator[tuple[str, Callable[[], Report]]]:
-    """Yields each namespace, and the call that compares it with the rows of its fields."""
-    found: dict[str, list[Field]] = {}
-    for table in metadata.tables.values():
-        for own in fields_in(table).values():
-            found.setdefault(own.options.namespace, []).append(own)
-    for space, fields in found.items():
-        yield space, partial(compare, space, partial(read, fields), databases=[claims.database])
+@dataclass(frozen=True, slots=True)
+class Reconciling:
+    """The arguments of `Database.reconcile`."""
+
+    metadata: sa.MetaData | Iterable[sa.MetaData]
+    fix: bool
+    release: bool
+    shared: bool
+    skip_schemas: Collection[str]
+    forget: Collection[str]
+
+    def comparisons(
+        self, names: NameStore, database: str, read: Callable[[Sequence[Field]], list[Row]]
+    ) -> Iterator[tuple[str, Callable[[], Report]]]:
+        """Yields each namespace, and the call that compares it with the rows of its fields."""
+        given = [self.metadata] if isinstance(self.metadata, sa.MetaData) else self.metadata
+        found: dict[str, dict[Source, Field]] = {}
+        for table in (table for each in given for table in each.tables.values()):
+            for own in fields_in(table).values():  # several `MetaData` can describe one table
+                found.setdefault(own.options.namespace, {})[own.source(table.schema)] = own
+        for namespace, fields in found.items():
+            yield (
+                namespace,
+                partial(
+                    reconcile,
+                    names,
+                    namespace,
+                    partial(read, [*fields.values()]),
+                    fix=self.fix,
+                    release=self.release,
+                    databases=[database],
+                    shared=self.shared,
+                ),
+            )
+
+    def read_rows(self, connection: sa.Connection, fields: Sequence[Field]) -> list[Row]:
+        """Reads the names of one namespace in all schemas, past any filter of the application."""
+        rows: list[Row] = []
+        skipped = several(self.skip_schemas, "skip_schemas")
+        database = connection.get_execution_options()[KEY].database
+        seen = Reading(fields[0].options.namespace, [own.source(None) for own in fields])
+        with connection.begin():
+            for own in fields:
+                for schema, is_own in _schemas_of(connection, own, fields, skipped).items():
+                    found = _names_in(connection, own, schema)
+                    source = located(Connection(connection), own.source(schema))
+                    seen.add(source, has_names=is_own and bool(found))
+                    rows += [(*each, database if is_own else None) for each in found]
+        seen.finish(
+            Connection(connection),
+            fix=self.fix,
+            release=self.release,
+            forget=several(self.forget, "forget"),
+        )
+        return rows
 
 
-def _schemas_of(connection: sa.Connection, own: Field, skipped: Collection[str]) -> dict[Any, bool]:
+def _names_in(connection: sa.Connection, own: Field, schema: str) -> list[tuple[str, str]]:
+    """Returns the label and the owner of each row that has a name."""
+    table, given = own.columns[0].table, connection.get_execution_options()
+    translated = {**(given.get("schema_translate_map") or {}), table.schema: schema}
+    with reading(schema, table.name):
+        return [
+            (label_of(value, scope), spelled(owner))
+            for value, owner, *scope in fetch(connection, own.select_named(), translated)
+            if value
+        ]
+
+
+def _schemas_of(
+    connection: sa.Connection, own: Field, fields: Sequence[Field], skipped: Collection[str]
+) -> dict[Any, bool]:
     """Returns the schemas in which to read a field's table, like `schemas_with`."""
     table, default = own.columns[0].table, connection.dialect.default_schema_name
     others = {  # the schemas of the application's other tables with this name
         each.schema or default
-        for each in table.metadata.tables.values()
-        if each.name == table.name and each is not table
+        for field in fields
+        for each in field.columns[0].table.metadata.tables.values()
+        if each.name == table.name and each.schema != table.schema
     }
     if table.schema in others:  # it is the shared table, and that without a schema is the tenants'
         return {} if table.schema in skipped else {table.schema: True}
@@ -49,26 +111,3 @@ def _schemas_of(connection: sa.Connection, own: Field, skipped: Collection[str])
     if not any(schemas.values()):  # the query then reports the missing table
         schemas[connection.schema_for_object(table)] = True
     return {each: schemas[each] for each in schemas if each not in {*others, *skipped}}
-
-
-def read_rows(
-    connection: sa.Connection, fields: Sequence[Field], skipped: Collection[str]
-) -> list[Row]:
-    """Reads the names in all schemas. No filter of the ORM applies to these queries."""
-    rows: list[Row] = []
-    given, skipped = connection.get_execution_options(), several(skipped, "skip_schemas")
-    for own in fields:
-        table = own.columns[0].table
-        for schema, is_own in _schemas_of(connection, own, skipped).items():
-            translated = {**(given.get("schema_translate_map") or {}), table.schema: schema}
-            found = connection.execute(
-                own.select_named(), execution_options={"schema_translate_map": translated}
-            )
-            database = given[KEY].database if is_own else None
-            with reading(schema, table.name):
-                rows += [
-                    (label_of(value, scope), spelled(owner), database)
-                    for value, owner, *scope in found
-                    if value
-                ]
-    return rows

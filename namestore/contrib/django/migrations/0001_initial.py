@@ -1,4 +1,4 @@
-"""Creates the table of claims."""
+"""Creates namestore's two tables."""
 
 from django.db import migrations, models
 
@@ -12,5 +12,16 @@ class Migration(migrations.Migration):
             name="Claim",
             fields=[("id", models.CharField(max_length=64, primary_key=True, serialize=False))],
             options={"db_table": "namestore_claims", "default_permissions": ()},
+        ),
+        migrations.CreateModel(
+            name="Source",
+            fields=[
+                ("id", models.CharField(max_length=64, primary_key=True, serialize=False)),
+                ("namespace", models.CharField(max_length=255)),
+                ("schema_name", models.CharField(max_length=255)),
+                ("table_name", models.CharField(max_length=255)),
+                ("column_name", models.CharField(max_length=255)),
+            ],
+            options={"db_table": "namestore_sources", "default_permissions": ()},
         ),
     )

@@ -6,6 +6,7 @@ and that have not changed since they were shown.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from django.core.management import BaseCommand, CommandError, CommandParser
@@ -91,8 +92,8 @@ def _without_rows(alias: str, database: str) -> list[NameRecord]:
     found = []
     for namespace, fields in fields_by_namespace().items():
         client().check(f"{namespace}:a", override=True)  # fails without the right, before asking
-        tables = [(field, alias) for field in fields if is_migrated]
-        report = reconcile(client(), namespace, rows_of(tables, ()), databases=[database])
+        rows = partial(rows_of, fields, alias, release=True) if is_migrated else list
+        report = reconcile(client(), namespace, rows, databases=[database])
         found += [
             record
             for each in report.differences
