@@ -46,11 +46,14 @@ class Deletion:
         own: The parts of the row itself, by their primary keys.
         deleted: The other rows that it would delete, also by their primary keys.
         detached: The rows that it would keep, after changing their reference.
+        references: The tables and columns that refer to rows without a foreign key, as Django's
+            generic relations do. A copy can have other values in them.
     """
 
     own: list[Key] = field(default_factory=list)
     deleted: list[Key] = field(default_factory=list)
     detached: list[Key] = field(default_factory=list)
+    references: set[tuple[str, str]] = field(default_factory=set)
 
 
 class _Undo(Exception):  # not an error
@@ -66,7 +69,7 @@ class Dependents:
 
     def __init__(self, reader: Reader, deletion: Deletion) -> None:
         self._reader, self._catalogue = reader, Catalogue(reader)
-        self._foreign_keys = self._catalogue.foreign_keys()
+        self._foreign_keys, self._references = self._catalogue.foreign_keys(), deletion.references
         self._columns: dict[TableName, list[Column]] = {}
         # Each row by its primary key. In a table without one, rows share the key that led to them.
         self._rows: dict[Key, list[Mapping[str, Any]]] = {}
@@ -189,7 +192,10 @@ class Dependents:
     def _contents(self) -> Counter[tuple[str, Any]]:
         """Counts the dependent rows by their table's name and by what a copy has in common."""
         compared = {
-            table: _compared(columns, [key for key in self._foreign_keys if key.table == table])
+            table: _compared(
+                [each for each in columns if (table.name, each.name) not in self._references],
+                [key for key in self._foreign_keys if key.table == table],
+            )
             for table, columns in self._columns.items()
         }
         return Counter(
