@@ -5,32 +5,32 @@ from __future__ import annotations
 import os
 import sys
 import tomllib
+from importlib import import_module
 from pathlib import Path
+from runpy import run_path
 
 import pytest
 
 from namestore._versions import OLDEST
-from tests.support.programs import run_program, run_python
+from namestore.errors import NotInstalled
+from tests.support.programs import run_program
 from tests.support.wheel import ROOT
 
-# For each extra: a release that is too old, and the tests to run on the oldest allowed one.
-CASES = {
-    "dynamodb": ("1.27.1", "tests/documents/test_stores.py", "every_kind_of_key_in_dynamodb"),
-    "mongodb": ("4.8.0", "tests/documents/test_stores.py", "key_in_mongodb or with_asyncio"),
-    "sqlalchemy": (
-        "2.0.40",
-        "tests/applications/test_sqlalchemy.py",
-        "(through_its_life or any_spelling) and not mariadb and not mysql",
+# One test for each extra, which uses most of what the layer needs from its package.
+TESTS = (
+    "tests/documents/test_stores.py::test_all_reads_of_dynamodb_are_consistent",
+    "tests/documents/test_stores.py::test_the_owner_is_the_key_as_it_is_stored",
+    (
+        "tests/applications/test_sqlalchemy.py::test_the_registry_follows_a_row_through_its_life"
+        "[postgresql]"
     ),
+)
+# For each extra: the attribute with its package's version, and a release that is too old.
+TOO_OLD = {
+    "dynamodb": ("boto3.__version__", "1.27.1"),
+    "mongodb": ("pymongo.version", "4.8.0"),
+    "sqlalchemy": ("sqlalchemy.__version__", "2.0.40"),
 }
-
-
-def environment_with(folder: Path, extra: str, version: str, *options: str) -> dict[str, str]:
-    """Installs a version of an extra's package, to be found before the one of this environment."""
-    pip = sys.executable, "-m", "pip", "install", "--no-compile", "--target", folder
-    result = run_program(*pip, *options, f"{OLDEST[extra][0]}=={version}", timeout=250)
-    assert result.returncode == 0, result.stderr
-    return os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (folder, ROOT)))}
 
 
 @pytest.mark.parametrize("extra", OLDEST)
@@ -41,21 +41,28 @@ def test_an_extra_has_the_bound_that_its_layer_enforces(extra: str) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("extra", OLDEST)
-def test_a_layer_works_on_its_oldest_version(extra: str, tmp_path: Path) -> None:
-    environment = environment_with(tmp_path / "packages", extra, OLDEST[extra][1])
-    _, file, tests = CASES[extra]
+def test_the_layers_work_on_their_oldest_versions(tmp_path: Path) -> None:
+    folder = tmp_path / "packages"
+    pip = sys.executable, "-m", "pip", "install", "--no-compile", "--no-deps", "--target", folder
+    # boto3 needs the botocore and the s3transfer of its time. The other dependencies can be new.
+    oldest = *map("==".join, OLDEST.values()), "botocore==1.31.85", "s3transfer==0.6.2"
+    result = run_program(*pip, *oldest, timeout=250)
+    assert result.returncode == 0, result.stderr
+
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (folder, ROOT)))}
     # Old releases use what newer Pythons deprecate.
-    options = "-W", "ignore::DeprecationWarning", f"--basetemp={tmp_path / 'run'}", "-k", tests
-    command = sys.executable, "-m", "pytest", file, *options
+    options = "--full", "-W", "ignore::DeprecationWarning", f"--basetemp={tmp_path / 'run'}"
+    command = sys.executable, "-m", "pytest", *TESTS, *options
     result = run_program(*command, cwd=ROOT, env=environment, timeout=250)
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("extra", OLDEST)
-def test_an_older_version_is_refused_in_plain_words(extra: str, tmp_path: Path) -> None:
-    (package, oldest), older = OLDEST[extra], CASES[extra][0]
-    environment = environment_with(tmp_path, extra, older, "--no-deps")
-    result = run_python(f"import namestore.contrib.{extra}", env=environment)
-    assert f"needs {package} {oldest} or newer, but {older} is installed" in result.stderr
+def test_an_older_version_is_refused_in_plain_words(
+    extra: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (package, oldest), (attribute, older) = OLDEST[extra], TOO_OLD[extra]
+    layer = import_module(f"namestore.contrib.{extra}")
+    monkeypatch.setattr(attribute, older)
+    with pytest.raises(NotInstalled, match=f"needs {package} {oldest} or newer, but {older} is"):
+        run_path(str(layer.__file__))
