@@ -90,13 +90,20 @@ def test_guarantees_name_tests_that_exist() -> None:
     assert missing == []
 
 
+# These import Django's models of users. tests/applications/log_ins runs them in a project.
+_NEED_A_PROJECT = (
+    "from namestore.contrib.django.auth import lockout_key",
+    "from namestore.contrib.django.forms import PasswordResetForm",
+)
+
+
 @each_document
 def test_python_examples_parse_and_import(path: Path) -> None:
     missing = []
     for language, code in _FENCED.findall(_text(path)):
         for node in ast.walk(ast.parse(code if language == "python" else "")):
             ours = isinstance(node, ast.ImportFrom) and (node.module or "").startswith("namestore")
-            if ours or isinstance(node, ast.Import):
+            if (ours and ast.unparse(node) not in _NEED_A_PROJECT) or isinstance(node, ast.Import):
                 try:
                     exec(ast.unparse(node), {})  # noqa: S102  (ours)
                 except ImportError as error:
