@@ -51,7 +51,8 @@ FAULTS = {
 }
 _WRITES = ("insert", "update", "delete")
 _REFUSALS = ("NameRefused", "DocumentMissing", "DocumentBusy", "DocumentExists")
-_OUTAGES = ("RegistryUnavailable", "OutcomeUnknown", "ConnectionError")
+# A sweep names the document whose write got no answer.
+_OUTAGES = ("RegistryUnavailable", "OutcomeUnknown", "ConnectionError", "DocumentsSkipped")
 
 
 class Scenario(NamedTuple):

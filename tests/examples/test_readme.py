@@ -98,13 +98,14 @@ def test_examples_pass_a_strict_type_checker(tmp_path: Path) -> None:
             name = f"{page.stem.replace('-', '_')}_{number}.py"
             (tmp_path / name).write_text("\n".join((APPLICATION, *program)))
     settings = f"[mypy]\ncache_dir = {README.parent}/.mypy_cache/examples\n"
-    (tmp_path / "mypy.ini").write_text(f"{settings}[mypy-boto3]\nignore_missing_imports = True")
+    settings += "[mypy-boto3,beanie,mongoengine]\nignore_missing_imports = True"
+    (tmp_path / "mypy.ini").write_text(settings)
     signature = "def sign_up(names: NameStore, username: str, account: str) -> str: ..."
     (tmp_path / "accounts.pyi").write_text(f"from namestore import NameStore\n{signature}\n")
     # Some functions of the examples have no types, and some are shown twice.
     lenient = (
         *("--allow-untyped-defs", "--allow-untyped-calls", "--allow-incomplete-defs"),
-        *("--disable-error-code=no-redef", "--follow-imports=silent"),
+        *("--disable-error-code=no-redef", "--follow-imports=silent", "--allow-subclassing-any"),
     )
     mypy = (sys.executable, "-m", "mypy", "--strict", *lenient, ".")
     environment = os.environ | {"MYPYPATH": str(README.parent)}
