@@ -242,7 +242,8 @@ def _type(full_name: str) -> str:
 
 def python(kind: str, name: str, *members: str, option: str = "") -> Lines:
     """The docstrings of a module or class, and of its members: those named, or all public ones."""
-    directive = (f".. auto{kind}:: {name}", f"   :members: {', '.join(members)}", f"   {option}")
+    listed = "" if kind == "function" else f":members: {', '.join(members)}"
+    directive = (f".. auto{kind}:: {name}", f"   {listed}", f"   {option}")
     yield from ("```{eval-rst}", *directive, "```")
 
 
