@@ -224,19 +224,35 @@ def test_a_merge_takes_one_transaction(session: Session, names: MemoryStore) -> 
     assert names.resolve("user:carol2").redirect.owner == str(survivor.id)
 
 
-def test_options_reach_the_flush_of_an_async_session(names: MemoryStore, tmp_path: Any) -> None:
+def test_options_and_resets_work_with_asyncio(names: MemoryStore, tmp_path: Any) -> None:
     async def main() -> None:
         engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/a.db", poolclass=sa.NullPool)
-        attach(engine, names.aio, database="eu")
+        database = attach(engine, names.aio, database="eu")
         async with engine.begin() as connection:
             await connection.run_sync(Base.metadata.create_all)
         async with AsyncSession(engine) as session:
             with name_options(override=True):
                 session.add(Person(username="root"))
                 await session.commit()
+            await session.execute(sa.text("DELETE FROM people"))
+            await session.commit()
+        assert await database.reset(Base.metadata, confirm=bool) == ["user:root"]
 
     asyncio.run(main())
-    assert held(names) == ["user:root"]
+
+
+def test_a_reset_frees_only_the_names_of_its_database_that_have_no_row(
+    session: Session, database: Database, names: MemoryStore
+) -> None:
+    for username in ("gone", "kept"):
+        save(session, Person(username=username))
+    names.register("user:imported", "someone")
+    session.execute(sa.text("DELETE FROM people WHERE username = 'gone'"))
+    session.commit()
+    assert database.reset(Base.metadata, confirm=lambda _: False) == []
+    assert database.reset(Base.metadata, confirm=["user:gone"].__eq__) == ["user:gone"]
+    assert held(names) == ["user:imported", "user:kept"]
+    save(session, Person(username="gone"))
 
 
 @pytest.mark.parametrize(

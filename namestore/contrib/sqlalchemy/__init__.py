@@ -10,7 +10,7 @@ of a flush. On any other engine, such a flush fails.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
@@ -27,7 +27,7 @@ from namestore.contrib.sqlalchemy._connection import KEY, SCHEMA, Connection
 from namestore.contrib.sqlalchemy._guard import refuse_bulk
 from namestore.contrib.sqlalchemy._lookups import get_by_name
 from namestore.contrib.sqlalchemy._moves import Copy, move
-from namestore.contrib.sqlalchemy._reconcile import Reconciling, Row
+from namestore.contrib.sqlalchemy._reconcile import Reconciling, Row, read_all, reset
 from namestore.errors import ConfigError
 from namestore.reconcile import Report
 
@@ -178,6 +178,34 @@ class Database:
         runs = work.comparisons(self._names, self._claims.database, read)
         return {key: run() for key, run in runs}
 
+    def reset(
+        self, metadata: sa.MetaData | Iterable[sa.MetaData], *, confirm: Callable[[list[str]], bool]
+    ) -> list[str]:
+        """Frees the names of a development database that was emptied, without a hold-back.
+
+        A name that a row still has stays, and so does one that changes meanwhile.
+
+        Args:
+            metadata: As for `reconcile`. Its tables must exist.
+            confirm: Gets the names, unless there are none. They are freed only if it returns True.
+
+        Returns:
+            The names that were freed.
+
+        Raises:
+            PermissionDenied: The application lacks one of the rights `list`, `read` and `override`.
+            ConfigError: As for `sweep`, and for `reconcile` with `release`.
+
+        Retry: safe.
+        """
+
+        def read(fields: Sequence[Field]) -> list[Row]:
+            with self._engine.connect() as connection:
+                return read_all(connection, fields)
+
+        self.sweep()
+        return reset(self._names, self._claims.database, metadata, read, confirm)
+
 
 class AsyncDatabase:
     """`Database` for an `AsyncEngine`. `attach` creates it."""
@@ -231,18 +259,30 @@ class AsyncDatabase:
         forget: Collection[str] = (),
     ) -> dict[str, Report]:
         """See `Database.reconcile`. The comparison runs in a thread."""
-        loop, names = asyncio.get_running_loop(), NameStore._wrapping(self._names)
+        names = NameStore._wrapping(self._names)
         work = Reconciling(metadata, fix, release, shared, skip_schemas, forget)
+        runs = work.comparisons(names, self._claims.database, self._from_thread(work.read_rows))
+        return {key: await asyncio.to_thread(run) for key, run in runs}
+
+    async def reset(
+        self, metadata: sa.MetaData | Iterable[sa.MetaData], *, confirm: Callable[[list[str]], bool]
+    ) -> list[str]:
+        """See `Database.reset`. The comparison and `confirm` run in a thread."""
+        await self.sweep()
+        names, read = NameStore._wrapping(self._names), self._from_thread(read_all)
+        return await asyncio.to_thread(reset, names, self._claims.database, metadata, read, confirm)
+
+    def _from_thread(
+        self, read_rows: Callable[[sa.Connection, Sequence[Field]], list[Row]]
+    ) -> Callable[[Sequence[Field]], list[Row]]:
+        """Returns a function with which another thread reads rows on the present event loop."""
+        loop = asyncio.get_running_loop()
 
         async def read(fields: Sequence[Field]) -> list[Row]:
             async with self._engine.connect() as connection:
-                return await connection.run_sync(work.read_rows, fields)
+                return await connection.run_sync(read_rows, fields)
 
-        def wait(fields: Sequence[Field]) -> list[Row]:
-            return asyncio.run_coroutine_threadsafe(read(fields), loop).result()
-
-        runs = work.comparisons(names, self._claims.database, wait)
-        return {key: await asyncio.to_thread(run) for key, run in runs}
+        return lambda fields: asyncio.run_coroutine_threadsafe(read(fields), loop).result()
 
 
 @overload

@@ -9,6 +9,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
+from namestore.claims._resets import free, without_rows
 from namestore.claims._rows import label_of, spelled
 from namestore.claims._schemas import reading, schemas_with
 from namestore.claims._sources import Reading, Source, located
@@ -77,6 +78,28 @@ class Reconciling:
             forget=several(self.forget, "forget"),
         )
         return rows
+
+
+def read_all(connection: sa.Connection, fields: Sequence[Field]) -> list[Row]:
+    """Reads the names of one namespace. Raises `ConfigError` if other columns have some, too."""
+    work = Reconciling((), fix=False, release=True, shared=False, skip_schemas=(), forget=())
+    return work.read_rows(connection, fields)
+
+
+def reset(
+    names: NameStore,
+    database: str,
+    metadata: sa.MetaData | Iterable[sa.MetaData],
+    read: Callable[[Sequence[Field]], list[Row]],
+    confirm: Callable[[list[str]], bool],
+) -> list[str]:
+    """See `Database.reset`."""
+    work = Reconciling(metadata, fix=False, release=False, shared=False, skip_schemas=(), forget=())
+    runs = work.comparisons(names, database, read)
+    records = [each for namespace, run in runs for each in without_rows(names, namespace, run)]
+    if not records or confirm([each.display_name for each in records]) is not True:
+        return []
+    return [each.display_name for each in records if free(names, each)]
 
 
 def _names_in(connection: sa.Connection, own: Field, schema: str) -> list[tuple[str, str]]:

@@ -1,8 +1,4 @@
-"""The command that frees the names of a development database after it was emptied.
-
-Invariant: it frees only names that the registry records for this database alone, that no row has,
-and that have not changed since they were shown.
-"""
+"""The command that frees the names of a development database after it was emptied."""
 
 from __future__ import annotations
 
@@ -13,6 +9,7 @@ from django.core.management import BaseCommand, CommandError, CommandParser
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from namestore.claims import TABLE
+from namestore.claims._resets import free, without_rows
 from namestore.claims._schemas import schemas_with
 from namestore.client.values import NameRecord
 from namestore.contrib.django.connections import Database, client, database_names
@@ -21,8 +18,8 @@ from namestore.contrib.django.management.commands.namestore_reconcile import (
     rows_of,
 )
 from namestore.core.names import counted, shown
-from namestore.errors import AccessDenied, ConfigError, NamestoreError, Refused
-from namestore.reconcile import Kind, reconcile
+from namestore.errors import AccessDenied, ConfigError, NamestoreError
+from namestore.reconcile import reconcile
 
 _SHOWN_MAX = 20
 
@@ -70,7 +67,7 @@ class Command(BaseCommand):
                 self.stdout.write(f"  and {more:,} more; --verbosity 2 shows all")
             if options["interactive"]:
                 _ask(database)
-        freed = sum(map(_free, records))
+        freed = sum(free(client(), record) for record in records)
         self.stdout.write(f"Freed {counted(freed, 'name')} of {database}.")
         if freed < len(records):
             raise CommandError("some names have changed meanwhile; run the command again")
@@ -91,14 +88,9 @@ def _without_rows(alias: str, database: str) -> list[NameRecord]:
         Database(alias).sweep()
     found = []
     for namespace, fields in fields_by_namespace().items():
-        client().check(f"{namespace}:a", override=True)  # fails without the right, before asking
         rows = partial(rows_of, fields, alias, release=True) if is_migrated else list
-        report = reconcile(client(), namespace, rows, databases=[database])
-        found += [
-            record
-            for each in report.differences
-            if each.kind is Kind.WITHOUT_ROW and not each.problem and (record := each.record)
-        ]
+        compare = partial(reconcile, client(), namespace, rows, databases=[database])
+        found += without_rows(client(), namespace, compare)
     return found
 
 
@@ -112,13 +104,3 @@ def _ask(database: str) -> None:
         answer = ""
     if answer.strip() != database:
         raise CommandError("cancelled; no name was freed")
-
-
-def _free(record: NameRecord) -> bool:
-    try:
-        client().release(
-            record.name, record.owner, mod_revision=record.mod_revision, skip_hold_back=True
-        )
-    except Refused:
-        return False
-    return True
