@@ -23,9 +23,14 @@ exec(sys.argv[1])
 RENAMED_HOOK = """
 import inspect, textwrap
 from django.db.models.sql import compiler
-source = textwrap.dedent(inspect.getsource(compiler.SQLUpdateCompiler.as_sql))
-exec(source.replace("get_placeholder", "get_marker"), vars(compiler))
-compiler.SQLUpdateCompiler.as_sql = compiler.as_sql
+source = textwrap.dedent(inspect.getsource(compiler.SQLCompiler.execute_sql))
+exec(source.replace("as_sql", "to_sql"), vars(compiler))
+compiler.SQLCompiler.execute_sql = compiler.execute_sql
+django.setup()
+"""
+OTHER_COMPILER = """
+from django.db.models.sql import DeleteQuery
+DeleteQuery.compiler = "SQLCompiler"
 django.setup()
 """
 ALLAUTH = """
@@ -41,10 +46,11 @@ import namestore.contrib.django.allauth
     (
         ("del Model._save_table; django.setup()", "_save_table"),
         ("Model._save_table = lambda self, cls, raw, *more: None; django.setup()", "_save_table"),
-        (RENAMED_HOOK, "get_placeholder"),
+        (RENAMED_HOOK, "UpdateQuery"),
+        (OTHER_COMPILER, "DeleteQuery"),
         (ALLAUTH, "pre_authenticate"),
     ),
-    ids=("removed", "other arguments", "renamed hook", "allauth"),
+    ids=("removed", "other arguments", "renamed hook", "other compiler", "allauth"),
 )
 def test_a_changed_part_is_refused(change: str, part: str) -> None:
     error = run_python(PROGRAM, change).stderr.splitlines()[-1]

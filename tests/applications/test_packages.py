@@ -23,8 +23,11 @@ CACHEOPS = {
     "CACHEOPS": {"packages.*": {"ops": "all", "timeout": 600}},
 }
 USERS = {"AUTH_USER_MODEL": "packages.User", "SECRET_KEY": "not secret"}
+ALLAUTH = USERS | {"MIDDLEWARE": ["allauth.account.middleware.AccountMiddleware"]}
+WAGTAIL = {"STATIC_URL": "/static/", "unmigrated": ["auth", "contenttypes", "wagtailcore"]}
 # For each application: the modules that it needs, and Django's settings. None: SQLAlchemy.
 APPLICATIONS: dict[str, tuple[str, dict[str, Any] | None]] = {
+    "allauth_migrations": ("allauth", {"apps": ["allauth", "allauth.account"], **ALLAUTH}),
     "bakery": ("model_bakery", {"apps": []}),
     "cachalot": ("cachalot", {"apps": ["cachalot"]}),
     "cacheops": ("cacheops", {"apps": ["cacheops"], **CACHEOPS}),
@@ -48,6 +51,7 @@ APPLICATIONS: dict[str, tuple[str, dict[str, Any] | None]] = {
     "soft_delete": ("django_softdelete", {"apps": []}),
     "sqlalchemy_utils": ("sqlalchemy_utils", None),
     "sqlmodel": ("sqlmodel", None),
+    "wagtail": ("wagtail", {"apps": ["wagtail"], **WAGTAIL}),
 }
 
 

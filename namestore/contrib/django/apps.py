@@ -12,6 +12,7 @@ from namestore.contrib.django import (
     bakery,
     connections,
     fields,
+    guards,
     internals,
     policies,
     protected,
@@ -28,6 +29,7 @@ class NamestoreConfig(AppConfig):
 
     def ready(self) -> None:
         """Connects the signals. It makes no call to the registry or a database."""
+        guards.install()
         internals.require_known_django(next(iter(self.get_models())))
         connections.note_real_databases()
         fields.guard_shared_tables()

@@ -35,7 +35,7 @@ def guard_clones() -> None:
         *args: Any,
         **kwargs: Any,
     ) -> Any:
-        if clone_mode.upper() != "NODATA":
+        if clone_mode.upper() != "NODATA" and not writes.is_bypassed():
             _refuse_names_in(base_schema_name)
         return original(self, base_schema_name, new_schema_name, clone_mode, *args, **kwargs)
 
@@ -54,4 +54,4 @@ def _refuse_names_in(schema: str) -> None:
                 named = f"{quote(str(field.column))} <> '' AND ({inside})"
                 cursor.execute(f"SELECT 1 FROM {table} WHERE {named} LIMIT 1", values)  # noqa: S608
                 if cursor.fetchone():
-                    writes.refuse_unless_bypassed(field, f"Cloning the schema {schema!r}", _ADVICE)
+                    raise writes.refusal(f"Cloning the schema {schema!r}", field, _ADVICE)

@@ -1,4 +1,4 @@
-"""Connects the writes of a model to the registry, and refuses those that would bypass it.
+"""Connects the writes of a model to the registry. `guards` refuses those that bypass it.
 
 Invariants: a claim and the write of its row share one savepoint. The old name is read from the row
 under its lock, because an instance can be out of date. The row is read again after the write: a
@@ -7,16 +7,15 @@ name changes only if the row did.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
-from functools import partial
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 from django.db import connections
 from django.db.models import Field, ForeignObjectRel, Model
 from django.db.models.signals import post_delete, pre_delete
-from django.db.models.sql import UpdateQuery
 
 from namestore.claims import lock_sqlite
 from namestore.claims._columns import claim_columns
@@ -31,7 +30,7 @@ Fields = Callable[[], Sequence["UniqueNameField"]]
 
 # The attribute of an instance's `_state` with the names that its row had before a deletion.
 _HELD = "namestore_held"
-# The attribute of a guarded column with the column itself, and the hooks that `guard` replaced.
+# The attribute that a guarded column has. Its value is the column itself, unless that is a copy.
 _GUARD = "namestore_guard"
 
 _ADVICE = (
@@ -42,6 +41,9 @@ _ADVICE = (
 _is_bypassed = ContextVar("namestore_is_bypassed", default=False)
 # The model whose row `save()` is writing, after it has claimed the names.
 _claimed: ContextVar[type[Model] | None] = ContextVar("namestore_claimed", default=None)
+_is_compiling = ContextVar("namestore_is_compiling", default=False)
+# For each atomic block, the models and primary keys of the rows whose names `pre_delete` has read.
+_announced: WeakKeyDictionary[Any, set[tuple[Any, Any]]] = WeakKeyDictionary()
 
 
 @contextmanager
@@ -51,17 +53,49 @@ def bypass() -> Iterator[None]:
     The names of such rows are not protected until you run `manage.py namestore_reconcile --fix`.
     The block applies only to this thread or task.
     """
-    token = _is_bypassed.set(True)
+    with _setting(_is_bypassed, True):
+        yield
+
+
+@contextmanager
+def _setting(variable: ContextVar[Any], value: object) -> Iterator[None]:
+    token = variable.set(value)
     try:
         yield
     finally:
-        _is_bypassed.reset(token)
+        variable.reset(token)
 
 
-def refuse_unless_bypassed(field: Field[Any, Any], operation: str, advice: str = _ADVICE) -> None:
-    """Raises `InvalidRequest`, unless `save()` or `bypass()` allows the write."""
-    if not _is_bypassed.get() and _claimed.get() is not field.model:
-        raise InvalidRequest(f"{operation} would write {field} without namestore. {advice}")
+def is_bypassed() -> bool:
+    """Returns True inside `bypass()`."""
+    return _is_bypassed.get()
+
+
+def is_saving(model: type[Model]) -> bool:
+    """Returns True while `save()` writes a row of the model, after it has claimed the names."""
+    return _claimed.get() is model._meta.concrete_model
+
+
+def compiling() -> AbstractContextManager[None]:
+    """Marks the time in which `guards` judges a statement, so that `guard` need not."""
+    return _setting(_is_compiling, True)
+
+
+def are_announced(model: type[Model], keys: Iterable[Any], using: str) -> bool:
+    """Returns True if `pre_delete` has read the names of these rows in this atomic block."""
+    rows = _announcements(using)
+    return bool(rows) and all((model._meta.concrete_model, key) in rows for key in keys)
+
+
+def _announcements(using: str) -> set[tuple[Any, Any]]:
+    connection: Any = connections[using]
+    blocks = connection.atomic_blocks
+    return _announced.setdefault(blocks[-1], set()) if blocks else set()
+
+
+def refusal(operation: str, field: Field[Any, Any], advice: str = _ADVICE) -> InvalidRequest:
+    """Returns the error for an operation that would bypass the registry."""
+    return InvalidRequest(f"{operation} would write {field} without namestore. {advice}")
 
 
 def _subclasses(model: type[Model]) -> Iterator[type[Model]]:
@@ -99,10 +133,14 @@ def _watch_deletions(model: type[Model], fields: Fields) -> None:
             rows = zip(fields(), _locked_rows(instance, fields(), using), strict=True)
             held = {field.name: field.holding(row, using) for field, row in rows}
             vars(instance._state)[_HELD] = held
+            _announcements(using).add((model._meta.concrete_model, instance.pk))
 
     def after(instance: Model, using: Any = None, **_: Any) -> None:
         held = vars(instance._state).pop(_HELD, {})
-        for field in fields() if is_deletion(using) else ():
+        if not is_deletion(using):
+            return
+        _announcements(using).discard((model._meta.concrete_model, instance.pk))
+        for field in fields():
             if held.get(field.name) and field.stored(instance, using) is None:
                 field.release(Database(using), *held[field.name])
 
@@ -151,11 +189,8 @@ def _wrap_save(model: type[Model], fields: Fields) -> None:
                 granted = claim_columns([renaming for _, renaming in plans])
                 # If another transaction creates the row meanwhile, do not overwrite its name.
                 inserts = rows[0] is None and not (force_update or update_fields)
-                token = _claimed.set(model)
-                try:
+                with _setting(_claimed, model):
                     updated = write(raw, cls, inserts, force_update, using, update_fields)
-                finally:
-                    _claimed.reset(token)
                 for field, (row, _), label in zip(changing, plans, granted, strict=True):
                     field.check_written(self, row._replace(label=label or row.label), using)
                 return updated
@@ -179,51 +214,31 @@ def _locked_rows(
 
 def is_guarded(column: Any) -> bool:
     """Returns True if `guard` has seen the column itself, and not only the original of a copy."""
-    return hasattr(column, _GUARD) and getattr(column, _GUARD)[0] is column
+    return getattr(column, _GUARD, None) is column
 
 
 def unguard_copies(model: type[Model]) -> None:
     """Removes the guards that came along when a package copied columns into a new model."""
     for column in model._meta.local_fields:
         if hasattr(column, _GUARD) and not is_guarded(column):
-            _, hooks = vars(column).pop(_GUARD)
-            for hook in hooks:
-                delattr(column, hook)
+            del vars(column)[_GUARD], column.get_db_prep_save
 
 
 def guard(column: Any, *, is_name: bool) -> None:
-    """Refuses to write one of a field's `guarded` columns outside `save()`, from any manager."""
+    """Refuses a value for a `guarded` column in a package's own SQL, such as django-pgbulk's."""
     if is_guarded(column):
         return
-    # Django 6.1 replaces the first with the second.
-    placeholder = getattr(column, "get_placeholder", lambda *_: "%s")
-    placeholder_sql = getattr(column, "get_placeholder_sql", _placeholder_sql)
     prepare = column.get_db_prep_save
 
-    def compiling(original: Any, value: Any, compiler: Any, connection: Any) -> Any:
-        if isinstance(compiler.query, UpdateQuery):
-            refuse_unless_bypassed(column, "update() or bulk_update()")
-        return original(value, compiler, connection)
-
     def preparing(value: Any, connection: Any) -> Any:
-        """Sees each INSERT, and packages that build their own SQL, such as django-pgbulk."""
-        # It also gets the defaults of migrations, and values that only identify a row.
-        is_migration = column.model.__module__ == "__fake__"
-        is_key = (column.primary_key and not is_name) or _is_referenced(column)
-        if value and not (is_migration or is_key):
-            refuse_unless_bypassed(column, "This operation")
+        if value and not (_is_compiling.get() or is_bypassed() or is_saving(column.model)):
+            # It also gets the defaults of migrations, and values that only identify a row.
+            is_migration = column.model.__module__ == "__fake__"
+            if not (is_migration or (column.primary_key and not is_name) or _is_referenced(column)):
+                raise refusal("This operation", column)
         return prepare(value, connection)
 
-    hooks = {
-        "get_placeholder": partial(compiling, placeholder),
-        "get_placeholder_sql": partial(compiling, placeholder_sql),
-        "get_db_prep_save": preparing,
-    }
-    vars(column).update(hooks, **{_GUARD: (column, hooks)})
-
-
-def _placeholder_sql(value: Any, compiler: Any, _connection: Any) -> Any:
-    return compiler.compile(value) if hasattr(value, "as_sql") else ("%s", [value])
+    vars(column).update({"get_db_prep_save": preparing, _GUARD: column})
 
 
 def _is_referenced(column: Any) -> bool:

@@ -101,6 +101,14 @@ class Draft(models.Model):
     )
 
 
+class Reply(models.Model):
+    """On MySQL, Django clears such a scope before it deletes the row in a cascade."""
+
+    id = models.UUIDField(primary_key=True, default=uuid4)
+    folder = models.ForeignKey(Folder, models.CASCADE, null=True)
+    slug = UniqueNameField(namespace="note", scope="folder", max_length=20)
+
+
 class Account(models.Model):
     """Another model of the users' table."""
 

@@ -22,12 +22,13 @@ def set_up_django(url: str, given: dict[str, Any]) -> None:
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": parts.path.removeprefix("/")}
     database |= {"HOST": parts.hostname, "PORT": parts.port, "USER": parts.username}
     usual = ["django.contrib.auth", "django.contrib.contenttypes", "namestore.contrib.django"]
+    unmigrated = given.pop("unmigrated", ())  # their tables come from the models, which is faster
     settings.configure(
         INSTALLED_APPS=[*given.pop("apps"), *usual, __package__],
         DATABASES={"default": database},
         NAMESTORE={"ENDPOINTS": "127.0.0.1:1", "DATABASE": "eu"},
         SILENCED_SYSTEM_CHECKS=["namestore.W002"],  # these tests need no policies
-        MIGRATION_MODULES={"packages": "made_migrations"},
+        MIGRATION_MODULES={"packages": "made_migrations", **dict.fromkeys(unmigrated)},
         DEFAULT_AUTO_FIELD="django.db.models.AutoField",
         **given,
     )
@@ -37,7 +38,7 @@ def set_up_django(url: str, given: dict[str, Any]) -> None:
     call_command("check", fail_level="WARNING")
     call_command("makemigrations", "packages", verbosity=0)
     invalidate_caches()
-    call_command("migrate", verbosity=0)
+    call_command("migrate", verbosity=0, run_syncdb=bool(unmigrated))
     call_command("makemigrations", "packages", check_changes=True)
 
 
