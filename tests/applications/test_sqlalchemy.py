@@ -353,7 +353,7 @@ def test_bulk_statements_are_refused_unless_they_leave_names_alone(
         lambda: session.execute(sa.insert(User), [{"username": "cem"}]),
         lambda: session.execute(sa.update(User), [{"id": identity, "username": "cem"}]),
         lambda: session.execute(sa.update(User).values(email="", username=User.username + "x")),
-        lambda: session.execute(sa.update(Base.metadata.tables["posts"]).values(uid=uuid4())),
+        lambda: session.execute(sa.update(Base.metadata.tables["users"]).values(id=uuid4())),
         lambda: session.execute(sa.delete(User)),
         lambda: session.execute(sa.select(User).from_statement(sa.delete(User).returning(User))),
         lambda: session.execute(sa.delete(Base.metadata.tables["users"].alias())),

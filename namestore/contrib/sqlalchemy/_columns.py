@@ -166,6 +166,14 @@ class Field:
             raise ConfigError(
                 f"{self.title}: remove server_default and onupdate; they would bypass the registry"
             )
+        self.check_keys()
+        if self.condition and self.options.needs_index:
+            self.condition.add_index(column)
+        self._is_checked = False
+
+    def check_keys(self) -> None:
+        """Refuses foreign keys by which the database changes names. They can be added any time."""
+        column = self.columns[0]
         if any((key.ondelete or "").upper() == "CASCADE" for key in column.table.foreign_keys):
             raise ConfigError(
                 f"{self.title}: ON DELETE CASCADE would delete rows without releasing their names; "
@@ -180,9 +188,6 @@ class Field:
                 raise ConfigError(
                     f"{self.title}: remove ON UPDATE {key.onupdate}; it would change names"
                 )
-        if self.condition and self.options.needs_index:
-            self.condition.add_index(column)
-        self._is_checked = False
 
     def check_once(self) -> None:
         """Checks the owner and the scope. It needs other tables, and indexes outside the class."""
@@ -324,6 +329,14 @@ def add_field(own: Field) -> None:
 
 def fields_named(table: Any) -> list[Field]:
     return list(_fields.get(table.name.lower(), ()))
+
+
+def check_cascades(table: Any) -> None:
+    """Calls `check_keys` for the fields that a change of a table could reach."""
+    metadata = getattr(table, "metadata", None)
+    for own in [each for fields in list(_fields.values()) for each in list(fields)]:
+        if own.columns[0].table.metadata is metadata:
+            own.check_keys()
 
 
 def fields_in(table: sa.Table) -> dict[Any, Field]:

@@ -221,6 +221,7 @@ def begin(own: Field, connection: sa.Connection, target: Any, row: Any) -> Row |
     if is_autocommit:
         raise ConfigError(f"{own.title} needs a transaction; do not use AUTOCOMMIT")
     own.check_once()
+    own.check_keys()
     _allow_writes(own.mapper, connection, target)
     return None if row is None else own.stored(connection, sa.inspect(row).identity, lock=True)
 
