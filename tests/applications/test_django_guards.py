@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -38,8 +39,8 @@ from tests.applications.test_django import command, held
 
 
 @pytest.fixture(autouse=True)
-def names(namestore: MemoryStore, database_url: str) -> Iterator[MemoryStore]:
-    for alias, url in (("default", database_url), ("other", "sqlite:///:memory:")):
+def names(namestore: MemoryStore, database_url: str, tmp_path: Path) -> Iterator[MemoryStore]:
+    for alias, url in (("default", database_url), ("other", f"sqlite:///{tmp_path}/other.db")):
         django_site.connect(alias, url, timeout=60, init_command="PRAGMA synchronous = OFF")
         django_site.create_tables(alias)
     yield namestore

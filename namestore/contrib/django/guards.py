@@ -171,7 +171,7 @@ def _update(compiler: Any, fields: Fields, as_sql: Callable[[], Any]) -> Any:
 
 def _expression(column: Any, value: Any, query: Any) -> Any:
     if isinstance(value, DatabaseDefault):
-        value = value.expression
+        (value,) = value.get_source_expressions()
     elif hasattr(value, "prepare_database_save"):
         value = value.prepare_database_save(column)
     if not hasattr(value, "resolve_expression"):
@@ -179,7 +179,7 @@ def _expression(column: Any, value: Any, query: Any) -> Any:
     return value.resolve_expression(query, allow_joins=False, for_save=True)
 
 
-def _is_free(field: UniqueNameField, column: Any, assigned: dict[str, Any]) -> Any:
+def _is_free(field: UniqueNameField, column: Any, assigned: dict[Any, Any]) -> Any:
     """Returns the test for the rows that have no name, whatever is assigned to the column."""
     ways: list[Any] = [_not(WhereNode())]
     if column.column != field.columns[1].column:  # an owner can be the scope of other rows' names
@@ -222,7 +222,7 @@ def _delete(compiler: Any, fields: Fields, as_sql: Callable[[], Any]) -> Any:
         if _matching(compiler, query, test, limit=1):
             raise writes.refusal("This deletion", field, _USE_DELETE.format(field.model.__name__))
     if compiler.single_alias and not compiler.contains_self_reference_subquery:
-        safe = query.clone()
+        safe: Any = query.clone()
     else:
         # Django would move the test into a subquery, which does not see a concurrent change.
         safe = DeleteQuery(query.model)
@@ -287,5 +287,5 @@ def _matching(compiler: Any, query: Any, test: Any, limit: int | None = None) ->
     rows.clear_limits()
     rows.select_for_update = False
     rows.where = WhereNode([rows.where, test])
-    found = models.QuerySet(query.model, rows, compiler.connection.alias)
+    found: Any = models.QuerySet(query.model, rows, compiler.connection.alias)
     return fetch(found.values_list("pk")[:limit])

@@ -28,7 +28,7 @@ Parameters = Sequence[Mapping[str, Any]]
 # The key in a connection's `info` of the statement that `approve` has passed last.
 _APPROVED = "namestore_approved"
 # Stands for a value that only the database knows.
-_UNKNOWN = sa.literal_column("?")
+_UNKNOWN: Any = sa.literal_column("?")
 # The database may store another value than it gets for any other type, such as a rounded one.
 _EXACT = (sa.Boolean, sa.Integer, sa.String, sa.Uuid, sa.Date, sa.DateTime, sa.Time)
 
@@ -254,6 +254,8 @@ class _Check:
     def _same(self, column: Any, value: Any) -> Any:
         """Compares exactly, also if the column's collation is lenient."""
         sides, kind = (column, value), getattr(column.type, "impl_instance", column.type)
+        left: Any
+        right: Any
         if isinstance(kind, sa.String | sa.types.NullType):
             if self._connection.dialect.name in ("mysql", "mariadb"):
                 text = mysql.CHAR(charset="utf8mb4")

@@ -14,7 +14,7 @@ class Article(Page):
     uid = models.UUIDField(default=uuid4, unique=True, editable=False)
     code = UniqueSlugField(namespace="post", owner_field="uid", populate_from="title")
 
-    exclude_fields_in_copy = ("uid", "code")
+    exclude_fields_in_copy = ["uid", "code"]  # noqa: RUF012  # as the package expects it
 
 
 def run(held):
