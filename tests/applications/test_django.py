@@ -291,9 +291,9 @@ def test_partly_loaded_and_partly_saved_rows_keep_the_registry_right(names: Memo
     moved.author = bobby
     moved.save()
     rename(Guest.objects.only("bio").get(pk=alice.pk), "carol")
-    note.slug = "new"  # its author is out of date
+    note.slug = "fresh"  # its author is out of date
     note.save(update_fields=["slug"])
-    assert held(names) == [f"note:{bobby.uid}/new", "user:bobby", "user:carol"]
+    assert held(names) == [f"note:{bobby.uid}/fresh", "user:bobby", "user:carol"]
 
 
 def test_a_name_can_be_optional(names: MemoryStore) -> None:
