@@ -158,7 +158,8 @@ def skipped_error(documents: Mapping[str, Exception], result: object = None) -> 
     named = [f"{key} ({error})" for key, error in islice(documents.items(), 3)]
     more = f", and {len(documents) - 3} more" if len(documents) > 3 else ""
     error = DocumentsSkipped(
-        f"repair or delete these documents, and repeat the call: {', '.join(named)}{more}"
+        f"skipped these documents: {', '.join(named)}{more}; repeat the call, and repair a "
+        "document whose error remains"
     )
     error.documents, error.result = documents, result
     return error

@@ -112,7 +112,8 @@ export class DocumentsSkipped extends NamestoreError {
       .slice(0, 3)
       .map(({ key, error }) => `${key} (${Object(error).message})`);
     const more = documents.length > 3 ? `, and ${documents.length - 3} more` : "";
-    super(`repair or delete these documents, and repeat the call: ${named.join(", ")}${more}`, {
+    const advice = "repeat the call, and repair a document whose error remains";
+    super(`skipped these documents: ${named.join(", ")}${more}; ${advice}`, {
       cause: documents[0]?.error,
     });
   }
