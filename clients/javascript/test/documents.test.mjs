@@ -686,7 +686,7 @@ if (process.env.MONGODB_URL) {
       () => users.reconcile({ fix: true }),
       () => users.protect(),
     ]) {
-      await thrown(call, "DocumentsSkipped", { message: /call: a \(/ });
+      await thrown(call, "DocumentsSkipped", { message: /documents: a \(/ });
     }
     assert.deepEqual(await held(), { anna: "a?", cid: "c" });
   });

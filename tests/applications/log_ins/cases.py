@@ -10,7 +10,7 @@ from django.contrib.auth.hashers import MD5PasswordHasher, make_password
 from django.test import RequestFactory, TestCase
 
 from namestore.contrib.django import client
-from namestore.contrib.django.auth import ModelBackend, lockout_key
+from namestore.contrib.django.auth import ModelBackend, counted_name, lockout_key
 from tests.applications.log_ins.models import User
 
 
@@ -81,9 +81,10 @@ class LogIns(TestCase):
             ("No address\0", "no address\0"),
             ("", None),
         ):
-            assert lockout_key(RequestFactory().get("/"), {"email": typed}) == key
+            assert counted_name(RequestFactory().get("/"), {"email": typed}) == key
         form = RequestFactory().post("/", {"login": " ann@example.org "})
-        assert lockout_key(form) == "Ann@example.org"
+        assert counted_name(form, None) == "Ann@example.org"
+        assert "ann" not in str(lockout_key(form)).lower()
 
     def test_every_key_costs_the_same_calls_once_in_a_request(self) -> None:
         names = client()
