@@ -181,7 +181,11 @@ def test_a_recovery_closes_the_registry_although_failovers_are_lossless(
             file.write(f"{target or 'restore_command = false'}\nrecovery_target_action = promote\n")
         copy.start()
         eventually(lambda: copy.execute("SELECT pg_is_in_recovery()") == [(False,)], "its end", 60)
+        # The copy has no standby. No write gets a verdict then, but the closing must be stored.
         with running_engine(copy.url(), failover="lossless") as engine:
+            closure = eventually(lambda: engine.meta.closure, "the closing", 60)
+            assert closure.cause is Cause.DATABASE_RECOVERED
+        with running_engine(copy.url(), failover="lossless", durable_storage=True) as engine:
             assert cause_of(engine) is Cause.DATABASE_RECOVERED
 
 
