@@ -52,6 +52,7 @@ class LogClock:
         self.offset_ms: int | None = None
         self._base_ms: int | None = None  # the reading minus the monotonic clock
         self._slewed_at_ms = 0
+        self._unused_us = 0  # the steering that was allowed, but is less than a millisecond
         # The step at the start, when it happened, and `StateMeta.time_set_ms` at that time.
         self._step = 0, 0, 0
 
@@ -88,8 +89,8 @@ class LogClock:
             self._step = wall_ms - (meta.time_ms or wall_ms), elapsed_ms, meta.time_set_ms
         passed_ms = elapsed_ms - self._slewed_at_ms
         slew = _SLEW_NEAR if abs(wanted_ms - base_ms) <= _NEAR_MS else _SLEW_FAR
-        most_ms, unused_ms = divmod(passed_ms, slew)
-        self._slewed_at_ms = elapsed_ms - unused_ms
+        most_ms, self._unused_us = divmod(self._unused_us + passed_ms * 1000 // slew, 1000)
+        self._slewed_at_ms = elapsed_ms
         base_ms += min(max(wanted_ms - base_ms, -most_ms), most_ms)
         # An earlier leader, a restore or `SetTime` may have put the state ahead.
         self._base_ms = max(base_ms, meta.time_ms + meta.set_back_ms - elapsed_ms)

@@ -56,6 +56,15 @@ def test_a_step_of_the_wall_clocks_is_followed_slowly_and_reported(
     assert (leader.clock.offset_ms, leader.warnings()) == (pytest.approx(0, abs=2), "")
 
 
+@pytest.mark.parametrize("sign", (1, -1))
+def test_the_time_does_not_step_when_far_wall_clocks_come_near(sign: int) -> None:
+    leader = Leader()
+    leader.wall_ms += DAY
+    leader.run(900)
+    leader.wall_ms += sign * MINUTE - DAY
+    assert leader.run(100) == pytest.approx(100 + sign * 10, abs=2)
+
+
 @pytest.mark.parametrize("pace", (0.95, 1.05))
 def test_a_wrong_monotonic_clock_does_not_carry_the_time_away(pace: float) -> None:
     assert Leader().run(2 * HOUR, 2400, pace) == pytest.approx(2 * HOUR, abs=10)
