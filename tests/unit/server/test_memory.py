@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import selectors
 import socket
-import time
 from contextlib import ExitStack
 from math import inf
 from unittest.mock import patch
@@ -49,28 +49,30 @@ async def test_a_connection_is_found_by_its_caller(host: str, peer: str) -> None
 
 async def test_the_worst_connection_is_closed_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "_WAITED_S_MAX", inf)  # on a slow machine, it may close two at once
-    guard = MemoryGuard(0, lambda _: None)
+    callers = selectors.PollSelector()
+    closed: asyncio.Queue[list[int]] = asyncio.Queue()
 
-    def closed_at(caller: socket.socket) -> float:
-        assert caller.recv(1) == b""
-        return time.monotonic()
+    def note(_: str) -> None:
+        """The guard closes no other connection until this returns."""
+        ended = [key for key, _ in callers.select(60)]
+        closed.put_nowait([callers.unregister(key.fileobj).data for key in ended])
 
+    guard, since = MemoryGuard(0, note), asyncio.get_running_loop().time()
     with ExitStack() as stack:
-        callers = []
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        waiting = []
         for calls in (100, 2, 200):
-            callers.append(stack.enter_context(socket.create_connection(listener.getsockname())))
+            caller = stack.enter_context(socket.create_connection(listener.getsockname()))
             stack.enter_context(listener.accept()[0])
-            peer = f"ipv4:127.0.0.1:{callers[-1].getsockname()[1]}"
-            waiting += [asyncio.create_task(_keep_waiting(guard, peer)) for _ in range(calls)]
+            callers.register(caller, selectors.EVENT_READ, calls)
+            peer = f"ipv4:127.0.0.1:{caller.getsockname()[1]}"
+            for _ in range(calls):
+                wait = Wait()
+                wait.since = since
+                stack.enter_context(guard.watches(wait, peer))
         running = asyncio.create_task(guard.run())
-        second, third, first = await asyncio.gather(
-            *(asyncio.to_thread(closed_at, caller) for caller in callers)
-        )
-        for task in (running, *waiting):
-            task.cancel()
-    assert first < second < third
+        order = [await asyncio.wait_for(closed.get(), 60) for _ in range(3)]
+        running.cancel()
+    assert order == [[200], [100], [2]]
 
 
 async def test_an_operation_finishes_although_its_caller_is_cancelled() -> None:
