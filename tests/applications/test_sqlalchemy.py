@@ -346,7 +346,8 @@ def test_bulk_statements_are_refused_unless_they_leave_names_alone(
 ) -> None:
     identity = saved(session, User(username="ann")).id
     reflected = sa.Table("users", sa.MetaData(), autoload_with=session.connection())
-    light = sa.table("Users", sa.column("USERNAME"))
+    spell = str.upper if session.get_bind().dialect.name == "sqlite" else str  # it ignores the case
+    light = sa.table(spell("users"), sa.column(spell("username")))
     session.add(User(username="bob"))
     session.flush()
     for statement in (
@@ -361,8 +362,8 @@ def test_bulk_statements_are_refused_unless_they_leave_names_alone(
         lambda: session.execute(sa.lambda_stmt(lambda: sa.update(User).values(username="cem"))),
         lambda: session.execute(reflected.update().values(username="cem")),
         lambda: session.execute(reflected.delete()),
-        lambda: session.execute(light.insert().values(USERNAME="cem")),
-        lambda: session.execute(light.update().values(USERNAME="cem")),
+        lambda: session.execute(light.insert().values({spell("username"): "cem"})),
+        lambda: session.execute(light.update().values({spell("username"): "cem"})),
         lambda: session.execute(sa.select(sa.literal(1)).add_cte(light.delete().cte())),
         lambda: session.bulk_save_objects([User(username="cem")]),
     ):

@@ -219,7 +219,7 @@ def test_a_move_fails_if_row_level_security_hides_dependent_rows(
     owner.begin(Page(id=(key := uuid4()), name="home")).commit()
     with owner.engine.begin() as connection:
         for statement in (
-            "CREATE TABLE likes (page uuid REFERENCES pages ON DELETE CASCADE)",
+            "CREATE TABLE likes (page char(32) REFERENCES pages ON DELETE CASCADE)",
             "INSERT INTO likes SELECT id FROM pages",
             "ALTER TABLE likes ENABLE ROW LEVEL SECURITY",
             f"CREATE ROLE {role}",

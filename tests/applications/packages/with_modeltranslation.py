@@ -8,7 +8,6 @@ from django.db import NotSupportedError, models
 from django.utils import translation
 from modeltranslation.translator import TranslationOptions
 
-from namestore.contrib.django import bypass
 from namestore.contrib.django.fields import UniqueSlugField
 from namestore.errors import NameRefused
 from tests.applications.packages.shop import migrated
@@ -48,8 +47,5 @@ def run(held):
     assert held() == ["post-de:hello", "post-en:hi"]
     post.delete()
     assert held() == []
-    with pytest.raises(NotSupportedError):
-        call_command("update_translation_fields", verbosity=0)
-    with bypass():
-        call_command("update_translation_fields", verbosity=0)
+    call_command("update_translation_fields", verbosity=0)  # its updates match no row
     Post.objects.create(title_en="Hello", title_de="Hallo")
