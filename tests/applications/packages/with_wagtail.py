@@ -3,11 +3,11 @@
 from uuid import uuid4
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.db import models
 from wagtail.models import Locale, Page
 
 from namestore.contrib.django.fields import UniqueSlugField
-from namestore.errors import NameRefused
 
 
 class Article(Page):
@@ -33,11 +33,13 @@ def run(held):
     page.refresh_from_db()
     copy = page.copy(update_attrs={"slug": "copy"})
     copy.get_latest_revision().publish()
-    copy.revisions.earliest("id").publish()
+    oldest = copy.revisions.earliest("id").as_object()
+    oldest.slug = "copy"  # Wagtail's own slug must be unique among siblings
+    oldest.save_revision().publish()
     assert held() == ["post:hello", "post:hello-2"]
     copy.refresh_from_db()
     copy.code = "hello"
-    with pytest.raises(NameRefused):
+    with pytest.raises(ValidationError, match="already taken"):
         copy.save_revision(clean=False).publish()
 
     copy.refresh_from_db()
