@@ -14,9 +14,11 @@ export const mongo = new MongoClient(MONGODB_URL);
 const db = mongo.db(`auth_${REGION}`);
 const fields = { username: "user", email: "email" };
 
+if (!(await db.listCollections({ name: "user" }).hasNext())) await db.createCollection("user");
+
 export const users = new UniqueNames({
   client: new Client(NAMESTORE_URLS.split(",")),
-  store: mongodb(await db.createCollection("user")),
+  store: mongodb(db.collection("user")),
   database: `${REGION}-users`,
   fields,
 });
