@@ -122,7 +122,9 @@ def check_index(index: Document, names: Sequence[str]) -> None:
     partial = index.get("partialFilterExpression", {})
     conditions = (each.get(name) for each in (partial, *partial.get("$and", ())) for name in names)
     if any(
-        isinstance(each, Mapping) and {"$exists", "$type", "$gt"} & {*each} for each in conditions
+        isinstance(each, Mapping) and each.get(operator) is not None
+        for each in conditions
+        for operator in ("$exists", "$type", "$gt", "$gte")
     ):
         return
     right: dict[str, object] = {"partialFilterExpression": {**partial, own[0]: {"$exists": True}}}

@@ -182,7 +182,7 @@ def test_a_row_that_gets_its_name_after_the_check_keeps_it() -> None:
 def test_a_cascade_of_the_database_is_refused_also_if_it_comes_late() -> None:
     with isolate_apps("tests.applications.django_site"):
 
-        def model(name: str, **fields: Any) -> Any:
+        def model(name: str, /, **fields: Any) -> Any:
             meta = type("Meta", (), {"app_label": "django_site"})
             key = models.UUIDField(primary_key=True, default=uuid4)
             given = {"__module__": __name__, "Meta": meta, "id": key, **fields}

@@ -378,6 +378,20 @@ def test_a_moving_name_stays_until_both_rows_give_it_up(
     assert held(names) == {}
 
 
+def test_the_original_keeps_its_look_alikes_if_its_copy_is_respelled_and_deleted(
+    names: NameStore,
+) -> None:
+    """Ian looks like lan. Its other spelling, ian, does not."""
+    names.put_namespace("post", Policy(profile=Profile.USERNAME, look_alikes=True))
+    claim = partial(names.claims.claim, database="us", owner="ann")
+    names.register_many(["post:Ian"], "ann", database="eu")
+    claim("copy", names=["post:Ian"], old_name="post:Ian", from_database="eu")
+    claim("spelling", names=["post:ian"], old_name="post:Ian", follows=["copy"])
+    claim("deletion", old_name="post:ian", follows=["copy", "spelling"])
+    names.claims.settle("us", committed=["copy", "spelling", "deletion"])
+    assert names.check("post:lan").refusal is Refusal.CONFUSABLE
+
+
 def test_the_claims_of_a_whole_move_can_be_settled_together(names: NameStore) -> None:
     names.claims.claim(
         "copy", "us", "ann", names=["user:ann"], old_name="user:ann", from_database="eu"

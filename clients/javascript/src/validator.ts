@@ -119,8 +119,9 @@ export function repairOf(
   if (!index.unique || !field || paths.includes("_id")) return undefined;
   if (index.sparse && paths.every((each) => names.includes(each))) return undefined;
   const filter = index.partialFilterExpression ?? {};
+  const operators = ["$exists", "$type", "$gt", "$gte"];
   const needsName = (each: Document) =>
-    names.some((name) => each[name]?.$exists || each[name]?.$type || "$gt" in Object(each[name]));
+    names.some((name) => operators.some((operator) => (each[name]?.[operator] ?? null) !== null));
   if ([filter, ...(filter.$and ?? [])].some(needsName)) return undefined;
   const partialFilterExpression = { ...filter, [field]: { $exists: true } };
   const isSimple = paths.length === 1 && !index.partialFilterExpression;
