@@ -591,6 +591,7 @@ def test_a_database_with_the_same_name_leaves_the_other_one_s_claims_alone(
 def test_the_table_of_claims_can_be_in_another_schema(names: MemoryStore) -> None:
     with connections["default"].cursor() as cursor:
         cursor.execute("CREATE SCHEMA shop; ALTER TABLE namestore_claims SET SCHEMA shop")
+        cursor.execute("ALTER TABLE namestore_sources SET SCHEMA shop")
     assert "exit 2: default: the schema 'public' has no table" in command("namestore_sweep")
     with override_settings(NAMESTORE={"ENDPOINTS": "a:1", "DATABASE": "eu", "SCHEMA": "shop"}):
         sign_up("alice")
