@@ -13,6 +13,7 @@ from functools import partial
 from typing import NamedTuple
 
 from namestore._terminal import Progress
+from namestore.claims import SOURCES
 from namestore.client.sync_client import NameStore
 from namestore.client.values import NewName, NotGranted, Refusal, batches
 from namestore.core.limits import OWNER_BYTES_MAX
@@ -183,8 +184,11 @@ class Rows:
         installed, sources = self._installed, [self._source, *self._other_sources()]
         prefixes = tuple(each.prefix for each in sources)
         others: list[tuple[str, str, None]] = []
+        is_releasing = False
 
         def rows() -> Iterator[tuple[str, str, str | None]]:
+            if is_releasing:  # here, because the notes must be newer than the export
+                self._refuse_fields(sources)
             yield from others
             for source in sources:
                 for row in self._read(source):
@@ -211,6 +215,7 @@ class Rows:
                 if each.record and is_of_another_table(each)
             ]
             fixed = [each for each in report.differences if each.fixed]
+            is_releasing = True
             report = compare(fix=True, release=True)
             report.differences += fixed
         report.differences = [
@@ -219,6 +224,34 @@ class Rows:
             if each.kind is not Kind.WITHOUT_ROW or not is_of_another_table(each)
         ]
         return report
+
+    def _refuse_fields(self, sources: Sequence[_Source]) -> None:
+        """Raises `ConfigError` if a field's names in the namespace look like those of `sources`."""
+        namespace = self._installed.namespace
+        if all(each.prefix.startswith(f"{self._installed.database}.") for each in sources):
+            return
+        with transaction(self._db):
+            query = (
+                "SELECT schema_name, table_name, columns[1] FROM rules JOIN places() ON rule = id"
+            )
+            protected = self._db.execute(f"{query} WHERE namespace = %s", [namespace]).fetchall()
+            notes = self._db.execute(
+                "SELECT c.oid, nspname, relname FROM pg_class c JOIN pg_namespace n "
+                "ON n.oid = relnamespace WHERE relname = %s AND relkind = 'r' "
+                "AND relpersistence <> 't'",
+                [SOURCES],
+            ).fetchall()
+        values = "ARRAY[concat(schema_name), concat(table_name), concat(column_name)]"
+        for table in notes:
+            noted = self._read(
+                _Source(Table(*table), values, ""), f"namespace = {literal(namespace)}"
+            )
+            for column in sorted(set(noted).difference(protected)):
+                raise ConfigError(
+                    f"nothing was released, because a field has names in the namespace "
+                    f"{namespace}, too: {'.'.join(column)}. Free single names with "
+                    "namestore-cli release, or protect that column as well"
+                )
 
     def _other_sources(self) -> list[_Source]:
         sources = []

@@ -13,6 +13,7 @@ from tests.support.eventually import eventually
 from tests.support.protected import (
     INVALID,
     TAKEN,
+    UNAVAILABLE,
     Site,
     assert_agree,
     held,
@@ -101,10 +102,19 @@ def test_a_statement_with_several_calls_is_all_or_nothing(
     t = new_table(eu, us)
     us.run(f"INSERT INTO {t} (name) VALUES ('n1050')")
     insert = f"INSERT INTO {t} (name) SELECT 'n' || generate_series(1, 1100)"
-    assert refusal(eu.app, insert).message_detail == "Key (name)=(n1050) already exists."
+
+    def outcome() -> list[str | None]:
+        """Is empty if the registry was too slow, as on a busy machine. A retry is safe then."""
+        try:
+            eu.run(insert)
+        except psycopg.Error as error:
+            return [] if error.sqlstate == UNAVAILABLE else [error.diag.message_detail]
+        return [None]
+
+    assert eventually(outcome, "a refusal", 600) == ["Key (name)=(n1050) already exists."]
     us.run(f"DELETE FROM {t}")
     assert held(names, t) == {}
-    eu.run(insert)
+    assert eventually(outcome, "a success", 600) == [None]
     assert_agree(names, t, eu, us)
 
 
