@@ -334,6 +334,8 @@ def _limited(field: Any, schemas: dict[str, _Schema], *, is_required: bool) -> _
 def _field(field: Any, schemas: dict[str, _Schema], describe: _Describe) -> _Schema:
     if field.enum_type is not None:
         schema = {**_TEXT, "enum": _names(field.enum_type)}
+    elif _key(field) == "StatusResponse.time_offset":  # the only duration that can be negative
+        schema = {**_TEXT, "pattern": f"^-?{mapping.SECONDS}$"}
     elif mapping.type_of(field) in _TYPES:
         schema = _TYPES[mapping.type_of(field)]
     else:
