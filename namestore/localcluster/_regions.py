@@ -211,7 +211,7 @@ async def _serve(route: _Route, reader: asyncio.StreamReader, writer: asyncio.St
         # The caller's first bytes follow the handshake, which takes a round trip.
         await _Direction(link, reader, first, link.round_trip).connect(target, writer)
     except (OSError, asyncio.IncompleteReadError):
-        pass
+        pass  # one end is gone; the other learns it when its connection closes
     finally:
         writer.close()
 
@@ -263,7 +263,7 @@ class _Direction:
                 sink.write(data)
                 await sink.drain()
         except OSError:
-            pass
+            pass  # the receiver is gone
         finally:
             self._sending.cancel()
             sink.close()

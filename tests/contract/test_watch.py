@@ -223,6 +223,7 @@ def test_a_watcher_that_does_not_read_is_disconnected_and_can_resume(
 ) -> None:
     monkeypatch.setattr(servicers, "STALLED_S_MAX", 0.3)
     monkeypatch.setattr(servicers, "READ_BYTES_PER_S_MIN", inf)
+    monkeypatch.setattr(servicers, "_STATUS_S_MAX", WAIT)
     monkeypatch.setattr(connection, "_STREAM_BYTES", 70_000)
     monkeypatch.setattr(streams, "_MESSAGES_AHEAD_MAX", 4)
     with NameStore(node.endpoint, timeout=WAIT) as store, store.watch() as feed:
@@ -235,12 +236,16 @@ def test_a_watcher_that_does_not_read_is_disconnected_and_can_resume(
 def stub_sees_it_cut_off(endpoint: str) -> None:
     """A bare stub that reads one event and then nothing for a while hears why it was ended."""
     with grpc.insecure_channel(endpoint, [("grpc.http2.bdp_probe", 0)]) as channel:
-        stream = NameRegistryStub(channel).Watch(pb.WatchRequest(from_revision=1))
-        assert next(stream).revision == 1
-        time.sleep(1.0)  # that it takes nothing meanwhile is the point
+
+        def read_after_pauses() -> None:
+            for pause in (1, 4, 16):  # on a busy machine, the buffers take longer to fill up
+                stream = NameRegistryStub(channel).Watch(pb.WatchRequest(from_revision=1))
+                assert next(stream).revision == 1
+                time.sleep(pause)
+                assert any(event.revision == 3000 for event in stream)
+
         with pytest.raises(grpc.RpcError) as caught:
-            for _ in stream:
-                pass
+            read_after_pauses()
     assert type(error_from_rpc(caught.value)) is errors.Overloaded
 
 

@@ -23,6 +23,7 @@ from namestore.database.forwarding import Forwarding
 from namestore.database.tables import Tables
 from namestore.errors import InvalidRequest, NoDatabase, OutcomeUnknown, Overloaded
 from namestore.policy import PRESETS, HoldBack, Policy
+from namestore.server.service.background import Housekeeping
 from tests.support.databases import DatabaseProxy, execute
 from tests.support.engines import ask, opened_state, propose, running_engine, wanting
 from tests.support.eventually import eventually
@@ -63,7 +64,9 @@ _COUNTED_THREADS = ("database-write", "database-read", "database-page")
 
 @pytest.fixture
 def trips(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The round trips for writes and look-ups. Polls and housekeeping do not count."""
+    """The round trips for writes and look-ups. Polls do not count."""
+    # Housekeeping reads once a second, in the same threads as callers.
+    monkeypatch.setattr(Housekeeping, "run", lambda _: asyncio.Event().wait())
     made: list[str] = []
 
     def counted(name: str) -> None:
@@ -193,8 +196,8 @@ def test_the_round_trips_of_a_batch_do_not_grow_with_its_size(
             names.claims.claim(f"new{number}", "eu", names=[f"user:{number}"], owner=str(number))
         trips.clear()
         names.claims.settle("eu", rolled_back=[f"new{number}" for number in range(20)])
+        assert len(trips) <= 4
         assert list(names.list()) == []
-        assert len(trips) <= 6
 
 
 def test_the_round_trips_of_a_call_do_not_grow_with_its_candidates(
@@ -229,7 +232,7 @@ def test_the_round_trips_of_a_call_do_not_grow_with_its_candidates(
         imitations = [each.replace("pend", "p\u0435nd") for each in pending]
         with patch.object(Tables, "get", autospec=True, side_effect=Tables.get) as get:
             assert len(names.claims.list("eu", names=imitations)) == 80
-        assert get.call_count <= 20  # `trips` omits pages; housekeeping counts here
+        assert get.call_count <= 20
 
 
 async def test_a_call_with_too_many_round_trips_fails_alone(

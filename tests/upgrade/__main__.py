@@ -22,6 +22,7 @@ from tests.upgrade.run import Run
 from tests.upgrade.upgrade import upgrade
 
 _CALM_SECONDS = 5.0
+_TIMEOUT_SECONDS = 5.0  # the default of a client
 _ORDERS = list(permutations(("n1", "n2", "n3")))
 
 
@@ -50,7 +51,7 @@ def main() -> int:
     options = parser.parse_args()
 
     def test(path: Path) -> None:
-        run = Run(path, options.rate, _CALM_SECONDS)
+        run = Run(path, options.rate, _CALM_SECONDS, _TIMEOUT_SECONDS)
         if options.change == "upgrade":
             said = upgrade(run, _ORDERS[: options.orders])
         else:

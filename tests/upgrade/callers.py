@@ -1,4 +1,4 @@
-"""`python -m tests.upgrade.callers ENDPOINTS NAME RATE FILE`: calls until standard input ends.
+"""`python -m tests.upgrade.callers ENDPOINTS NAME RATE TIMEOUT FILE`: calls until its input ends.
 
 If the nodes require a token, environment variables name its file, as for `namestore-cli`.
 The callers use the client of the imported release. They print failed calls, and write their history
@@ -101,9 +101,9 @@ def live(store: NameStore, namespace: str) -> None:
     store.release(second, owner)
 
 
-def live_on(endpoints: str, name: str, stop: threading.Event) -> None:
+def live_on(endpoints: str, name: str, timeout: float, stop: threading.Event) -> None:
     """Repeats `live` until `stop` is set."""
-    with NameStore(endpoints, **Credentials().arguments()) as store:
+    with NameStore(endpoints, timeout=timeout, **Credentials().arguments()) as store:
         for number in count():
             if stop.wait(_LIVES_PAUSE_SECONDS):
                 return
@@ -112,12 +112,13 @@ def live_on(endpoints: str, name: str, stop: threading.Event) -> None:
 
 async def main() -> None:
     """Runs the callers."""
-    endpoints, name, rate, path = sys.argv[1:]
+    endpoints, name, rate, seconds, path = sys.argv[1:]
+    timeout = float(seconds)
     history, stop = History(time.monotonic), threading.Event()
-    async with aio.NameStore(endpoints, **Credentials().arguments()) as store:
+    async with aio.NameStore(endpoints, timeout=timeout, **Credentials().arguments()) as store:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(Load(store, history, name, int(rate)).run(stop))
-            tasks.create_task(asyncio.to_thread(live_on, endpoints, name, stop))
+            tasks.create_task(asyncio.to_thread(live_on, endpoints, name, timeout, stop))
             await asyncio.to_thread(sys.stdin.read)
             stop.set()
     write_operations(Path(path), history.operations)

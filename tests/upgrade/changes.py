@@ -62,7 +62,7 @@ def move(run: Run, cluster: LocalCluster) -> None:
     """Moves the leader to another address, and back."""
     node = cluster.config.node(cluster.wait_for_leader(timeout=SERVE_SECONDS))
     new_grpc, new_raft, _ = choose_addresses(1, 0)["n1"]
-    with NameStore(f"{cluster.endpoints},{new_grpc}") as store:
+    with NameStore(f"{cluster.endpoints},{new_grpc}", timeout=run.timeout_seconds) as store:
         for grpc, raft in (new_grpc, new_raft), (node.grpc, node.raft):
             run.begin(f"{node.id} moves to {grpc}")
             cluster.stop(node.id)

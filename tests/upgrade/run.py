@@ -30,6 +30,7 @@ class Run:
         path: An empty directory.
         rate: Number of names that callers register per second.
         calm_seconds: Time before the first change, for comparison.
+        timeout_seconds: A call fails if it has no answer after this time.
         history: The calls.
         steps: Start time and description of each step.
     """
@@ -37,6 +38,7 @@ class Run:
     path: Path
     rate: int
     calm_seconds: float
+    timeout_seconds: float
     history: History = field(default_factory=lambda: History(time.monotonic))
     steps: list[tuple[float, str]] = field(default_factory=list)
 
@@ -50,8 +52,9 @@ class Run:
     @contextmanager
     def callers(self, cluster: LocalCluster, *releases: Release) -> Iterator[None]:
         """Runs a process of callers with each release during the `with` block."""
+        rate = self.rate // len(releases)
         callers = [
-            _Callers(release, self.path / f"callers-{number}", cluster, self.rate // len(releases))
+            _Callers(release, self.path / f"callers-{number}", cluster, rate, self.timeout_seconds)
             for number, release in enumerate(releases)
         ]
         try:
@@ -83,11 +86,12 @@ class Run:
 class _Callers:
     """A process of callers."""
 
-    def __init__(self, release: Release, path: Path, cluster: LocalCluster, rate: int) -> None:
+    def __init__(
+        self, release: Release, path: Path, cluster: LocalCluster, rate: int, timeout: float
+    ) -> None:
         self._release, self._heard, self._log = release, path, path.with_suffix(".log")
-        command = release.command(
-            "tests.upgrade.callers", cluster.endpoints, path.name, str(rate), str(path)
-        )
+        arguments = cluster.endpoints, path.name, rate, timeout, path
+        command = release.command("tests.upgrade.callers", *map(str, arguments))
         with self._log.open("w") as log:
             self._process = subprocess.Popen(
                 command,

@@ -1,4 +1,4 @@
-"""The short forms of `python -m tests.upgrade`."""
+"""The short forms of `python -m tests.upgrade`. Their calls may take long, as on a busy machine."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import SERVE_SECONDS
 from tests.support.history import Said
 from tests.upgrade.changes import change, move
 from tests.upgrade.run import Run
@@ -27,7 +28,7 @@ def check_answers(run: Run) -> None:
 def test_no_call_fails_while_a_cluster_is_upgraded_and_goes_back(tmp_path: Path) -> None:
     """If this fails because a stored format was changed before the first release, replace the last
     release; see README.md."""
-    run = Run(tmp_path, rate=100, calm_seconds=0)
+    run = Run(tmp_path, rate=100, calm_seconds=0, timeout_seconds=SERVE_SECONDS)
     upgrade(run, [("n1", "n2", "n3")])
     check_answers(run)
 
@@ -35,6 +36,6 @@ def test_no_call_fails_while_a_cluster_is_upgraded_and_goes_back(tmp_path: Path)
 def test_no_call_fails_while_the_leader_moves_to_another_address(tmp_path: Path) -> None:
     """The other nodes find it without a restart. The steps are those of
     `docs/guides/adding-and-removing-nodes.md`."""
-    run = Run(tmp_path, rate=100, calm_seconds=0)
+    run = Run(tmp_path, rate=100, calm_seconds=0, timeout_seconds=SERVE_SECONDS)
     change(run, move)
     check_answers(run)

@@ -41,7 +41,7 @@ def upgrade(run: Run, orders: Sequence[Sequence[str]]) -> str:
         ) as new,
         LocalCluster(path, command=last.server) as old,
         logs_of_failures(old),
-        NameStore(old.endpoints) as store,
+        NameStore(old.endpoints, timeout=run.timeout_seconds) as store,
     ):
         old.start()
         old.wait_until_serving(timeout=SERVE_SECONDS)
