@@ -2,12 +2,13 @@
 
 VENV ?= .venv
 PYTHON := $(VENV)/bin/python
-# Each test run has its own scratch directory, inside the clone. Several processes share the test files, in
-# the order of `testpaths` in pyproject.toml.
+# Each test run has its own directory in here.
+SCRATCH ?= .pytest_tmp
+# Several processes share the test files, in the order of `testpaths` in pyproject.toml.
 # More than one for each of two cores, since the tests often wait for timeouts and disks.
 PROCESSES := 3
-PYTEST = mkdir -p .pytest_tmp && $(PYTHON) -m pytest -n $(PROCESSES) --dist loadfile --no-loadscope-reorder \
-	--basetemp=.pytest_tmp/$$$$
+PYTEST = mkdir -p $(SCRATCH) && $(PYTHON) -m pytest -n $(PROCESSES) --dist loadfile --no-loadscope-reorder \
+	--basetemp=$(SCRATCH)/$$$$
 FAST_TESTS := $(wildcard tests/contract tests/database tests/properties tests/golden tests/benchmarks tests/unit)
 # For `test-newest-django`: its own environment, since Django 6 needs a newer Python than namestore does.
 DJANGO_VENV ?= $(VENV)/newest-django
@@ -26,7 +27,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help env protos check-protos lint format check test test-full test-newest-django docs simulate simulate-coverage torture bench demo demo-regions demo-protect clean
+.PHONY: help env protos check-protos lint format check test env-full test-full env-newest-django test-newest-django docs simulate simulate-coverage torture bench demo demo-regions demo-protect clean
 .NOTPARALLEL:
 
 help: ## List all targets
@@ -65,14 +66,21 @@ check: lint ## lint and all fast tests
 test: lint docs ## lint, docs and the tests; some start real clusters on loopback
 	$(PYTEST)
 
-test-full: $(VENV)/.installed-full lint docs ## test, the longest tests, and those with further databases and packages
+env-full: $(VENV)/.installed-full
+
+test-full: env-full lint docs ## test, the longest tests, and those with further databases and packages
 	$(PYTEST) --full
 
-test-newest-django: PYTHON := $(DJANGO_VENV)/bin/python
-test-newest-django: ## The main tests of Django on its newest version; needs Python 3.12 or newer
+env-newest-django: $(DJANGO_VENV)/.installed
+
+$(DJANGO_VENV)/.installed: pyproject.toml
 	@NAMESTORE_PYTHON="$${NAMESTORE_PYTHON:-python3.14 python3.13 python3.12}" \
 		bash tools/make_env.sh "$(DJANGO_VENV)" full
-	$(PYTHON) -m pip install --quiet --upgrade 'django>=6.1'
+	$(DJANGO_VENV)/bin/python -m pip install --quiet --upgrade 'django>=6.1'
+	@touch "$@"
+
+test-newest-django: PYTHON := $(DJANGO_VENV)/bin/python
+test-newest-django: env-newest-django ## The main tests of Django on its newest version; needs Python 3.12 or newer
 	$(PYTEST) --full -m "not full or newest_django" $(DJANGO_TESTS)
 
 docs: env ## Build the documentation into build/site; fails on a warning or a broken link
