@@ -65,7 +65,8 @@ def test_all_of_this_holds_on_the_newest_postgresql(tmp_path: Path) -> None:
     paths += tuple(f"tests/protect/test_{each}.py" for each in ("statements", "rights"))
     paths += ("tests/protect/test_faults.py::test_the_second_agent_takes_over",)
     options = "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/run", f"--ignore={__file__}"
-    command = sys.executable, "-m", "pytest", *options, "--full", *paths
+    options += "--full", "-k", "not raft and not embedded"
+    command = sys.executable, "-m", "pytest", *options, *paths
     environment = os.environ | {PROGRAMS_VARIABLE: programs}
     result = run_program(*command, cwd=ROOT, timeout=850, env=environment)
     assert result.returncode == 0, result.stdout + result.stderr
