@@ -11,6 +11,7 @@ from django.core import checks
 from django.core.management import CommandError, call_command
 from django.test import override_settings
 
+from namestore.contrib.django.policies import check_registry
 from namestore.policy import PRESETS
 from namestore.testing import MemoryStore, registry
 from tests.applications.django_site.models import Note
@@ -100,8 +101,8 @@ def test_an_outage_and_missing_policies_are_reported(namestore: MemoryStore) -> 
         namestore.fail_next("unavailable")
         assert "exit 3" in apply()
         namestore.fail_next("unavailable")
-        (problem,) = deployment_problems()
-        assert "W004" in problem
+        # Django runs checks in any order, so another one could meet this failure first.
+        assert [each.id for each in check_registry()] == ["namestore.W004"]
 
 
 @pytest.mark.parametrize(
