@@ -85,7 +85,7 @@ def translated_errors(
     try:
         yield
     except (errors.NameTaken, errors.InvalidName) as error:
-        answer = error.result if isinstance(error, errors.NameTaken) else _as_answer(error)
+        answer = error.result if isinstance(error, errors.NameTaken) else as_answer(error)
         raise refused(describe(answer), answer.refusal, field=field) from error
     except (errors.Unavailable, errors.OutcomeUnknown) as error:
         # A claim with an unknown outcome rolls back, because its id has left the table.
@@ -93,7 +93,7 @@ def translated_errors(
         raise unavailable(message, field=field) from error
 
 
-def _as_answer(error: errors.InvalidName) -> CheckResult:
+def as_answer(error: errors.InvalidRequest) -> CheckResult:
     """Returns what a check of the invalid name would answer."""
     metadata = error.metadata
     return CheckResult(

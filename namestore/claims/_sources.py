@@ -7,7 +7,6 @@ that is not pending.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
@@ -15,6 +14,7 @@ from uuid import uuid4
 
 from namestore.claims._catalogue import Catalogue, Reader
 from namestore.claims._table import TABLE, Connection, code_of, table_of
+from namestore.claims._triggers import protected_columns
 from namestore.errors import ConfigError
 
 __all__ = ["SOURCES", "Reading", "Source", "located", "note_source"]
@@ -36,20 +36,6 @@ _NO_SCHEMA = "1049"  # MySQL says so only to a user who could use it
 # The codes for a missing schema, table or column. Those for a missing privilege are others.
 _MISSING = (_NO_SCHEMA, "1146", "1054", "42P01", "42703", "SQLITE_ERROR")
 _SHOWN_MAX = 5
-
-# The columns that `namestore.protect` has in a namespace need no note: any role can read their
-# triggers. The first argument has the places of the columns, beginning with that of the name; see
-# `places` in objects.sql. The third is the namespace.
-_PROTECTED = """
-    SELECT found.nspname, relname, tgargs, (
-        SELECT CAST(json_agg(attname ORDER BY nth) AS text)
-        FROM unnest(tgattr) WITH ORDINALITY AS listed (number, nth)
-        JOIN pg_attribute ON attrelid = tgrelid AND attnum = number)
-    FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid
-    JOIN pg_namespace own ON own.oid = pronamespace
-    JOIN pg_class ON pg_class.oid = tgrelid
-    JOIN pg_namespace found ON found.oid = relnamespace
-    WHERE own.nspname = 'namestore_protect' AND tgnargs = 4 AND tgparentid = 0"""
 
 
 class Source(NamedTuple):
@@ -148,12 +134,12 @@ class Reading:
                 _delete(reader, source)
             elif release and not self._is_dropped_tenant(reader, source):
                 unread.append(source)
-        for source in _protected(reader) if release else ():
-            if source.namespace == self._namespace and source not in self._has_names:
+        for source in self._protected(reader) if release else ():
+            if source not in self._has_names:
                 raise ConfigError(
                     f"nothing was released, because the protected column {source} has names in the "
-                    f"namespace {self._namespace}, too, and was not read; free single names with "
-                    "namestore-cli release"
+                    f"namespace {self._namespace}, too, and was not read. Give its model the "
+                    "field, or free single names with namestore-cli release"
                 )
         if unread:
             listed = ", ".join(map(str, unread[:_SHOWN_MAX]))
@@ -171,20 +157,15 @@ class Reading:
         with _needing_notes(reader), reader.atomic():
             return {Source(*row) for row in reader.query(sql, [self._namespace])}
 
+    def _protected(self, reader: Reader) -> list[Source]:
+        """These columns need no note, because any role can read their triggers."""
+        with reader.atomic():
+            columns = protected_columns(reader, self._namespace)
+        return [Source(self._namespace, *each) for each in columns]
+
     def _is_dropped_tenant(self, reader: Reader, source: Source) -> bool:
         is_sought = source._replace(schema_name="") in self._sought
         return is_sought and not _has_schema(reader, source.schema_name)
-
-
-def _protected(reader: Reader) -> Iterator[Source]:
-    """Yields the columns whose names the triggers of `namestore.protect` claim."""
-    if reader.vendor != "postgresql":
-        return
-    with reader.atomic():
-        triggers = reader.query(_PROTECTED, ())
-    for schema, table, arguments, columns in triggers:
-        places, _, namespace, *_ = bytes(arguments).decode().split("\0")
-        yield Source(namespace, schema, table, json.loads(columns)[int(places[0])])
 
 
 def _notes(connection: Connection) -> str:

@@ -78,6 +78,13 @@ def _namespace(text: str) -> str:
 )
 @click.option("--where", metavar="SQL", help="Only rows that meet this condition have a name.")
 @click.option(
+    "--trust",
+    multiple=True,
+    metavar="ROLE",
+    help="Let this role of the database make exceptions and move rows, as with name_options and "
+    "move. Can be repeated.",
+)
+@click.option(
     "--override",
     is_flag=True,
     help="For existing rows, pass reserved words, look-alikes, hold-backs and limits.",

@@ -1,10 +1,11 @@
 """Answers one call of the triggers: it claims the changes that it can.
 
 A request has `changes`, as `note` in objects.sql has queued them, each with a new `id`. `kept` says
-for each id that the last answer asked to probe whether it is in the table. An answer is one of:
+for each id that the last answer asked to probe whether it is in the table. `wishes` has the words
+of the statement's comment, and `trusted` the rules that trust its role. An answer is one of:
 
     {"again": [change, …], "probe": [id, …]}   all other changes are granted
-    {"refused": {"code", "hint", "rule", "row"}}   the statement must fail
+    {"refused": {"code", "hint", "rule", "row", "reason"}}   the statement must fail
     {"unavailable": text}   any of the changes may be granted
 
 Invariant: a change in `again` has no claim, and the changes of one row keep their order.
@@ -22,7 +23,9 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from namestore.aio import NameStore
-from namestore.claims._rows import label_of
+from namestore.claims._rows import Answer as Refusing
+from namestore.claims._rows import as_answer, label_of
+from namestore.claims._triggers import Wishes, fingerprint, packed
 from namestore.client.values import NotGranted, batches
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.errors import (
@@ -31,6 +34,7 @@ from namestore.errors import (
     InvalidRequest,
     NamestoreError,
     NameTaken,
+    PermissionDenied,
 )
 from namestore.protect.schema import Settings
 from namestore.rpc.refusals import Refusal, sentence
@@ -46,7 +50,7 @@ _STARTING_SECONDS = 2.0
 _AT_ONCE = 256
 
 _UNIQUE_VIOLATION, _CHECK_VIOLATION, _NOT_NULL_VIOLATION = "23505", "23514", "23502"
-_OBJECT_IN_USE = "55006"
+_OBJECT_IN_USE, _INSUFFICIENT_PRIVILEGE, _SYNTAX_ERROR = "55006", "42501", "42601"
 
 Answer = dict[str, Any]
 
@@ -90,10 +94,9 @@ class Change:
 
 
 class _Refused(Exception):
-    def __init__(self, change: Change, code: str, hint: str) -> None:
-        self.answer = {
-            "refused": {"code": code, "hint": hint, "rule": change.rule, "row": change.row}
-        }
+    def __init__(self, change: Change, code: str, hint: str, why: Refusing | None = None) -> None:
+        refused = {"code": code, "hint": hint, "rule": change.rule, "row": change.row}
+        self.answer = {"refused": refused | {"reason": "" if why is None else packed(why)}}
 
 
 class Call:
@@ -113,12 +116,14 @@ class Call:
             asked = json.loads(request)
             self._changes = [Change(**each) for each in asked["changes"]]
             self._kept: dict[str, bool] = dict(asked["kept"])
+            self._words, self._trusted = str(asked["wishes"]), set(asked["trusted"])
         except (KeyError, TypeError) as error:
             raise ValueError(f"it has the wrong form: {error}") from None
         if not all(map(self._is_own, (*self._kept, *(each.id for each in self._changes)))):
             raise ValueError("it has an id of another database")
         self.claim_ids: set[str] = set()
         self.is_unsure = False
+        self._wishes = Wishes()
         self._room = asyncio.Semaphore(_AT_ONCE)
         self._start_until = 0.0
         self._granted: defaultdict[str, list[str]] = defaultdict(list)  # the ids for each name
@@ -143,7 +148,19 @@ class Call:
             answer = {"again": [*map(asdict, again)], "probe": sorted(self._probe)}
         return answer
 
+    def _read_wishes(self) -> None:
+        """Any role can write a comment, so only `no_redirect` is open to all."""
+        try:
+            self._wishes = wishes = Wishes.read(self._words)
+        except ValueError as error:
+            raise _Refused(self._changes[0], _SYNTAX_ERROR, f"{error}.") from None
+        if wishes.options.override or wishes.options.skip_hold_back or wishes.source:
+            for change in (each for each in self._changes if each.rule not in self._trusted):
+                hint = "Exceptions and moves need a role that protect has named with --trust."
+                raise _Refused(change, _INSUFFICIENT_PRIVILEGE, hint)
+
     async def _claim_all(self) -> None:
+        self._read_wishes()
         for part in batches([each for each, is_kept in self._kept.items() if not is_kept]):
             await self._claims.settle(self._settings.database, rolled_back=part)
         self._start_until = time.monotonic() + _STARTING_SECONDS
@@ -184,13 +201,19 @@ class Call:
             await self._send(change, change.name(change.old), follows[-BATCH_REQUESTS_MAX:])
         except NameTaken as error:
             self.claim_ids.remove(change.id)
-            self._refusals[change.id] = _Refused(change, _UNIQUE_VIOLATION, error.result.message)
+            why = error.result
+            self._refusals[change.id] = _Refused(change, _UNIQUE_VIOLATION, why.message, why)
             await self._look_behind(change, error.result)
         except ChangeUnderWay as error:
             raise _Refused(change, _OBJECT_IN_USE, sentence(error.message)) from None
         except InvalidRequest as error:
-            finding = error.message.removeprefix(f"{error.metadata.get('field')}: ")
-            raise _Refused(change, _CHECK_VIOLATION, sentence(finding)) from None
+            found = as_answer(error)
+            raise _Refused(change, _CHECK_VIOLATION, str(found.message), found) from None
+        except PermissionDenied as error:
+            if not self._words:  # the agent lacks a right that it always needs
+                raise
+            hint = f"The agent lacks a right: {error.message}."
+            raise _Refused(change, _INSUFFICIENT_PRIVILEGE, hint) from None
         except BaseException:
             self.is_unsure = True
             raise
@@ -199,14 +222,18 @@ class Call:
         new = change.name(change.new)
         if not (old or new):
             return
+        owner, wishes = change.prefix + change.row[0], self._wishes
+        is_copy = new and not change.old and fingerprint(owner, new) in wishes.copies
         try:
             await self._claims.claim(
                 change.id,
                 self._settings.database,
-                change.prefix + change.row[0],
+                owner,
                 names=[new] if new else [],
-                old_name=old,
+                old_name=new if is_copy else old,
                 follows=follows,
+                from_database=wishes.source if is_copy else "",
+                **wishes.options._asdict(),
             )
         except InvalidRequest as error:
             # The registry cannot have an invalid name, or a name for an invalid owner.

@@ -36,6 +36,7 @@ class Rule:
         column: `table.column` or `schema.table.column`.
         owner_prefix: None: as before, or else none for a UUID, or else `<database>.<table>.`.
         where: An SQL condition on the row.
+        trust: The roles whose statements may make exceptions and move rows.
     """
 
     column: str
@@ -44,6 +45,7 @@ class Rule:
     owner_prefix: str | None = None
     scope_column: str | None = None
     where: str | None = None
+    trust: tuple[str, ...] = ()
 
 
 class Table(NamedTuple):
@@ -270,10 +272,11 @@ def _conditions(db: Connection, table: Table, where: str) -> tuple[dict[str, str
             needs = db.execute(
                 """
                 SELECT attname, CASE WHEN refclassid::regclass::text IN ('pg_proc', 'pg_operator')
-                    OR typtype <> 'e' THEN pg_describe_object(refclassid, refobjid, 0) END
+                    OR refclassid = 'pg_type'::regclass AND NOT EXISTS (
+                        SELECT FROM pg_type WHERE typtype = 'e' AND refobjid IN (oid, typarray))
+                    THEN pg_describe_object(refclassid, refobjid, 0) END
                 FROM pg_depend
                 LEFT JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
-                LEFT JOIN pg_type t ON refclassid = 'pg_type'::regclass AND t.oid = refobjid
                 WHERE classid = 'pg_proc'::regclass AND objid = 'pg_temp.new'::regproc
                 """
             ).fetchall()

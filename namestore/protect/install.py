@@ -109,12 +109,14 @@ def install(
             if before is not None:
                 _check_same_database(before, database, replaces=replaces)
             _create_objects(db, database, agents, is_new=before is None)
-            if before is not None and before.is_copy:  # those are another server's transactions
-                db.execute("DELETE FROM changes")
+            if before is not None and before.is_copy:  # another server's transactions and roles
+                db.execute("DELETE FROM changes; UPDATE rules SET trusted = DEFAULT")
             column = columns.find(db, rule)
             # Before any lock that writers wait for, because an agent that hangs takes seconds.
             _try_agents(db, agents, before, say)
-            return _create_triggers(db, rule, column, database, dry_run=dry_run)
+            installed = _create_triggers(db, rule, column, database, dry_run=dry_run)
+            _trust(db, installed.number, rule.trust, say)
+            return installed
 
     return _with_short_locks(attempt, rule.column, say)
 
@@ -291,7 +293,8 @@ def _revoke_rights(db: Connection) -> None:
 def _try_agents(db: Connection, agents: list[str], before: Settings | None, say: Say) -> None:
     """Says which agents the database reaches. Refuses to switch to agents that it does not."""
     is_known = before is not None and not before.is_copy  # agents cannot see a new secret yet
-    request, answering = json.dumps({"changes": [], "kept": {}}), 0
+    request = json.dumps({"changes": [], "kept": {}, "wishes": "", "trusted": []})
+    answering = 0
     for agent in agents:
         (answer,) = db.execute("SELECT ask(%s, %s)", [agent, request]).fetchall()[0]
         why = " ".join(answer.get("unreachable", "").split())
@@ -385,6 +388,20 @@ def _create_triggers(
         ],
     )
     return installed
+
+
+def _trust(db: Connection, number: int, roles: Sequence[str], say: Say) -> None:
+    """Replaces the trusted roles of a rule."""
+    query = "SELECT rolname, oid FROM pg_roles WHERE rolname = ANY (%s)"
+    found = dict(db.execute(query, [list(roles)]).fetchall())
+    for role in (each for each in roles if each not in found):
+        raise ConfigError(f"the database has no role {role!r}; correct --trust")
+    query = "SELECT unnest(trusted), unnest(trusted)::regrole::text FROM rules WHERE id = %s"
+    for oid, role in db.execute(query, [number]).fetchall():
+        if oid not in found.values():
+            say(f"{role} is no longer trusted; give --trust again to keep it")
+    update = "UPDATE rules SET trusted = %s::oid[] WHERE id = %s"
+    db.execute(update, [list(found.values()), number])
 
 
 def _check_same_rule(

@@ -30,7 +30,9 @@ CREATE TABLE IF NOT EXISTS namestore_protect.rules (
     condition text,  -- as the user wrote it
     definition text NOT NULL,  -- the statements that created the triggers
     seal text NOT NULL,
-    is_complete boolean NOT NULL  -- all existing rows have their names
+    is_complete boolean NOT NULL,  -- all existing rows have their names
+    -- The roles whose statements may have any option. As names, a dump would need these roles.
+    trusted oid[] NOT NULL DEFAULT ARRAY[]::oid[]
 );
 
 -- The changes of running transactions. A NULL marks that all earlier ones are claimed. Agents
@@ -157,10 +159,12 @@ BEGIN
             RAISE USING ERRCODE = failure ->> 'code', MESSAGE = failure ->> 'message',
                 DETAIL = failure ->> 'detail', HINT = failure ->> 'hint',
                 SCHEMA = failure ->> 'schema', TABLE = failure ->> 'table',
-                COLUMN = failure ->> 'column', CONSTRAINT = failure ->> 'index';
+                COLUMN = failure ->> 'column', CONSTRAINT = failure ->> 'index',
+                DATATYPE = concat(failure ->> 'reason');
         ELSIF failure IS NOT NULL THEN
             -- Not class 08, which pools take for their own broken connection.
             RAISE system_error USING DETAIL = failure ->> 'detail',
+                TABLE = concat(failure ->> 'table'), COLUMN = concat(failure ->> 'column'),
                 MESSAGE = 'no name was changed, because namestore is unavailable';
         END IF;
         done := done + 1000;
@@ -182,6 +186,8 @@ DECLARE
     answer jsonb;
     kept jsonb := jsonb_build_object();
     failures text[] := ARRAY[]::text[];
+    wishes text := '';
+    trusted_rules integer[] := ARRAY[]::integer[];
 BEGIN
     SELECT identity, settings.agents INTO own, agents FROM settings;
     IF NOT FOUND THEN
@@ -192,6 +198,15 @@ BEGIN
             MESSAGE = 'no name was changed, because this database is a copy',
             HINT = 'Run namestore-cli unprotect, or protect --replaces if the original is gone.';
     END IF;
+    -- Options are in a comment that begins the client's statement. Unlike a setting, no function
+    -- and no value can put one there. Here, current_user is the installer.
+    IF starts_with(current_query(), '/* namestore ') THEN
+        wishes := substr(split_part(current_query(), '*/', 1), length('/* namestore '));
+        trusted_rules := ARRAY(
+            SELECT id FROM rules, unnest(trusted) AS chosen
+            WHERE pg_has_role(coalesce(nullif(current_setting('role'), 'none'), session_user)::name,
+                              chosen, 'USAGE'));
+    END IF;
     LOOP
         todo := to_jsonb(ARRAY(
             SELECT change || jsonb_build_object('id', concat_ws(
@@ -199,7 +214,8 @@ BEGIN
             FROM jsonb_array_elements(todo) AS change));
         INSERT INTO namestore_claims SELECT jsonb_array_elements(todo) ->> 'id';
         answer := ask(agents[cardinality(failures) % cardinality(agents) + 1],
-                      jsonb_build_object('changes', todo, 'kept', kept)::text);
+                      jsonb_build_object('changes', todo, 'kept', kept, 'wishes', wishes,
+                                         'trusted', trusted_rules)::text);
         IF answer ? 'refused' THEN
             RETURN worded(answer -> 'refused');
         ELSIF answer ? 'again' THEN
@@ -214,7 +230,10 @@ BEGIN
                 cardinality(agents), CASE WHEN answer ? 'unreachable' THEN 2 END
             ) THEN
                 RETURN jsonb_build_object(
-                    'detail', (SELECT string_agg(DISTINCT why, '; ') FROM unnest(failures) AS why));
+                    'detail', (SELECT string_agg(DISTINCT why, '; ') FROM unnest(failures) AS why)
+                ) || coalesce((
+                    SELECT jsonb_build_object('table', table_name, 'column', columns[1])
+                    FROM places() WHERE rule = (todo -> 0 -> 'rule')::integer), jsonb_build_object());
             END IF;
         END IF;
         -- Without its id, a claim that a lost call has made counts as rolled back.

@@ -249,8 +249,8 @@ class Rows:
             for column in sorted(set(noted).difference(protected)):
                 raise ConfigError(
                     f"nothing was released, because a field has names in the namespace "
-                    f"{namespace}, too: {'.'.join(column)}. Free single names with "
-                    "namestore-cli release, or protect that column as well"
+                    f"{namespace}, too: {'.'.join(column)}. Release with the application's "
+                    "reconcile, or protect that column as well"
                 )
 
     def _other_sources(self) -> list[_Source]:

@@ -44,7 +44,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 NewSite = Callable[..., Site]
 
-PING = json.dumps({"changes": [], "kept": {}})
+EMPTY = {"changes": [], "kept": {}, "wishes": "", "trusted": []}
+PING = json.dumps(EMPTY)
 
 
 def password_of(site: Site) -> str:
@@ -109,7 +110,7 @@ def test_only_the_password_admits_and_only_for_its_request(eu: Site, us: Site) -
     assert "does not serve" in ask(us, port=eu.agents[0].port)
     assert "another request" in ask(eu, dbname=hashlib.sha256(b"{}").hexdigest())
     assert "malformed" in ask(eu, "SELECT 1")
-    foreign = json.dumps({"changes": [], "kept": {f"{'0' * 12}.1.{'0' * 32}": False}})
+    foreign = json.dumps(EMPTY | {"kept": {f"{'0' * 12}.1.{'0' * 32}": False}})
     assert "another database" in ask(eu, foreign)
 
 

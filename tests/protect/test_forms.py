@@ -49,7 +49,7 @@ def check(name):
 assert "data-namestore-url" in Client().get("/sign-up/").text
 assert sign_up("ALICE") == "This name is already taken."
 assert sign_up("a1ice") == "This name is too similar to an existing name."
-assert "use only letters" in sign_up("a+b+c")
+assert "Use only: letters" in sign_up("a+b+c")
 assert (check("Alice")["available"], check("bob")["available"]) == (False, True)
 assert check("Alice")["alternatives"]
 assert sign_up("Bob") is True

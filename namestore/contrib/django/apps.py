@@ -33,7 +33,7 @@ class NamestoreConfig(AppConfig):
         internals.require_known_django(next(iter(self.get_models())))
         connections.note_real_databases()
         fields.guard_shared_tables()
-        protected.translate_errors()
+        protected.watch_statements()
         bakery.add_generators()
         tenants.guard_clones()
         checks.register(connections.check_settings)

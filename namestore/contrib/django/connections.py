@@ -35,6 +35,7 @@ from namestore.claims import (
     check_vendor,
     note_source,
 )
+from namestore.claims import _triggers as triggers
 from namestore.claims._options import current_options
 from namestore.claims._outages import brief_read
 from namestore.client.sync_client import NameStore
@@ -327,6 +328,14 @@ class Database:
         if new:
             note_source(self, source)
         return name
+
+    def is_protected(self, field: triggers.Described) -> bool:
+        """See `claims._triggers.is_protected`."""
+        return triggers.is_protected(self, self._claims.database, field)
+
+    def choose(self, owner: str, old: str | None, new: Sequence[str]) -> str | None:
+        """See `Claims.choose`."""
+        return self._claims.choose(owner, old=old, new=new)
 
     def finish(self) -> None:
         """Settles the connection's claims. Call it only after their transactions have ended."""

@@ -18,6 +18,7 @@ from django.db.models.sql import DeleteQuery, Query, UpdateQuery, compiler
 from django.db.models.sql.where import OR, WhereNode
 
 from namestore.contrib.django import conditions, writes
+from namestore.contrib.django.errors import InvalidRequest
 from namestore.contrib.django.fields import UniqueNameField, fetch, fields_in_table
 
 Fields = Sequence[UniqueNameField]
@@ -69,7 +70,14 @@ def _watch(kind: Any, guard: Callable[[Any, Fields, Callable[[], Any]], Any]) ->
 
             def as_sql(*args: Any, **kwargs: Any) -> Any:
                 with writes.compiling():
-                    return guard(self, fields, partial(original, *args, **kwargs))
+                    compile_it = partial(original, *args, **kwargs)
+                    try:
+                        return guard(self, fields, compile_it)
+                    except InvalidRequest:  # only now, because asking for triggers takes a query
+                        rest = [each for each in fields if not each.allows_bulk(using)]
+                        if len(rest) == len(fields):
+                            raise
+                        return guard(self, rest, compile_it)
 
             self.as_sql = as_sql
 
@@ -238,13 +246,15 @@ _USE_DELETE = "Call delete() on a {} or on its QuerySet, with Django's signals t
 
 
 def _check_cascades(model: Any, using: str, seen: set[Any]) -> None:
-    """Raises `ImproperlyConfigured` if the database itself would delete or change names."""
+    """Raises an error if the database itself would delete or change names, without triggers."""
     for relation in model._meta.get_fields(include_hidden=True):
         is_reverse = isinstance(relation, models.ManyToOneRel)
         if is_reverse and relation.on_delete in _IN_DATABASE and relation not in seen:
             seen.add(relation)
             for field in guarded_fields(relation.related_model, using):
                 field.require_valid_columns()
+                if field.protected:
+                    field.is_protected(using)
             _check_cascades(relation.related_model, using, seen)
 
 

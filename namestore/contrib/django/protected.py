@@ -1,13 +1,13 @@
-"""Ordinary fields whose columns `namestore-cli protect` guards, such as those of `auth.User`.
+"""Columns that `namestore-cli protect` guards; see `namestore.claims._triggers`.
 
-The triggers claim their names, so nothing here does. It translates the triggers' errors, and gives
-checks and look-ups a stand-in for the field.
+The triggers claim their names, so nothing here does. An ordinary field, such as one of `auth.User`,
+gets a stand-in for checks, look-ups and errors.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import cache, wraps
+from functools import cache
 from typing import Any
 
 from django.apps import apps
@@ -15,18 +15,15 @@ from django.conf import settings
 from django.core import checks
 from django.core.exceptions import FieldDoesNotExist, ImproperlyConfigured
 from django.core.signals import setting_changed
-from django.db import DatabaseError, models
+from django.db import DatabaseError, connections, models
+from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
-from namestore.client.values import CheckResult
+from namestore.claims import current_wishes
+from namestore.claims._triggers import failure_in
 from namestore.contrib.django.connections import database_names
-from namestore.contrib.django.errors import NameRefused, RegistryUnavailable
-from namestore.contrib.django.fields import Row, UniqueNameField
-from namestore.contrib.django.refusals import message_for
+from namestore.contrib.django.fields import Row, UniqueNameField, name_fields
 from namestore.core.names import NAMESPACE
-from namestore.rpc.refusals import Refusal
-
-_REFUSALS = {"23505": Refusal.TAKEN, "23514": Refusal.INVALID_BY_POLICY}
 
 
 class StandIn(UniqueNameField):
@@ -62,10 +59,11 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
     return []
 
 
-def translate_errors() -> None:
-    """Makes `save()` raise `NameRefused` and `RegistryUnavailable` for the protected fields."""
-    for model in () if check_settings() else {each.model for each in _all()}:
-        model.save_base = _translating(model.save_base)  # type: ignore[method-assign]
+def watch_statements() -> None:
+    """Makes all statements pass options to the triggers, and translates their errors."""
+    connection_created.connect(_watch)
+    for connection in connections.all(initialized_only=True):
+        _watch(connection)
 
 
 @cache
@@ -98,29 +96,21 @@ def _forget_settings(setting: str, **_: Any) -> None:
         _all.cache_clear()
 
 
-def _translating(save_base: Any) -> Any:
-    @wraps(save_base)
-    def save(self: models.Model, *args: Any, **kwargs: Any) -> Any:
-        try:
-            return save_base(self, *args, **kwargs)
-        except DatabaseError as error:
-            found = getattr(error.__cause__, "diag", None)
-            for field in stand_ins(type(self)) if found else ():
-                if translated := _translated(found, field):
-                    raise translated from error
-            raise
-
-    return save
+def _watch(connection: Any, **_: Any) -> None:
+    if connection.vendor == "postgresql" and _execute not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _execute)  # `execute_wrapper` removes the last one
 
 
-def _translated(found: Any, field: StandIn) -> NameRefused | RegistryUnavailable | None:
-    """Returns the error for the diagnostics of a trigger. An index's error names no column."""
-    if found.sqlstate == "58000" and "namestore" in found.message_primary:
-        return RegistryUnavailable(found.message_primary, field=field.name)
-    place = field.model._meta.db_table, field.column
-    if found.sqlstate not in _REFUSALS or (found.table_name, found.column_name) != place:
-        return None
-    hint = found.message_hint
-    if refusal := next((each for each in Refusal if each.message == hint), None):
-        hint = message_for(CheckResult("", None, refusal, hint))  # in the active language
-    return NameRefused(hint, refusal or _REFUSALS[found.sqlstate], field=field.name)
+def _execute(execute: Any, sql: Any, *arguments: Any) -> Any:
+    if isinstance(sql, str):
+        sql = current_wishes().comment() + sql
+    try:
+        return execute(sql, *arguments)
+    except DatabaseError as error:
+        if failure := failure_in(error):
+            known = [model for each in apps.all_models.values() for model in each.values()]
+            named = (field for model in known for field in name_fields(model))
+            for field in (*named, *(() if check_settings() else _all())):
+                if failure.concerns(*field.source[2:]):
+                    raise field.translated(failure) from error
+        raise

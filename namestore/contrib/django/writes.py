@@ -32,6 +32,8 @@ Fields = Callable[[], Sequence["UniqueNameField"]]
 _HELD = "namestore_held"
 # The attribute that a guarded column has. Its value is the column itself, unless that is a copy.
 _GUARD = "namestore_guard"
+# The status of a connection to PostgreSQL while it runs a statement.
+_ACTIVE = 1
 
 _ADVICE = (
     "Call save() for each row, or use namestore.contrib.django.bypass() and then run manage.py "
@@ -142,6 +144,8 @@ def _watch_deletions(model: type[Model], fields: Fields) -> None:
         _announcements(using).discard((model._meta.concrete_model, instance.pk))
         for field in fields():
             if held.get(field.name) and field.stored(instance, using) is None:
+                if field.is_protected(using):
+                    continue
                 field.release(Database(using), *held[field.name])
 
     # With a receiver, Django also loads the rows of cascades and of `QuerySet.delete`.
@@ -234,11 +238,22 @@ def guard(column: Any, *, is_name: bool) -> None:
         if value and not (_is_compiling.get() or is_bypassed() or is_saving(column.model)):
             # It also gets the defaults of migrations, and values that only identify a row.
             is_migration = column.model.__module__ == "__fake__"
-            if not (is_migration or (column.primary_key and not is_name) or _is_referenced(column)):
+            is_key = (column.primary_key and not is_name) or _is_referenced(column)
+            if not (is_migration or is_key or _allows_bulk(column, connection)):
                 raise refusal("This operation", column)
         return prepare(value, connection)
 
     vars(column).update({"get_db_prep_save": preparing, _GUARD: column})
+
+
+def _allows_bulk(column: Any, connection: Any) -> bool:
+    """Returns True if all fields that guard a column are protected."""
+    raw = connection.connection if connection.vendor == "postgresql" else None
+    if raw is not None and raw.info.transaction_status == _ACTIVE:
+        return False  # in the middle of a COPY, a query for the triggers would wait forever
+    own = column.model._meta.local_fields
+    guarding = [each for each in own if column in getattr(each, "guarded", ())]
+    return bool(guarding) and all(each.allows_bulk(connection.alias) for each in guarding)
 
 
 def _is_referenced(column: Any) -> bool:

@@ -28,6 +28,7 @@ from namestore.contrib.sqlalchemy._guard import approve, refuse_bulk, require_kn
 from namestore.contrib.sqlalchemy._lookups import get_by_name
 from namestore.contrib.sqlalchemy._moves import Copy, move
 from namestore.contrib.sqlalchemy._reconcile import Reconciling, Row, read_all, reset
+from namestore.contrib.sqlalchemy._triggers import watch_statements
 from namestore.errors import ConfigError
 from namestore.reconcile import Report
 
@@ -342,4 +343,5 @@ def attach(
     if not event.contains(engine, "before_cursor_execute", refuse_bulk):
         event.listen(engine, "before_execute", approve, retval=True)
         event.listen(engine, "before_cursor_execute", refuse_bulk)
+    watch_statements(engine)
     return attached

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -34,6 +34,7 @@ def unique_name(
     owner_field: str | None = None,
     scope: str | None = None,
     condition: Callable[[Any], Any] | None = None,
+    protected: bool = False,
     **options: Any,
 ) -> orm.MappedColumn[Any]:
     """A `mapped_column` whose values are registered in a namespace.
@@ -51,6 +52,8 @@ def unique_name(
         condition: Only the rows inside it have a name. It gets the columns by their attributes, as
             in `lambda row: row.deleted_at.is_(None)`, and can read neither other tables nor the
             time.
+        protected: True: the column must have the triggers of `namestore-cli protect`, except in
+            tests. It allows `ondelete` and `onupdate`. A flush also finds the triggers without it.
         **options: For `mapped_column`. Without a scope, the column has a unique index for the rows
             inside the condition, unless you pass `unique`.
 
@@ -58,7 +61,7 @@ def unique_name(
         ConfigError: The namespace is invalid. Other mistakes are raised when the class is mapped,
             or by its first flush.
     """
-    return _column(_Options(namespace, owner_field, scope, condition), args, options)
+    return _column(_Options(namespace, owner_field, scope, condition, protected), args, options)
 
 
 def unique_slug(
@@ -69,6 +72,7 @@ def unique_slug(
     owner_field: str | None = None,
     scope: str | None = None,
     condition: Callable[[Any], Any] | None = None,
+    protected: bool = False,
     **options: Any,
 ) -> orm.MappedColumn[Any]:
     """Like `unique_name`, but a flush generates a slug if the value is None or empty.
@@ -82,7 +86,9 @@ def unique_slug(
     """
     if slugify is not None and not (populate_from and callable(slugify)):
         raise ConfigError("slugify must be a function, and needs populate_from")
-    own = _Options(namespace, owner_field, scope, condition, populate_from or "", slugify)
+    own = _Options(
+        namespace, owner_field, scope, condition, protected, populate_from or "", slugify
+    )
     return _column(own, args, options)
 
 
@@ -92,6 +98,7 @@ class _Options:
     owner: str | None
     scope: str | None
     condition: Callable[[Any], Any] | None
+    protected: bool
     populate_from: str | None = None  # None: not a slug
     slugify: Slugify | None = None
     needs_index: bool = False  # a unique one for the rows inside the condition
@@ -173,6 +180,8 @@ class Field:
 
     def check_keys(self) -> None:
         """Refuses foreign keys by which the database changes names. They can be added any time."""
+        if self.options.protected:  # triggers see what the database itself deletes or changes
+            return
         column = self.columns[0]
         if any((key.ondelete or "").upper() == "CASCADE" for key in column.table.foreign_keys):
             raise ConfigError(
@@ -337,6 +346,25 @@ def check_cascades(table: Any) -> None:
     for own in [each for fields in list(_fields.values()) for each in list(fields)]:
         if own.columns[0].table.metadata is metadata:
             own.check_keys()
+
+
+def protected_below(table: Any, *, is_deletion: bool) -> Iterator[Field]:
+    """Yields the fields with `protected=True` that foreign keys can pass a table's change to."""
+    for own in {each for fields in list(_fields.values()) for each in list(fields)}:
+        children = [own.columns[0].table] if own.options.protected else []
+        for key in (key for child in children for key in child.foreign_keys):
+            parent = key.target_fullname.rpartition(".")[0].rpartition(".")[2]
+            on_delete, on_update = (_changes_rows(each) for each in (key.ondelete, key.onupdate))
+            if parent == table.name and (on_delete if is_deletion else on_update):
+                yield own
+                break
+            if on_delete or on_update:
+                known = children[0].metadata.tables.values()
+                children += [each for each in known if each.name == parent and each not in children]
+
+
+def _changes_rows(action: str | None) -> bool:
+    return (action or "").upper().startswith(("SET", "CASCADE"))
 
 
 def fields_in(table: sa.Table) -> dict[Any, Field]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from inspect import getmembers
@@ -19,6 +20,7 @@ from namestore.claims import (
     Claims,
     Source,
     check_table,
+    forget_copies,
     leaving_to_sweep,
     lock_sqlite,
     note_source,
@@ -42,6 +44,7 @@ from namestore.contrib.sqlalchemy._options import (
     require_options_of_deletions,
     watch_assignments,
 )
+from namestore.contrib.sqlalchemy._triggers import is_protected
 from namestore.errors import ConfigError
 
 
@@ -179,6 +182,7 @@ def _claim_row(mapper: Any, target: Any, plans: dict[Field, tuple[Row, Renaming]
 
 def _after_write(own: Field, mapper: Any, connection: sa.Connection, target: Any) -> None:
     """Fails the flush if the row differs from its claim. The application's listeners run later."""
+    forget_copies()
     assigned, claimed = sa.inspect(target).info.pop(own)
     for key, now in own.assigned(target).items():
         is_expired = any(isinstance(each, sa.ClauseElement) for each in assigned[key])
@@ -203,7 +207,8 @@ def _after_delete(own: Field, _mapper: Any, connection: sa.Connection, target: A
     first = fields_in(column.table)[column]  # its query joins no table of a subclass
     if held and first.stored(connection, state.identity) is None:
         require_options_of_deletions(target)
-        claim(own, connection, target, *held, [])
+        if not is_protected(own, connection):
+            claim(own, connection, target, *held, [])
 
 
 def begin(own: Field, connection: sa.Connection, target: Any, row: Any) -> Row | None:
@@ -259,7 +264,13 @@ def _plan(
     new = {own.name(each, scope): each for each in labels if is_inside}
 
     def claim_one(old: str | None, names: Sequence[str]) -> str | None:
-        granted = claim(own, connection, target, spelled(owner), old, names, label_of("", scope))
+        prefix = label_of("", scope)
+        if is_protected(own, connection):
+            claims: Claims = connection.get_execution_options()[KEY]
+            with _translated_errors(own, prefix):
+                granted = claims.choose(spelled(owner), old=old, new=names)
+        else:
+            granted = claim(own, connection, target, spelled(owner), old, names, prefix)
         return None if granted is None else new[granted]
 
     names: Any = (None, ()) if is_same and is_inside else (old, list(new))
@@ -280,18 +291,22 @@ def claim(
     table = own.columns[0].table
     schema = connection.schema_for_object(table)
     check_table(Connection(connection), table.name, schema)
-    with translated_errors(
-        NameRefused,
-        RegistryUnavailable,
-        own.keys[0],
-        lambda answer: str(answer.message).replace(scope, ""),
-    ):
+    with _translated_errors(own, scope):
         change = claims.change(Connection(connection), owner, old=old, new=new)
     work: Work = sa.inspect(target).session.info[KEY]
     work.claim_ids.setdefault(connection, []).append(change.claim_id)
     if new:
         note_source(Connection(connection), own.source(schema))
     return change.name
+
+
+def _translated_errors(own: Field, scope: str) -> AbstractContextManager[None]:
+    return translated_errors(
+        NameRefused,
+        RegistryUnavailable,
+        own.keys[0],
+        lambda answer: str(answer.message).replace(scope, ""),
+    )
 
 
 @event.listens_for(orm.Session, "after_transaction_end")

@@ -17,10 +17,18 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
 from sqlalchemy.sql import compiler, visitors
 
-from namestore.contrib.sqlalchemy._columns import Field, check_cascades, column_names, fields_named
-from namestore.contrib.sqlalchemy._connection import KEY
+from namestore.claims._catalogue import Catalogue, TableName
+from namestore.contrib.sqlalchemy._columns import (
+    Field,
+    check_cascades,
+    column_names,
+    fields_named,
+    protected_below,
+)
+from namestore.contrib.sqlalchemy._connection import KEY, Connection
 from namestore.contrib.sqlalchemy._errors import InvalidRequest
 from namestore.contrib.sqlalchemy._flushes import Work
+from namestore.contrib.sqlalchemy._triggers import is_protected
 from namestore.errors import ConfigError
 
 Parameters = Sequence[Mapping[str, Any]]
@@ -81,15 +89,37 @@ def refuse_bulk(
         if not statement.is_insert:
             for table in _tables(statement.table):
                 check_cascades(table)
+                for own in protected_below(table, is_deletion=statement.is_delete):
+                    _require_triggers(own, connection, context)
         if statement is root and invoked is not None and invoked is connection.info.get(_APPROVED):
             continue
         for table, written in _written(statement, compiled.column_keys or ()):
             for own in guarded_fields(connection, table):
-                if written is None or written & _names_in(table, own):
+                is_written = written is None or written & _names_in(table, own)
+                if is_written and not _allows_bulk(own, connection, table, context):
                     raise InvalidRequest(
                         f"this statement would change {own.title} without the registry; use "
                         "session.add_all() and session.delete(), or assign to the attribute"
                     )
+
+
+def _allows_bulk(own: Field, connection: sa.Connection, table: Any, context: Any) -> bool:
+    """Returns True if the column is protected in the schema that the statement writes."""
+    return is_protected(own, connection, _schema_of(table, context)) or own.options.protected
+
+
+def _require_triggers(own: Field, connection: sa.Connection, context: Any) -> None:
+    """Raises `ConfigError` unless a column with `protected=True` has its triggers, or no table."""
+    table = own.columns[0].table
+    schema = _schema_of(table, context)
+    if Catalogue(Connection(connection)).find(TableName(schema, table.name)):
+        is_protected(own, connection, schema)
+
+
+def _schema_of(table: Any, context: Any) -> str:
+    schemas = context.execution_options.get("schema_translate_map") or {}
+    is_translated = isinstance(table, sa.Table) and table.schema in schemas
+    return (schemas[table.schema] if is_translated else table.schema) or ""
 
 
 def _written(statement: Any, keys: Sequence[str]) -> Iterator[tuple[Any, set[str] | None]]:

@@ -13,10 +13,12 @@ from namestore.claims._resets import free, without_rows
 from namestore.claims._rows import label_of, spelled
 from namestore.claims._schemas import reading, schemas_with
 from namestore.claims._sources import Reading, Source, located
+from namestore.claims._triggers import has_triggers
 from namestore.client.sync_client import NameStore
 from namestore.client.values import several
 from namestore.contrib.sqlalchemy._columns import Field, fields_in
 from namestore.contrib.sqlalchemy._connection import KEY, Connection, fetch
+from namestore.contrib.sqlalchemy._triggers import described
 from namestore.reconcile import Report, reconcile
 
 # A label, its owner and its database, for `reconcile`.
@@ -69,6 +71,10 @@ class Reconciling:
                 for schema, is_own in _schemas_of(connection, own, fields, skipped).items():
                     found = _names_in(connection, own, schema)
                     source = located(Connection(connection), own.source(schema))
+                    if is_own:  # triggers that differ would have other names than these
+                        has_triggers(
+                            Connection(connection), database, described(own, connection, schema)
+                        )
                     seen.add(source, has_names=is_own and bool(found))
                     rows += [(*each, database if is_own else None) for each in found]
         seen.finish(

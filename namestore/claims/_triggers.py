@@ -1,0 +1,294 @@
+"""How the fields work on a column that `namestore-cli protect` guards; see docs/guides/protect.md.
+
+The triggers claim its names. A field finds them, chooses among candidates, passes options to them
+in a comment before the statement, and translates their errors.
+
+Invariant: a field leaves a claim to the triggers only while they cannot be dropped.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+import shlex
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import asdict
+from typing import Any, NamedTuple
+
+from namestore import _test_registries, errors
+from namestore.claims._catalogue import Reader
+from namestore.claims._options import Options
+from namestore.claims._rows import Answer
+from namestore.client.values import CheckResult, reason_from
+from namestore.core.policy import PolicyDetails
+from namestore.rpc.refusals import Refusal
+
+# The triggers of `namestore.protect` that list the columns of a rule. Any role can read this.
+# `pg_get_triggerdef` is NULL for a dropped trigger, also under an older snapshot.
+_RULES = """
+    FROM pg_trigger listing JOIN pg_proc ON pg_proc.oid = tgfoid
+    JOIN pg_namespace own ON own.oid = pronamespace
+    WHERE own.nspname = 'namestore_protect' AND tgnargs = 4 AND tgparentid = 0
+    AND pg_get_triggerdef(listing.oid) IS NOT NULL"""
+_COLUMNS = """(
+    SELECT CAST(json_agg(attname ORDER BY nth) AS text)
+    FROM unnest(tgattr) WITH ORDINALITY AS listed (number, nth)
+    JOIN pg_attribute ON attrelid = tgrelid AND attnum = number)"""
+# Most tables have no triggers, and this takes much less time to plan than `_OF_TABLE`.
+_MAY_HAVE = "SELECT 1 FROM pg_trigger WHERE tgrelid = to_regclass(%s) AND tgnargs = 4"
+_OF_TABLE = f"""
+    SELECT tgargs, {_COLUMNS}, (
+        SELECT pg_get_triggerdef(other.oid) FROM pg_trigger other
+        WHERE other.tgrelid = listing.tgrelid
+        AND other.tgname = replace(listing.tgname, 'columns', 'insert'))
+    {_RULES} AND tgrelid = to_regclass(%s) AND 3 = (
+        SELECT count(*) FROM pg_trigger other
+        WHERE other.tgrelid = listing.tgrelid AND other.tgfoid = listing.tgfoid
+        AND other.tgenabled = 'A' AND other.tgconstraint <> 0
+        AND starts_with(other.tgname, replace(listing.tgname, 'columns', '')))"""  # noqa: S608
+_OF_DATABASE = f"""
+    SELECT tgargs, {_COLUMNS}, (
+        SELECT CAST(json_build_array(nspname, relname) AS text) FROM pg_class
+        JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE pg_class.oid = tgrelid)
+    {_RULES}"""  # noqa: S608
+# The enums that PostgreSQL prints without their schemas.
+_ENUMS = """SELECT quote_ident(typname), CAST(CAST(typnamespace AS regnamespace) AS text)
+    FROM pg_type WHERE typtype = 'e' AND pg_type_is_visible(oid)"""
+# The condition in the trigger for inserts; see `Column.values` in `namestore.protect.columns`.
+_CONDITION = re.compile(r"NULL::text\[\],\s+CASE\s+WHEN (.*) THEN ARRAY\[", re.DOTALL)
+
+_ERRORS = {"42501": errors.PermissionDenied, "55006": errors.ChangeUnderWay}
+_FLAGS = ("override", "skip_hold_back", "no_redirect")
+_WORD = re.compile(rf"{'|'.join(_FLAGS)}|from=[\w.-]{{1,64}}|copy=[0-9a-f]{{32}}", re.ASCII)
+
+
+class Wishes(NamedTuple):
+    """What a statement asks of the triggers, in the comment with which it begins.
+
+    Attributes:
+        source: The database from which rows move.
+        copies: The `fingerprint` of each new row that is a copy of one there.
+    """
+
+    options: Options = Options()
+    source: str = ""
+    copies: Collection[str] = ()
+
+    def comment(self) -> str:
+        """Returns the comment. It is empty if the statement needs none."""
+        values = self.options.override, self.options.skip_hold_back, not self.options.redirect
+        words = [flag for flag, is_set in zip(_FLAGS, values, strict=True) if is_set]
+        if self.copies:
+            words += [f"from={self.source}", *(f"copy={each}" for each in self.copies)]
+        return f"/* namestore {' '.join(words)} */ " if words else ""
+
+    @classmethod
+    def read(cls, text: str) -> Wishes:
+        """Parses the words of a comment. Raises `ValueError` for one that it does not know."""
+        words = text.split()
+        for word in (each for each in words if not _WORD.fullmatch(each)):
+            raise ValueError(f"{word[:80]!r} is not an option; they are {', '.join(_FLAGS)}")
+        override, skip_hold_back, no_redirect = (flag in words for flag in _FLAGS)
+        source = next((each[5:] for each in words if each.startswith("from=")), "")
+        copies = {each[5:] for each in words if source and each.startswith("copy=")}
+        return cls(Options(override, skip_hold_back, not no_redirect), source, copies)
+
+
+def fingerprint(owner: str, name: str) -> str:
+    """Returns a word for a row's owner and name. It needs no quoting in a comment."""
+    return hashlib.sha256(json.dumps([owner, name]).encode()).hexdigest()[:32]
+
+
+class Described(NamedTuple):
+    """A field, as the triggers of its column must describe it. Names have no quotes.
+
+    Attributes:
+        schema: Empty: the one that a query would use.
+        columns: Those of the name, the owner and perhaps the scope. Empty for a value that no
+            column of the table has in the registry's spelling.
+        condition: Returns the SQL of its condition, with the parameters for `Reader.query`.
+        needs_triggers: The field has `protected=True`.
+    """
+
+    title: str
+    namespace: str
+    schema: str
+    table: str
+    columns: Sequence[str]
+    condition: Callable[[], tuple[str, Sequence[Any]]] | None
+    needs_triggers: bool
+
+    @property
+    def quoted_table(self) -> str:
+        """The table's name for SQL."""
+        parts = filter(None, (self.schema, self.table))
+        return ".".join('"' + each.replace('"', '""') + '"' for each in parts)
+
+
+def is_protected(reader: Reader, database: str, field: Described) -> bool:
+    """Returns True if triggers claim the names of a field. They stay until the transaction ends.
+
+    Raises:
+        ConfigError: They would claim other names than the field, or for other owners. Or the
+            field needs triggers and has none, outside tests.
+    """
+    if has_triggers(reader, database, field):
+        return True
+    if not field.needs_triggers or _test_registries.OPEN:
+        return False
+    if reader.vendor != "postgresql":
+        raise errors.ConfigError(f"{field.title} has protected=True, which needs PostgreSQL")
+    raise errors.ConfigError(
+        f"{field.title} has protected=True, but its column has no working triggers; run "
+        f"namestore-cli protect with {_options_for(reader, database, field)}"
+    )
+
+
+def has_triggers(reader: Reader, database: str, field: Described) -> bool:
+    """Like `is_protected`, but it ignores `needs_triggers`."""
+    table = field.quoted_table
+    if reader.vendor != "postgresql" or not reader.query(_MAY_HAVE, [table]):
+        return False
+    locking = f" AND NOT EXISTS (SELECT FROM {table.replace('%', '%%')} WHERE false)"
+    for arguments, listed, definition in reader.query(_OF_TABLE + locking, [table]):
+        columns, *given = _parsed(arguments, listed)
+        if columns[0] != field.columns[0]:
+            continue
+        is_same = (columns, given) == ([*field.columns], [database, field.namespace, ""])
+        where = _CONDITION.search(definition)
+        if is_same and (where or field.condition):
+            own, theirs = _conditions(reader, field, where[1] if where else "true")
+            is_same = own == theirs
+        if not is_same:
+            raise errors.ConfigError(
+                f"the triggers of {field.title} do not match the field; run namestore-cli "
+                f"unprotect, and protect with {_options_for(reader, database, field)}"
+            )
+        return True
+    return False
+
+
+def _options_for(reader: Reader, database: str, field: Described) -> str:
+    """Returns the options of `protect` that match a field. Raises `ConfigError` if none do."""
+    if not all(field.columns):
+        raise errors.ConfigError(
+            f"{field.title} cannot be protected, because its owner or scope comes from another "
+            "table or an enum; use the field without protected=True and without triggers"
+        )
+    words = ["--namespace", field.namespace, "--database", database, "--owner-prefix", ""]
+    for option, column in zip(
+        ("--owner-column", "--scope-column"), field.columns[1:], strict=False
+    ):
+        words += [option, column]
+    if field.condition:
+        where = _conditions(reader, field, "true")[0]
+        for name, schema in reader.query(_ENUMS, []):  # `protect` has no search path
+            where = re.sub(rf"(?<='::)(?={re.escape(name)}(?!\w))", f"{schema}.", where)
+        words += ["--where", where]
+    return shlex.join(words)
+
+
+def _conditions(reader: Reader, field: Described, other: str) -> list[str]:
+    """Returns a field's condition and another one, as PostgreSQL simplifies and prints them."""
+    own, parameters = field.condition() if field.condition else ("true", ())
+    rest = f"({other}) FROM ONLY {field.quoted_table} AS new".replace("%", "%%")
+    query = f"EXPLAIN (VERBOSE, FORMAT JSON) SELECT ({own}), {rest}"
+    (((explained,),),) = reader.query(query, parameters)
+    return list(explained["Plan"]["Output"])
+
+
+def protected_columns(reader: Reader, namespace: str) -> list[tuple[str, str, str]]:
+    """Returns the schema, table and column of all whose triggers claim names in a namespace."""
+    if reader.vendor != "postgresql":
+        return []
+    found = []
+    for arguments, listed, place in reader.query(_OF_DATABASE, []):
+        columns, _, given, _ = _parsed(arguments, listed)
+        if given == namespace:
+            schema, table = json.loads(place)
+            found.append((schema, table, columns[0]))
+    return found
+
+
+def _parsed(arguments: bytes, listed: str) -> tuple[list[str], str, str, str]:
+    """Returns a rule's columns, database, namespace and prefix; see `places` in objects.sql."""
+    places, database, namespace, prefix, _ = bytes(arguments).decode().split("\0")
+    distinct = json.loads(listed)
+    return [distinct[int(each)] for each in places], database, namespace, prefix
+
+
+# -- errors ---------------------------------------------------------------------------------------
+
+
+def packed(answer: Answer) -> str:
+    """Returns a refusal for the field `DATATYPE` of an error. It names no holder and no name."""
+    details = answer.policy_details and asdict(answer.policy_details)
+    word = answer.in_way if answer.refusal is Refusal.RESERVED_WORD else None
+    return json.dumps([answer.refusal, answer.policy_reason or "", details, word])
+
+
+class Failure(NamedTuple):
+    """An error of the triggers, or of a unique index. An index sets no `column`."""
+
+    code: str
+    table: str
+    column: str
+    hint: str
+    detail: str
+    reason: str
+
+    def concerns(self, table: str, column: str) -> bool:
+        """Returns True if the error is about the name in a column."""
+        if self.column or table != self.table:
+            return (self.table, self.column) == (table, column)
+        key = self.detail.partition("=(")[0]  # as in: Key (author_id, slug)=(7, hello) …
+        return bool(re.search(rf'(\(|, )"?{re.escape(column)}"?[,:)]', key))
+
+    def translated(
+        self,
+        refused: type[errors.NameRefused],
+        unavailable: type[errors.RegistryUnavailable],
+        field: str,
+        describe: Callable[[Answer], str],
+    ) -> errors.NamestoreError:
+        """Returns what the field's own claim would have raised; see `translated_errors`."""
+        if self.code == "58000":
+            message = f"{field} was not changed, because namestore is unavailable: {self.detail}"
+            return unavailable(message, field=field)
+        if kind := _ERRORS.get(self.code):
+            return kind(self.hint)
+        if not self.column:  # the index refuses a name of its own database before the triggers run
+            taken = CheckResult("", None, Refusal.TAKEN, Refusal.TAKEN.message)
+            return refused(describe(taken), Refusal.TAKEN, field=field)
+        refusal, reason, details, word = json.loads(self.reason)
+        answer = CheckResult(
+            "",
+            None,
+            Refusal(refusal),
+            self.hint,
+            in_way=word,
+            policy_reason=reason_from(reason),
+            policy_details=details and PolicyDetails(**details),
+        )
+        return refused(describe(answer), answer.refusal, field=field)
+
+
+def failure_in(error: BaseException | None) -> Failure | None:
+    """Returns the `Failure` that has caused a driver's or a framework's error."""
+    while error is not None:
+        if found := getattr(error, "diag", None):  # psycopg
+            code = getattr(found, "sqlstate", None)
+            names = "message_hint", "message_detail", "datatype_name"
+        else:  # asyncpg
+            found, code = error, getattr(error, "sqlstate", None)
+            names = "hint", "detail", "data_type_name"
+        values: list[Any] = [getattr(found, n, None) for n in ("table_name", "column_name", *names)]
+        failure = Failure(code or "", *(each or "" for each in values))
+        is_refusal = code in ("23505", "23514") and failure.reason.startswith('["')
+        if failure.column and (is_refusal or code in ("58000", *_ERRORS)):
+            return failure
+        if code == "23505" and failure.table and not failure.column:
+            return failure
+        error = error.__cause__
+    return None
