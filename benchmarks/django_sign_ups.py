@@ -11,8 +11,8 @@ import sys
 import tempfile
 import time
 import uuid
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -72,8 +72,13 @@ def sign_up_for(variant: str, seconds: float) -> list[float]:
     return durations
 
 
-def main(arguments: Sequence[str]) -> int:
-    options = sign_ups.options(__doc__, arguments)
+@contextmanager
+def running_site(variants: Iterable[str]) -> Iterator[tuple[Postgres, Sequence[str]]]:
+    """Starts PostgreSQL and three nodes, sets Django up, and creates a table for each variant.
+
+    Yields:
+        The server, and the endpoints of the nodes.
+    """
     with interruption.heeded(), ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=DISK)))
         postgres, cluster = Postgres(), Namestore()
@@ -81,12 +86,19 @@ def main(arguments: Sequence[str]) -> int:
             (folder / peer.name).mkdir()
             stack.callback(peer.stop)
             peer.start(folder / peer.name)
-        addresses = postgres.address()["dsn"][0], cluster.address()["endpoints"]
-        set_up(*addresses)
+        endpoints = cluster.address()["endpoints"]
+        set_up(postgres.address()["dsn"][0], endpoints)
         call_command("migrate", verbosity=0)
         with connection.schema_editor() as editor:
-            for variant in (_PLAIN, WITH_NAMESTORE):
+            for variant in variants:
                 editor.create_model(user_model(variant))
+        yield postgres, endpoints
+
+
+def main(arguments: Sequence[str]) -> int:
+    options = sign_ups.options(__doc__, arguments)
+    with running_site((_PLAIN, WITH_NAMESTORE)) as (postgres, endpoints):
+        addresses = postgres.address()["dsn"][0], endpoints
         print(f"Django {django.__version__}, PostgreSQL {postgres.version()}, three local nodes\n")
         count = sign_ups.compare(options, _PLAIN, sign_up_for, set_up, addresses)
         start = time.perf_counter()

@@ -10,23 +10,17 @@ import argparse
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 import uuid
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
 
-from django.core.management import call_command
 from django.db import connection
 
-from benchmarks import interruption
-from benchmarks.django_sign_ups import set_up, user_model
+from benchmarks.django_sign_ups import running_site, user_model
 from benchmarks.names import NAMESPACE
-from benchmarks.peers.namestore import Namestore
-from benchmarks.peers.postgres import Postgres
-from benchmarks.sign_ups import DISK, WITH_NAMESTORE
+from benchmarks.sign_ups import WITH_NAMESTORE
 from namestore.contrib.django import client
 from namestore.localcluster.process import HOST, free_ports, is_taken
 
@@ -79,19 +73,9 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--rounds", type=int, default=3, help="of each variant [3]")
     parser.add_argument("--rows", type=int, default=10_000, help="of a COPY [10000]")
     options = parser.parse_args(arguments)
-    with interruption.heeded(), ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=DISK)))
-        postgres, cluster = Postgres(), Namestore()
-        for peer in (postgres, cluster):
-            (folder / peer.name).mkdir()
-            stack.callback(peer.stop)
-            peer.start(folder / peer.name)
-        endpoints = cluster.address()["endpoints"]
-        set_up(postgres.address()["dsn"][0], endpoints)
-        call_command("migrate", verbosity=0)
+    with running_site(_TITLES) as (postgres, endpoints), ExitStack() as stack:
         with connection.schema_editor() as editor:
             for variant in _TITLES:
-                editor.create_model(user_model(variant))
                 editor.execute(f"ALTER TABLE {_table(variant)} ADD seen integer DEFAULT 0")
 
         cli, (port,) = [*_CLI, "--endpoints", ",".join(endpoints)], free_ports(1)

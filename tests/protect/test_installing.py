@@ -259,7 +259,7 @@ def test_a_snapshot_from_before_the_first_protect_cannot_write(new_site: NewSite
         ("CREATE TABLE {t} {users}", ("--database", "other"), "is protected as"),
     ),
 )
-def test_what_cannot_be_protected_is_refused(
+def test_protect_refuses_unsuitable_tables_and_options(
     eu: Site, setup: str, options: tuple[str, ...], advice: str
 ) -> None:
     t, _ = table_name(), new_table(eu)
