@@ -11,7 +11,7 @@ import pytest
 from namestore.localcluster import LocalCluster
 from tests.documents.scenarios import PYTHON, Programs
 from tests.support.cluster import running_cluster
-from tests.support.javascript import npm_project
+from tests.support.javascript import project_with
 
 
 @pytest.fixture(scope="module")
@@ -24,6 +24,6 @@ def one_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]
 def both_languages(tmp_path_factory: pytest.TempPathFactory) -> Programs:
     """The worker in JavaScript uses the packed package, and the drivers from npm."""
     packages = ("mongodb", "mongoose", "@aws-sdk/client-dynamodb")
-    project = npm_project(tmp_path_factory.mktemp("worker"), *packages)
+    project = project_with(tmp_path_factory.mktemp("worker"), *packages)
     worker = shutil.copy(Path(__file__).with_name("worker.mjs"), project)
     return {**PYTHON, "javascript": ["node", "--no-warnings", worker]}

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from itertools import product
+from itertools import pairwise, product
 from pathlib import Path
 from typing import Any, NamedTuple
 from uuid import uuid4
@@ -49,7 +49,8 @@ FAULTS = {
     "lose": [*product(_CHANGES, ["nothing"])],
     "delay": [*product(_CHANGES, ["nothing"])],
 }
-_WRITES = ("insert", "update", "delete")
+WRITES = ("insert", "update", "delete")
+_CHANGING = (*WRITES, "claim", "settle")
 _REFUSALS = ("NameRefused", "DocumentMissing", "DocumentBusy", "DocumentExists")
 # A sweep names the document whose write got no answer.
 _OUTAGES = ("RegistryUnavailable", "OutcomeUnknown", "ConnectionError", "DocumentsSkipped")
@@ -284,22 +285,32 @@ class World:
                 steps.append(job.step)
                 job.go()
             assert job.outcome.startswith("NameRefused" if "refused" in change else "done")
-            assert {*steps} & {*_WRITES}
+            assert {*steps} & {*WRITES}
         return self._steps[language, change]
+
+    def step_of(self, scenario: Scenario) -> str:
+        """Returns the step before which the fault strikes."""
+        return self.steps(scenario.language, scenario.change)[scenario.step]
 
     def scenarios(self, language: str, fault: str, pairs: Iterable[Any]) -> list[Scenario]:
         """Returns those with a fault at each step, for pairs as in `FAULTS`.
 
-        The moment after one step is the moment before the next. The first step only asks for the
-        collection's identity, so it has no scenario.
+        The moment after one step is the moment before the next. Two moments that nobody can tell
+        apart have one scenario.
         """
-        changing = (*_WRITES, "claim", "settle")
-        only = {"repeat": _WRITES, "lose": changing, "delay": changing}
+
+        def strikes(previous: str, step: str) -> bool:
+            if fault == "kill":  # what a worker has read dies with it
+                return previous in _CHANGING
+            if fault in ("pause", "race"):  # the collection's identity stays the same
+                return previous != "origin" and step != "end"
+            return step in (WRITES if fault == "repeat" else _CHANGING)
+
         return [
             Scenario(language, change, number, fault, meanwhile)
             for change, meanwhile in pairs
-            for number, step in enumerate(self.steps(language, change))
-            if number and step in only.get(fault, [step]) and (step != "end" or fault == "kill")
+            for number, steps in enumerate(pairwise(self.steps(language, change)), 1)
+            if strikes(*steps)
         ]
 
     def run(
@@ -337,8 +348,7 @@ class World:
             try:
                 act(run)
             except Exception as error:
-                language, change, step, *_ = run.scenario
-                error.add_note(f"{run.scenario}, before {self.steps(language, change)[step]!r}")
+                error.add_note(f"{run.scenario}, before {self.step_of(run.scenario)!r}")
                 raise
 
         with ThreadPoolExecutor(threads) as pool:

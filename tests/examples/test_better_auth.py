@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import secrets
@@ -14,6 +15,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
+from subprocess import PIPE
 from typing import Any
 
 import httpx
@@ -33,8 +35,15 @@ PASSWORD = "correct horse"
 
 pytestmark = [pytest.mark.full, pytest.mark.slow]
 
-# Loaded before the server. Some usernames kill it, or make the registry seem to be down.
+# Loaded before the server. Some usernames kill it, or make the registry seem to be down. It also
+# runs each module whose name it reads, which spares the start of another process.
 FAULTS = """
+import { createInterface } from "node:readline";
+createInterface({ input: process.stdin }).on("line", async (module) => {
+  const error = await import(module).then(() => null, (error) => error.stack);
+  console.log(`ran ${JSON.stringify(error)}`);
+});
+
 const realFetch = globalThis.fetch;
 let doomed = false;
 globalThis.fetch = async (url, init) => {
@@ -56,7 +65,7 @@ class Site:
     def __init__(self, project: Path, names: NameStore, mongodb: Any, http: str) -> None:
         self.names, self._project, self._mongodb, self._http = names, project, mongodb, http
         self.ports = dict(zip(("eu", "us"), free_ports(2), strict=True))
-        self.servers: dict[str, subprocess.Popen[bytes]] = {}
+        self.servers: dict[str, subprocess.Popen[str]] = {}
 
     def _options(self, region: str) -> dict[str, Any]:
         settings = {
@@ -75,22 +84,27 @@ class Site:
             return False
 
         command = ["node", "--import", "./faults.js", "server.js"]
-        self.servers[region] = subprocess.Popen(command, **self._options(region))
+        self.servers[region] = subprocess.Popen(
+            command, stdin=PIPE, stdout=PIPE, text=True, **self._options(region)
+        )
         eventually(answers, "the server answers", timeout=60)
 
     def close(self) -> None:
         for server in self.servers.values():
             server.kill()
-            server.wait()
+            server.communicate()
 
     def run(self, region: str, code: str) -> None:
-        """Runs JavaScript with the region's `auth` and `users`."""
+        """Runs JavaScript with the region's `auth` and `users`, in its server."""
         program = f"""import assert from "node:assert/strict";
             import {{ betterAuth }} from "better-auth";
             import {{ auth, users }} from "./auth.js";
-            {code}; process.exit();"""
-        ended = run_program("node", "--input-type=module", "-e", program, **self._options(region))
-        assert ended.returncode == 0, ended.stderr
+            {code}"""
+        module, server = self._project / f"{secrets.token_hex(4)}.js", self.servers[region]
+        module.write_text(program)
+        print(module, file=server.stdin, flush=True)
+        error = json.loads(next(line[4:] for line in server.stdout if line.startswith("ran ")))
+        assert error is None, error
 
     def browser(self, region: str) -> httpx.Client:
         origin = f"http://127.0.0.1:{self.ports[region]}"
@@ -230,7 +244,8 @@ def test_a_sweep_decides_the_sign_up_of_a_killed_server(
 ) -> None:
     with pytest.raises(httpx.TransportError):
         site.sign_up("eu", username)
-    assert site.servers["eu"].wait() == -signal.SIGKILL
+    site.servers["eu"].communicate()
+    assert site.servers["eu"].returncode == -signal.SIGKILL
     site.start("eu")
     assert site.names.lookup(f"user:{username}").pending
     site.run("eu", "await users.sweep({ graceMs: 0 })")
@@ -256,6 +271,7 @@ def test_plugins_cannot_bypass_the_registry(site: Site) -> None:
         users.set = async (...call) => { await set.apply(users, call); throw new Error("dies"); };
         const update = { email: "unverified@example.org", emailVerified: false };
         await assert.rejects(adapter.update({ model, where, update }), /dies/);
+        users.set = set;
         const user = await adapter.findOne({ model, where });
         assert.deepEqual([user.email, user.emailVerified], [update.email, false]);
 

@@ -20,7 +20,7 @@ from namestore._config import CallersConfig, TokenConfig
 from namestore.client.slugs import slug_candidates
 from tests.support.certificates import Authority
 from tests.support.cluster import running_cluster
-from tests.support.javascript import PACKAGE, npm, npm_project, packed
+from tests.support.javascript import PACKAGE, npm, npm_project, packed, project_with
 from tests.support.mongodb import Mongod, ShardedCluster
 from tests.support.programs import run_program
 from tests.support.served_node import served_node
@@ -172,7 +172,7 @@ def test_unsafe_ways_to_use_mongodb_are_refused(sharded_mongodb: ShardedCluster)
 
 @pytest.mark.full
 def test_documents_in_dynamodb(nodes: dict[str, Any], dynamodb: Any, tmp_path: Path) -> None:
-    project = npm_project(tmp_path, "@aws-sdk/client-dynamodb")
+    project = project_with(tmp_path, "@aws-sdk/client-dynamodb")
     shutil.copytree(PACKAGE / "test", project / "test")
     variables = dynamodb.environment | {"MONGODB_URL": ""}
     run_tests("documents.test.mjs", project, NODES=json.dumps(nodes), **variables)

@@ -23,6 +23,7 @@ from tests.support.programs import run_program
 from tests.support.wheel import ROOT
 
 PACKAGE = ROOT / "clients" / "javascript"
+_DRIVERS = ("mongodb", "mongoose", "@aws-sdk/client-dynamodb")
 
 
 def npm(*arguments: object, cwd: Path) -> str:
@@ -80,6 +81,21 @@ def npm_project(directory: Path, *packages: str) -> Path:
     project.setdefault("dependencies", {})["namestore"] = f"file:{tarball}"
     manifest.write_text(json.dumps(project))
     npm("install", "--no-audit", "--no-fund", "--prefer-offline", *packages, cwd=directory)
+    return directory
+
+
+def project_with(directory: Path, *drivers: str) -> Path:
+    """Like `npm_project` for some of `_DRIVERS`, which all processes install only once."""
+    shared = packed().with_name("drivers")
+    with packed().open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (shared / "installed").exists():
+            (npm_project(shared, *_DRIVERS) / "installed").touch()
+    modules = directory / "node_modules"
+    shutil.copytree(shared / "node_modules" / "namestore", modules / "namestore")
+    for driver in drivers:
+        (modules / driver).parent.mkdir(exist_ok=True)
+        (modules / driver).symlink_to(shared / "node_modules" / driver)
     return directory
 
 

@@ -211,6 +211,8 @@ test("random calls get the same answers from both", async () => {
       const [real, imitated] = await Promise.all(
         [node, memory].map(async (names) => {
           const answer = await outcome((names[method] ? names : names.claims)[method](...given));
+          // If a refusal has changed anything, the next comparison shows it.
+          if (Array.isArray(answer) && answer[0]?.endsWith("Refused") && step < 39) return answer;
           const records = [];
           for await (const each of names.list(prefix)) records.push(each);
           const claims = names.claims.list(database).then(byId);
