@@ -133,7 +133,11 @@ class MongoStore(Store):
         await self._describe()  # an insert would create a collection that was dropped or renamed
         uuids = [each for each in self._key_fields if isinstance(document[each], UUID)]
         key = {each: Binary.from_uuid(document[each]) for each in uuids}  # as `_CODEC` does
-        copy = {STAMP: document.get(STAMP), SEAL: SEAL_VALUE}
+        copy = {
+            "_id": key.get("_id", document["_id"]),
+            STAMP: document.get(STAMP),
+            SEAL: SEAL_VALUE,
+        }
         try:
             await resolved(self._inserts.insert_one({**document, **key, COPY: copy}))
         except DuplicateKeyError as error:
@@ -145,7 +149,7 @@ class MongoStore(Store):
     async def update(self, key: Document, stamp: str | None, values: Document) -> bool:
         """See `Store`."""
         both = {each: value for path, value in values.items() for each in (path, f"{COPY}.{path}")}
-        both[f"{COPY}.{SEAL}"] = SEAL_VALUE
+        both |= {f"{COPY}._id": key["_id"], f"{COPY}.{SEAL}": SEAL_VALUE}
         change = {
             "$set": {path: value for path, value in both.items() if value is not None},
             "$unset": {path: "" for path, value in both.items() if value is None},

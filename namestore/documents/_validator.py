@@ -14,7 +14,7 @@ from bson.raw_bson import RawBSONDocument
 from namestore.documents._store import STAMP, Document, resolved, skipped_error
 from namestore.errors import ConfigError
 
-# The field of a document that has the copies of its names, their scopes and its stamp.
+# The field of a document that has the copies of its `_id`, names, scopes and stamp.
 COPY = "namestore_copy"
 # The member of the copy that drivers do not write back as it is stored.
 SEAL = "namestore_seal"
@@ -53,7 +53,7 @@ async def set_rules(
 
     rules = _rules_for(scopes)
     unprepared = {"$nor": [{"$and": rules}]}
-    paths = filter(None, (STAMP, *scopes, *scopes.values()))
+    paths = filter(None, ("_id", STAMP, *scopes, *scopes.values()))
     copies: dict[str, object] = {f"{COPY}.{path}": f"${path}" for path in paths}
     copying = [{"$set": {**copies, f"{COPY}.{SEAL}": {"$literal": SEAL_VALUE}}}]
     # MongoDB would end the whole update at a document that the other validator refuses.
@@ -102,8 +102,10 @@ def _rules_for(scopes: Mapping[str, str | None]) -> list[Document]:
         return {"$comment": _LABEL + path, "$expr": {"$and": [is_copied(path), *more]}}
 
     is_sealed = {"$eq": [{"$type": f"${COPY}.{SEAL}.symbol"}, "symbol"]}
+    # A clone that MongoDB itself makes, as with $merge, keeps the seal, but has another _id.
+    is_own = {"$and": [is_sealed, is_copied("_id")]}
     return [
-        rule(STAMP, {"$or": [is_absent(COPY), is_sealed]}),
+        rule(STAMP, {"$or": [is_absent(COPY), is_own]}),
         *(
             rule(path, {"$or": [is_absent(path), is_copied(scope)]}) if scope else rule(path)
             for path, scope in scopes.items()

@@ -75,7 +75,7 @@ class MongoDocuments:
         return f"oid:{value}"
 
     def insert(self, document: Document) -> None:
-        copy = {field: document[field] for field in FIELDS.keys() & document}
+        copy = {field: document[field] for field in {"_id", *FIELDS} & document.keys()}
         self.collection.insert_one({**document, COPY: {**copy, SEAL: SEAL_VALUE}})
 
     def of_tenant(self, tenant: str) -> list[Document]:

@@ -54,8 +54,9 @@ def test_no_other_writer_sets_changes_or_brings_back_a_name(site: Site) -> None:
         lambda: raw.replace_one({"_id": "1"}, stale),
         lambda: raw.update_one({"_id": "1"}, {"$set": stale}),
         lambda: raw.insert_one({**raw.find_one("old"), "_id": "clone"}),
+        lambda: raw.aggregate([{"$match": {"_id": "1"}}, {"$unset": "_id"}, {"$merge": raw.name}]),
     ):
-        with pytest.raises(WriteError, match="failed validation"):
+        with pytest.raises(OperationFailure, match="failed validation"):
             write()
     assert site.documents() == before
     assert raw.update_many({}, {"$set": {"city": "Oslo"}}).modified_count == 2

@@ -197,7 +197,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
 
   /**
    * Makes MongoDB refuse every other write of these names, their scopes and the stamp. It cannot
-   * refuse a deletion. Run it once, and after a change of `fields`. It needs the role `dbAdmin`.
+   * refuse a deletion. Run it once, and after you add a field. It needs the role `dbAdmin`.
    *
    * It keeps the collection's validator. It is safe beside writers, and repeating it is safe.
    *

@@ -75,6 +75,7 @@ export function mongodb<Schema extends Document>(
     for (const [path, value] of Object.entries(values)) {
       const operator = value === null ? update.$unset : update.$set;
       operator[path] = operator[`${COPY}.${path}`] = value ?? "";
+      update.$set[`${COPY}._id`] = key._id;
       update.$set[`${COPY}.${SEAL}`] = known().seal;
     }
     return { filter: where(key, stamp), update, options: WRITE };
@@ -116,7 +117,7 @@ export function mongodb<Schema extends Document>(
       const complete = { ...document, _id: (document._id ?? new (known().ObjectId)()) as ObjectId };
       keyOf(keyFields, complete); // MongoDB would accept a document without its shard key
       await describe(collection); // an insert would create a collection that was dropped or renamed
-      const copy = { [STAMP]: document[STAMP], [SEAL]: known().seal };
+      const copy = { _id: complete._id, [STAMP]: document[STAMP], [SEAL]: known().seal };
       try {
         await collection.insertOne({ ...complete, [COPY]: copy }, WRITE);
         return complete;

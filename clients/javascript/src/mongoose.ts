@@ -21,7 +21,10 @@ type Texts<Raw> = { [Key in Keys<Raw>]: string extends Raw[Key] ? Key : never }[
 
 declare module "mongoose" {
   interface Model<TRawDocType> {
-    /** Returns the model's `UniqueNames`. Only a model with the plugin `uniqueNames` has it. */
+    /**
+     * Returns the model's `UniqueNames`. Only a model with the plugin `uniqueNames` has it. Its
+     * `create` is refused. Its `set` and `delete` run no setters, validators or hooks.
+     */
     names(): UniqueNames<
       Texts<TRawDocType> | `${Keys<TRawDocType>}.${string}`,
       Exclude<Keys<TRawDocType>, Texts<TRawDocType>>

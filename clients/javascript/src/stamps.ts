@@ -228,7 +228,9 @@ export class Stamps {
       );
     }
     await this.collection.identify(); // the whole collection may be missing
-    throw new DocumentMissing(`there is no document with the key ${ownerOf(key)}`);
+    throw new DocumentMissing(
+      `there is no document with the key ${ownerOf(key)}; check the key's type and the collection`,
+    );
   }
 
   /** Step 3. Returns undefined if it was refused, but may succeed now. */

@@ -8,7 +8,7 @@ import type { Collection, Document } from "mongodb";
 import { ConfigError, DocumentsSkipped } from "./errors.js";
 import { type Guarded, STAMP } from "./store.js";
 
-/** The field of a document that has the copies of its names, their scopes and its stamp. */
+/** The field of a document that has the copies of its `_id`, names, scopes and stamp. */
 export const COPY = "namestore_copy";
 /** The member of the copy that drivers do not write back as it is stored. */
 export const SEAL = "namestore_seal";
@@ -54,7 +54,8 @@ export async function setRules(
 
   const rules = rulesFor(fields);
   const unprepared = { $nor: [{ $and: rules }] };
-  const paths = [STAMP, ...fields.flatMap(({ path, scope }) => (scope ? [path, scope] : path))];
+  const guarded = fields.flatMap(({ path, scope }) => (scope ? [path, scope] : path));
+  const paths = ["_id", STAMP, ...guarded];
   const copies = Object.fromEntries(paths.map((path) => [`${COPY}.${path}`, `$${path}`]));
   const copying = [{ $set: { ...copies, [`${COPY}.${SEAL}`]: { $literal: seal } } }];
   // MongoDB would end the whole update at a document that the other validator refuses.
@@ -98,8 +99,10 @@ function rulesFor(fields: readonly Guarded[]): Document[] {
     $comment: LABEL + path,
     $expr: { $and: [isCopied(path), ...all] },
   });
+  // A clone that MongoDB itself makes, as with $merge, keeps the seal, but has another _id.
+  const isOwn = { $and: [isSealed, isCopied("_id")] };
   return [
-    rule(STAMP, { $or: [isAbsent(COPY), isSealed] }),
+    rule(STAMP, { $or: [isAbsent(COPY), isOwn] }),
     ...fields.map(({ path, scope }) =>
       scope ? rule(path, { $or: [isAbsent(path), isCopied(scope)] }) : rule(path),
     ),

@@ -309,7 +309,7 @@ test("bad input changes nothing", async () => {
   await users.create({ [id]: "a", name: "ann" });
   await thrown(users.create({ [id]: "a", name: "bob" }), "DocumentExists");
   await thrown(users.set("b", { name: "bob" }), "DocumentMissing");
-  await thrown(users.delete("b"), "DocumentMissing");
+  await thrown(users.delete("b"), "DocumentMissing", { message: /key's type/ });
   await thrown(users.delete({ $ne: null }), "InvalidRequest");
   await thrown(users.create({ [id]: 1.5, name: "bob" }), "InvalidRequest", { field: id });
   await thrown(users.set("a", { nam: "bob" }), "InvalidRequest", { field: "nam" });
@@ -663,6 +663,7 @@ if (process.env.MONGODB_URL) {
       () => collection.replaceOne({ _id: "a" }, stale),
       () => collection.updateOne({ _id: "a" }, { $set: stale }),
       () => collection.insertOne({ ...stale, _id: "clone" }),
+      () => collection.aggregate([{ $unset: "_id" }, { $merge: "users" }]).toArray(),
     ]) {
       await assert.rejects(write, { code: 121 });
     }

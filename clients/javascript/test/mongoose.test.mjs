@@ -254,6 +254,7 @@ test("what cannot be safe is refused, also without protect", async () => {
     [/updateMany cannot change username/, () => Open.updateMany({}, update)],
     [/upsert/, () => Open.updateOne(update, { bio: "x" }, { upsert: true })],
     [/upsert/, () => Open.findOneAndUpdate(update, { bio: "x" }, { upsert: true })],
+    [/hooks/, () => Open.names().create({ ...update, region: "eu" })],
     [/insertMany/, () => Open.insertMany([update])],
     [/replaceOne/, () => Open.replaceOne(filter, update)],
     [/findOneAndReplace/, () => Open.findOneAndReplace(filter, update)],

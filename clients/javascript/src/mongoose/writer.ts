@@ -36,8 +36,22 @@ const ATTEMPTS = 10;
 /** The document has its stamp, but no longer matches the caller's filter. */
 class NoMatch extends Error {}
 
+/** Only the model creates documents: without its hooks, a password would be stored as it is. */
+class ModelNames extends UniqueNames<string, string> {
+  override async create(): Promise<never> {
+    throw new InvalidRequest(
+      "names().create would skip the model's hooks and validators; use create of the model",
+    );
+  }
+
+  /** Creates a document that has passed the model's middleware. */
+  createPrepared(document: Document): Promise<Document> {
+    return super.create(document);
+  }
+}
+
 export class Writer {
-  readonly names: UniqueNames<string, string>;
+  readonly names: ModelNames;
   /** The documents whose `save` has begun. They learn the names that were granted. */
   readonly saving = new Set<Hydrated<unknown>>();
   /** The fields of a document's key. */
@@ -69,13 +83,13 @@ export class Writer {
     };
     this.key = key;
     this.#store = store;
-    this.names = new UniqueNames({ ...rest, store: { ...store, origin } });
+    this.names = new ModelNames({ ...rest, store: { ...store, origin } });
   }
 
   async insert(document: Document, options: Document): Promise<Document> {
     refuseTransaction(options.session, "create a document");
     const asked = (path: string) => valueAt(document, path);
-    const stored = await this.#validated(this.names.create(document), asked);
+    const stored = await this.#validated(this.names.createPrepared(document), asked);
     this.#tell(stored._id, asked, (path) => valueAt(stored, path));
     return { acknowledged: true, insertedId: stored._id };
   }
