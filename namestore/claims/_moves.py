@@ -20,7 +20,7 @@ from namestore.claims._dependents import Deletion, Dependents
 from namestore.core.names import counted
 from namestore.errors import InvalidRequest, NameRefused
 
-__all__ = ["Place", "listed", "move"]
+__all__ = ["Place", "listed", "move", "overwriting"]
 
 Row = TypeVar("Row")
 
@@ -50,8 +50,11 @@ class Place(Protocol[Row]):
         """Locks and reads the row. Without `wait`, it raises an error if the row is locked."""
         ...
 
-    def names(self, row: Row) -> set[tuple[str, str]]:
-        """Returns the owner and the name for each name that deleting the row would give up."""
+    def names(self, row: Row, without: Collection[str] = ()) -> set[tuple[str, str]]:
+        """Returns the owner and the name for each name that deleting the row would give up.
+
+        It leaves out those in the tables that are listed in `without`.
+        """
         ...
 
     def deletion(self, row: Row) -> Deletion:
@@ -88,7 +91,8 @@ def move(
 
     Raises:
         InvalidRequest: Both databases are the same, neither has the row, their rows share no name,
-            `copy` did not write it, or dependent rows have no copy. Nothing was changed.
+            `copy` did not write it or one of its names, or dependent rows have no copy. Nothing
+            was changed.
         Exception: An error of a database or of the registry. One database or both have the row.
 
     Retry: safe, and needed after any error or crash, to remove the original.
@@ -100,6 +104,7 @@ def move(
         dependents = None if original is None else _deletable(source, original)
         to_copy = dependents.missing_in(None) if dependents else Counter()
         leaving = set() if original is None else source.names(original)
+        kept = source.names(original, drop) if drop and original is not None else leaving
         with target.transaction(), copying(source.database, target.database, leaving) as unclaimed:
             # A move in the other direction would hold this lock, and wait for the original's.
             moved = target.lock(wait=False)
@@ -124,6 +129,11 @@ def move(
             if dependents and to_copy.keys() - set(drop):
                 copies = Dependents(target.reader, target.deletion(moved))
                 _require_copies(dependents.missing_in(copies), drop, target.database)
+            if not are_both_there and (lost := sorted(name for _, name in kept - arrived)):
+                raise InvalidRequest(
+                    f"the copy in {target.database} lacks the names {str(lost[:5])[1:-1]}, so the "
+                    "move would release them; the function copy must keep each name and its owner"
+                )
             # The registry may not know a copy that is older than a restore, or that bypassed it.
             for owner, name in sorted(unclaimed & arrived):
                 try:
@@ -156,6 +166,14 @@ def _require_copies(missing: Counter[str], drop: Collection[str], target: str) -
             "there in the function copy, with their values unchanged, or give them up with "
             f"drop={sorted(lost)}"
         )
+
+
+def overwriting(table: str, number: object, target: str) -> str:
+    """Returns the message for a copy that keeps an automatic key, which another row has there."""
+    return (
+        f"copy would overwrite another row: the row of {table} with the number {number} in "
+        f"{target}. Each database chooses its own numbers, so write the copy without its number"
+    )
 
 
 def listed(rows: Counter[str]) -> str:

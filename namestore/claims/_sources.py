@@ -1,8 +1,8 @@
-"""Lets a database know which of its columns have names, so that reconciling can miss none.
+"""Keeps a list, in each database, of the columns that have names.
 
-Invariant: a column is noted in the transaction that claims a name for it, or before an import
-registers its names. So whoever reads the notes after an export finds the column of each name in it
-that is not pending.
+Reconciling releases a name only if it has read every listed column of the namespace. Invariant: a
+column is in the list before any of its names is confirmed. A claim adds the column in its own
+transaction, and an import adds it first. So reconciling reads the list after the registry's names.
 """
 
 from __future__ import annotations

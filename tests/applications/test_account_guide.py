@@ -26,6 +26,9 @@ for alias in ("default", "us"):
 assert not modelform_factory(User, fields=["username", "is_active"])(
     {"username": "AnonymousUser", "is_active": True}
 ).is_valid()
+without_addresses = [User.objects.create_user(name) for name in ("dora", "emil")]
+assert User.objects.filter(username__in=("dora", "emil"), email=None).delete()[0] == 2
+assert available_name(User, None).startswith("user")
 """
 RESETS = """
 sign_up() { python manage.py createsuperuser --noinput --username carol --email carol@example.org; }

@@ -97,9 +97,10 @@ def test_one_save_anonymises_and_the_old_name_leads_nowhere(names: MemoryStore) 
 def test_a_slug_is_generated_when_its_row_enters(names: MemoryStore) -> None:
     first, second = (Draft.objects.create(title="Hello", stars=2) for _ in range(2))
     assert (first.slug, held(names)) == ("", [])
-    for each in (second, first):
-        each.stars = 10  # as a text, it would be less than 9
-        each.save()
+    first.stars = second.stars = 10  # as a text, it would be less than 9
+    second.save()
+    first.save(update_fields=["stars"])
+    first.refresh_from_db()
     assert (first.slug, held(names)) == ("hello-2", ["post:hello", "post:hello-2"])
 
 

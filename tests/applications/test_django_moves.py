@@ -20,7 +20,7 @@ from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications import django_site
 from tests.applications.databases import SERVERS, Databases
-from tests.applications.django_site.models import Member, Note, Post, User
+from tests.applications.django_site.models import Folder, Label, Member, Note, Post, User
 
 
 @pytest.fixture(autouse=True)
@@ -90,7 +90,7 @@ def test_rows_that_belong_to_it_need_a_function_that_copies_them(names: MemorySt
         move(user, to="other", copy=lambda _: User.objects.using("other").create(username="bob"))
     with pytest.raises(InvalidRequest, match="in eu already"):
         move(user, to="default")
-    with atomic(), pytest.raises(RuntimeError, match="durable"):
+    with atomic(), pytest.raises(InvalidRequest, match="outside transactions"):
         move(user, to="other")
     with pytest.raises(InvalidRequest, match=r"of django_site_post \(1 row\) depend"):
         move(user, to="other", copy=copy_with_notes)
@@ -98,6 +98,33 @@ def test_rows_that_belong_to_it_need_a_function_that_copies_them(names: MemorySt
     moved = move(user, to="other", copy=copy_with_notes, drop=["django_site_post"])
     assert moved.note_set.get().slug == "kept"
     assert places(names) == {"user:alice": "us", "kept": "us"}
+
+
+def test_a_copy_must_have_the_names_of_its_original(names: MemoryStore) -> None:
+    def copy(member: Member) -> None:
+        Member.objects.using("other").create(uid=member.uid, username=member.username)
+
+    member = Member.objects.create(username="alice", handle="boss")
+    with pytest.raises(InvalidRequest, match="lacks the names 'handle:boss'"):
+        move(member, to="other", copy=copy, drop=["django_site_post"])
+    assert places(names) == {"user:alice": "eu", "handle:boss": "eu"}
+
+
+def test_a_copy_does_not_overwrite_the_row_that_has_its_number_in_the_target() -> None:
+    def copy(folder: Folder) -> None:
+        labels = list(folder.label_set.all())
+        folder.save(using="other")
+        for label in labels:
+            label.save(using="other")
+
+    moving = Folder.objects.create(code="moving")
+    moving.label_set.create()
+    Folder.objects.using("other").create(code="local").label_set.create()
+    with pytest.raises(InvalidRequest, match="django_site_label with the number 1"):
+        move(moving, to="other", copy=copy)
+    assert (Label.objects.count(), Label.objects.using("other").get().folder_id) == (1, "local")
+    Label.objects.using("other").delete()
+    assert move(moving, to="other", copy=copy).label_set.get().pk == 1
 
 
 @pytest.mark.parametrize(("title", "slug"), (("Welcome", "welcome"), ("Taken", "taken-2")))

@@ -30,6 +30,7 @@ class Person(Base):
     name: Mapped[str] = unique_name("user", sa.String(30), owner_field="uid")
     motto: Mapped[str | None] = mapped_column(sa.String(30), default="none yet")
     songs: Mapped[list[Song]] = relationship(cascade="all, delete-orphan")
+    prizes: Mapped[list[Prize]] = relationship(cascade="all, delete-orphan")
 
 
 class Singer(Person):
@@ -43,6 +44,12 @@ class Song(Base):
     id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
     person_id: Mapped[int] = mapped_column(sa.ForeignKey(Person.id))
     slug: Mapped[str] = unique_name("song", sa.String(30))
+
+
+class Prize(Base):
+    __tablename__ = "prizes"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    person_id: Mapped[int] = mapped_column(sa.ForeignKey(Person.id))
 
 
 class Region(NamedTuple):
@@ -112,8 +119,34 @@ def test_rows_that_belong_to_it_need_a_function_that_copies_them(
         eu.database.move(Person, uid, to=us.database)
     with pytest.raises(InvalidRequest, match="person_id means other rows"):
         eu.database.move(Song, song.id, to=us.database)
+    with pytest.raises(InvalidRequest, match="lacks the names 'user:alice'"):
+        eu.database.move(
+            Person,
+            uid,
+            to=us.database,
+            copy=lambda _, session: session.add(Person(uid=uid, name="")),
+            drop=["songs"],
+        )
     eu.database.move(Person, uid, to=us.database, copy=copy_with_songs)
     assert places(namestore) == {"song:hit": "us", "user:alice": "us"}
+
+
+def test_a_copy_does_not_overwrite_the_row_that_has_its_number_in_the_target(
+    regions: list[Region],
+) -> None:
+    def copy(person: Person, session: Session) -> None:
+        session.add(made := Person(uid=person.uid, name=person.name))
+        session.flush()
+        for prize in person.prizes:
+            session.merge(Prize(id=prize.id, person_id=made.id))
+
+    eu, us = regions
+    uid = eu.add(Person(name="alice", prizes=[Prize()])).uid
+    bob = us.add(Person(name="bob", prizes=[Prize()]))
+    with pytest.raises(InvalidRequest, match="prizes with the number 1"):
+        eu.database.move(Person, uid, to=us.database, copy=copy)
+    with Session(us.engine) as session:
+        assert session.scalars(sa.select(Prize.person_id)).all() == [bob.id]
 
 
 @pytest.mark.parametrize("rule", ("CASCADE", "NO ACTION", "RESTRICT", "SET NULL"))
@@ -157,6 +190,16 @@ def test_rows_without_a_model_are_deleted_only_if_copied_or_given_up(
     assert (eu.names(), us.names()) == (["alice"], ["local"])
     assert run(us.engine, "SELECT item FROM orders ORDER BY id") == [("ink",)] + [("tea",)] * stays
     assert run(us.engine, "SELECT count(*) FROM notes") == [(3 if stays else 1,)]
+
+
+def test_arguments_of_the_wrong_type_are_explained(regions: list[Region]) -> None:
+    eu, us = regions
+    with pytest.raises(InvalidRequest, match="result of attach"):
+        eu.database.move(Person, uuid4(), to=us.engine)
+    with pytest.raises(InvalidRequest, match=r"such as Base\.metadata"):
+        eu.database.reconcile(Base)
+    with pytest.raises(InvalidRequest, match="type int; assign a str"):
+        eu.add(Person(name=5))
 
 
 def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(

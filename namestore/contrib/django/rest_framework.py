@@ -74,7 +74,7 @@ def validate_in_serializer(field: UniqueNameField, value: str, serializer_field:
 
 def _row(field: UniqueNameField, serializer: Any) -> models.Model | None:
     """Returns the row with the values that will decide its name. None: it is unknown."""
-    from rest_framework import exceptions, fields
+    from rest_framework import exceptions, fields, serializers
 
     data = getattr(serializer, "initial_data", None)
     if not isinstance(data, Mapping):  # it is nested, or one of many
@@ -85,13 +85,26 @@ def _row(field: UniqueNameField, serializer: Any) -> models.Model | None:
         for each in serializer.fields.values():
             # A name that is the primary key is its own owner, and is being validated already.
             if column is not field and each.source in (column.name, column.attname):
+                if isinstance(each, serializers.BaseSerializer) and not each.read_only:
+                    return None  # it has the data of a row that is yet to be created
                 try:
-                    setattr(row, each.source, each.run_validation(each.get_value(data)))
-                except fields.SkipField:  # it is neither given nor has a default
-                    pass
-                except (exceptions.ValidationError, ValidationError, ValueError):
-                    return None  # that field reports it, or is the data of a row to be created
+                    value = _validated(each, data)
+                except fields.SkipField:  # it is not given, so the row keeps its value
+                    continue
+                except (exceptions.ValidationError, ValidationError):
+                    return None  # the framework validates that field, too, and reports this error
+                if column.is_relation and not isinstance(value, models.Model):
+                    setattr(row, column.attname, value)
+                else:
+                    setattr(row, column.name, value)
     return row
+
+
+def _validated(serializer_field: Any, data: Mapping[str, Any]) -> Any:
+    """Returns a field's value without asking the registry: two names can each need the other."""
+    plain = copy.copy(serializer_field)
+    plain.validators = [each for each in plain.validators if not hasattr(each, "asks_registry")]
+    return plain.run_validation(plain.get_value(data))
 
 
 def _user_of_djoser(serializer: Any) -> Any:

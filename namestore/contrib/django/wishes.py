@@ -17,7 +17,7 @@ from namestore.core.policy import PolicyReason
 from namestore.errors import Refused
 
 
-def available_name(model: type[models.Model], wish: str, *, field: str | None = None) -> str:
+def available_name(model: type[models.Model], wish: str | None, *, field: str | None = None) -> str:
     """Returns a valid name that a new row can have: the wish, or the nearest one that is free.
 
     After the wish come the wish with a number, shortened or without unusual characters, and last a
@@ -26,7 +26,7 @@ def available_name(model: type[models.Model], wish: str, *, field: str | None = 
 
     Args:
         model: The model of the new row.
-        wish: Any text, which may be empty.
+        wish: Any text, which may be empty or None.
         field: The field with the name, as for `get_by_name`. It must have no scope.
 
     Raises:
@@ -38,7 +38,7 @@ def available_name(model: type[models.Model], wish: str, *, field: str | None = 
     if own.scope is not None:
         raise ImproperlyConfigured(f"{own} has a scope; a UniqueSlugField generates such names.")
     with own.translated_errors():
-        for label in _granted(own, wish):
+        for label in _granted(own, wish or ""):
             if _fits_table(own, label):
                 return label
     raise Refused(f"the registry refuses each name that was tried for {own}; check its policy")

@@ -186,6 +186,9 @@ def _wrap_save(model: type[Model], fields: Fields) -> None:
                 rows = (
                     [None] * len(changing) if force_insert else _locked_rows(self, changing, using)
                 )
+                if update_fields:  # a save that publishes a draft also writes its slug
+                    pairs = zip(changing, rows, strict=True)
+                    update_fields |= {f.name for f, old in pairs if f.awaits_slug(self, old)}
                 plans = [
                     field.plan(database, self, old, using, update_fields, generates=not raw)
                     for field, old in zip(changing, rows, strict=True)

@@ -24,6 +24,7 @@ from namestore.claims._lookups import Finder
 from namestore.client.sync_client import NameStore
 from namestore.contrib.sqlalchemy._columns import Field, unique_name, unique_slug
 from namestore.contrib.sqlalchemy._connection import KEY, SCHEMA, Connection
+from namestore.contrib.sqlalchemy._errors import InvalidRequest
 from namestore.contrib.sqlalchemy._guard import approve, refuse_bulk, require_known_statements
 from namestore.contrib.sqlalchemy._lookups import get_by_name
 from namestore.contrib.sqlalchemy._moves import Copy, move
@@ -125,14 +126,15 @@ class Database:
 
         Raises:
             InvalidRequest: Both databases are the same, neither has the row, their rows share no
-                name, its owner is not unique, or `copy` omitted it. Or rows that depend on it have
-                no copy, or it refers to an autoincrementing number and needs `copy`. Nothing was
-                changed.
+                name, its owner is not unique, or `to` is not a `Database`. Or rows that depend on
+                it have no copy, or it refers to an autoincrementing number and needs `copy`. Or
+                `copy` omitted it or a name, or would overwrite another row. Nothing was changed.
             namestore.errors.NameRefused: As for a flush, or another tenant of `to` has a copy.
             namestore.errors.RegistryUnavailable: As for a flush.
 
         Retry: safe, and needed after an error or a crash. Until then, both may have the row.
         """
+        _check_target(to, Database)
         return move(self._engine, to._engine, kind, owner, copy, drop)
 
     def reconcile(
@@ -246,6 +248,7 @@ class AsyncDatabase:
         drop: Collection[str] = (),
     ) -> T:
         """See `Database.move`. `copy` is a plain function, as for `AsyncSession.run_sync`."""
+        _check_target(to, AsyncDatabase)
         engines = self._engine.sync_engine, to._engine.sync_engine
         return await greenlet_spawn(move, *engines, kind, owner, copy, drop)
 
@@ -284,6 +287,14 @@ class AsyncDatabase:
                 return await connection.run_sync(read_rows, fields)
 
         return lambda fields: asyncio.run_coroutine_threadsafe(read(fields), loop).result()
+
+
+def _check_target(to: object, kind: type) -> None:
+    if not isinstance(to, kind):
+        raise InvalidRequest(
+            f"to is of the type {type(to).__name__}; give the target's {kind.__name__}, which is "
+            "the result of attach()"
+        )
 
 
 @overload

@@ -247,6 +247,8 @@ def _plan(
             f"{own.title}: {', '.join(own.keys)} must be Python values before the flush, and "
             f"{own.keys[1]} must be set"
         )
+    if not isinstance(given[0], str | None):
+        raise InvalidRequest(f"{own.title} is of the type {type(value).__name__}; assign a str")
     for column in (each for each in own.facts if reads_columns(values[each])):
         raise InvalidRequest(f"{own.title}: {own.guarded[column]} must be a Python value")
     if stored is not None and spelled(stored.values[1]) != spelled(owner):

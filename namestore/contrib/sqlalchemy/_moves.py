@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 import sqlalchemy as sa
@@ -45,7 +46,7 @@ def move(
             "function of the row that it belongs to"
         )
     here, there = _Place(source, kind, own, owner), _Place(target, kind, own, owner)
-    write = None if copy is None else lambda row: copy(row, there.session)
+    write = None if copy is None else partial(there.run, copy)
     return moves.move(here, there, write, several(drop, "drop"))
 
 
@@ -78,12 +79,13 @@ class _Place(Generic[T]):
         key = connection.execute(query).first()
         return self.session.get(self._kind, tuple(key), populate_existing=True) if key else None
 
-    def names(self, row: T) -> set[tuple[str, str]]:
+    def names(self, row: T, without: Collection[str] = ()) -> set[tuple[str, str]]:
         connection = self.session.connection()
         return {
             held
             for each in _cascade(row)
             for own in fields_of(each.mapper)
+            if own.columns[0].table.name not in without
             if (held := own.holding(own.stored(connection, each.identity, lock=True)))
         }
 
@@ -125,6 +127,28 @@ class _Place(Generic[T]):
             values.append(convert(value) if convert else value)
         name = TableName(connection.schema_for_object(table) or "", table.name)
         return Key(name, tuple(other.name for _, other in pairs), tuple(values))
+
+    def run(self, copy: Copy[T], original: T) -> None:
+        """Calls `copy`. `Session.merge` must not update a row that has a moving row's number."""
+        numbered = {
+            each.key
+            for each in _cascade(original)
+            if each.mapper.base_mapper.local_table.autoincrement_column is not None
+        }
+
+        @sa.event.listens_for(self.session, "pending_to_persistent")
+        def inserted(_: orm.Session, row: Any) -> None:
+            numbered.discard(sa.inspect(row).key)
+
+        @sa.event.listens_for(self.session, "before_flush")
+        def refuse(session: orm.Session, *_: Any) -> None:
+            for row in session.dirty:
+                state = sa.inspect(row)
+                if state.key in numbered and session.is_modified(row, include_collections=False):
+                    table = state.mapper.base_mapper.local_table.name
+                    raise InvalidRequest(moves.overwriting(table, state.identity[0], self.database))
+
+        copy(original, self.session)
 
     def insert(self, row: T) -> None:
         _copy_columns(row, self.session)

@@ -18,6 +18,7 @@ from namestore.client.sync_client import NameStore
 from namestore.client.values import several
 from namestore.contrib.sqlalchemy._columns import Field, fields_in
 from namestore.contrib.sqlalchemy._connection import KEY, Connection, fetch
+from namestore.contrib.sqlalchemy._errors import InvalidRequest
 from namestore.contrib.sqlalchemy._triggers import described
 from namestore.reconcile import Report, reconcile
 
@@ -41,6 +42,8 @@ class Reconciling:
     ) -> Iterator[tuple[str, Callable[[], Report]]]:
         """Yields each namespace, and the call that compares it with the rows of its fields."""
         given = [self.metadata] if isinstance(self.metadata, sa.MetaData) else self.metadata
+        if not isinstance(given, Iterable):
+            raise InvalidRequest("metadata must be a MetaData, such as Base.metadata, or a list")
         found: dict[str, dict[Source, Field]] = {}
         for table in (table for each in given for table in each.tables.values()):
             for own in fields_in(table).values():  # several `MetaData` can describe one table

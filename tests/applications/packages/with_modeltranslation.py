@@ -8,6 +8,7 @@ from django.db import NotSupportedError, models
 from django.utils import translation
 from modeltranslation.translator import TranslationOptions
 
+from namestore.contrib.django import bypass
 from namestore.contrib.django.fields import UniqueSlugField
 from namestore.errors import NameRefused
 from tests.applications.packages.shop import migrated
@@ -48,4 +49,13 @@ def run(held):
     post.delete()
     assert held() == []
     call_command("update_translation_fields", verbosity=0)  # its updates match no row
+    with bypass():  # a row from before the translation
+        migrated("Post").objects.create(title="Hello", slug="hello")
+    with pytest.raises(NotSupportedError):
+        call_command("update_translation_fields", verbosity=0)
+    with bypass():
+        call_command("update_translation_fields", verbosity=0)
+    call_command("namestore_reconcile", "--fix", verbosity=0)
+    assert held() == ["post-en:hello"]
+    Post.objects.get().delete()
     Post.objects.create(title_en="Hello", title_de="Hallo")

@@ -26,6 +26,16 @@ class Tag(models.Model):
     slug = UniqueSlugField(namespace="tag", primary_key=True)  # so it is its own owner
 
 
+class Brand(models.Model):
+    """The condition of each name reads the other one."""
+
+    NAMED = ~models.Q(short="none") & ~models.Q(full="none")
+
+    id = models.UUIDField(primary_key=True, default=uuid4, editable=False)
+    short = UniqueSlugField(namespace="short", condition=NAMED, unique=False)
+    full = UniqueSlugField(namespace="full", condition=NAMED, unique=False)
+
+
 def serializer_for(model, *names, **declared):
     from rest_framework.serializers import ModelSerializer
 
@@ -106,4 +116,9 @@ def run(held):
     scopes(shop, other)
     late_errors(shop)
     assert codes(serializer_for(Tag, "slug")(data={"slug": "news"})) == {}
+    client().register("short:acme", "another")
+    brand = serializer_for(Brand, "short", "full")
+    assert codes(brand(data={"short": "acme", "full": "acme-inc"})) == {"short": ["taken"]}
+    assert codes(brand(data={"short": "acme", "full": "none"})) == {}
+    client().release("short:acme", "another")
     assert len(held()) == 5
