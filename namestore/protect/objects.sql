@@ -170,10 +170,6 @@ BEGIN
         done := done + 1000;
     END LOOP;
     INSERT INTO changes VALUES (me, last + 1, NULL);
-    -- Otherwise, a crash could undo a commit that an agent has settled.
-    IF current_setting('synchronous_commit') = 'off' THEN
-        PERFORM set_config('synchronous_commit', 'on', true);
-    END IF;
     RETURN NULL;
 END $$;
 

@@ -1,7 +1,8 @@
 """The agent's work on its own connection to the database: settling, sweeping, and finding gaps.
 
 Invariants: a claim is rolled back only if its transaction had ended before its id was found
-missing, and only by the database whose identity it has. An id is deleted only once it is settled.
+missing, and only by the database whose identity it has. It is settled as committed only once a
+crash cannot undo that commit. An id is deleted only once it is settled.
 """
 
 from __future__ import annotations
@@ -30,6 +31,10 @@ _TICK_SECONDS = 0.05
 _RETRY_SECONDS = 2.0
 # In place of a transaction's number, for the ids that need not wait for one.
 _ENDED = 0
+_COMMIT_SYNCHRONOUSLY = (
+    "SELECT set_config('synchronous_commit', 'on', true) "
+    "WHERE current_setting('synchronous_commit') = 'off'"
+)
 
 _log = logging.getLogger("namestore.agent")
 
@@ -189,7 +194,10 @@ class Settler:
             if not part:
                 return 0
             query = "SELECT id FROM namestore_claims WHERE id = ANY (%s)"
-            committed = await _values(connection, query, list(part))
+            # The application may commit without waiting for the disk. The lock is a write, so the
+            # commit of this transaction waits until all earlier ones are durable, too.
+            await connection.execute(_COMMIT_SYNCHRONOUSLY)
+            committed = await _values(connection, f"{query} FOR KEY SHARE", list(part))
         own = f"{settings.identity}."
         rolled_back = [each for each in part.difference(committed) if each.startswith(own)]
         if committed or rolled_back:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import signal
 import socket
@@ -129,6 +130,30 @@ def test_an_agent_whose_machine_is_gone_is_skipped(names: NameStore, new_site: N
         t = new_table(site, options=("--agent", agents))
         site.run(f"SET statement_timeout = '60s'; INSERT INTO {t} (name) VALUES ('a')")
     assert_agree(names, t, site)
+
+
+def test_a_name_is_free_only_once_its_deletion_is_on_disk(
+    names: NameStore, new_site: NewSite
+) -> None:
+    site = new_site()
+    site.root.execute(f"ALTER DATABASE {site.database} SET synchronous_commit = off")
+    t = new_table(site)
+    site.start_agents("--timeout", "60")
+    site.run(f"INSERT INTO {t} (name) VALUES ('a')")
+    assert_agree(names, t, site)
+    ((writer,),) = site.root.execute(
+        "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'"
+    )
+    os.kill(writer, signal.SIGSTOP)  # it would write the commit to disk within a second
+    try:
+        with site.app.transaction():
+            site.run(f"DELETE FROM {t}")
+            site.run("SET LOCAL synchronous_commit = off")
+            (deleted,) = site.run("SELECT pg_current_wal_insert_lsn()::text")
+        eventually(lambda: not names.lookup(f"{t}:a"), "the name is free", 60)
+        assert site.run(f"SELECT pg_current_wal_flush_lsn() > '{deleted}'") == [True]
+    finally:
+        os.kill(writer, signal.SIGCONT)
 
 
 def test_prepared_transactions_crashes_clones_and_failovers(

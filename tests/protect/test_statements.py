@@ -285,15 +285,6 @@ def test_renamed_tables_and_columns_stay_protected(names: NameStore, eu: Site) -
     assert held(names, t) == {"b": f"{eu.name}.{t}.1", "c": ""}
 
 
-def test_a_change_of_a_name_commits_synchronously(eu: Site) -> None:
-    t, connection = new_table(eu), eu.connect()
-    connection.execute("SET synchronous_commit = off")
-    with connection.transaction():
-        connection.execute(f"INSERT INTO {t} (name) VALUES ('a')")
-        assert connection.execute("SHOW synchronous_commit").fetchall() == [("on",)]
-    assert connection.execute("SHOW synchronous_commit").fetchall() == [("off",)]
-
-
 def test_one_transaction_changes_a_name_at_most_100_times(names: NameStore, eu: Site) -> None:
     t = new_table(eu)
     run_cli("--endpoints", eu.endpoints, "namespace", "set", t, "--preset", "username")
