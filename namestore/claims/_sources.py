@@ -49,6 +49,11 @@ class Source(NamedTuple):
     def __str__(self) -> str:
         return ".".join(self[1:])
 
+    @property
+    def without_schema(self) -> str:
+        """Such as "users.login"."""
+        return f"{self.table_name}.{self.column_name}"
+
 
 def note_source(connection: Connection, source: Source) -> None:
     """Notes a column, unless it is known. Call it in each transaction that claims a new name.
@@ -129,8 +134,8 @@ class Reading:
                     note_source(reader, source)
         unread = []
         for source in sorted(noted - self._has_names.keys()):
-            short = f"{source.table_name}.{source.column_name}"
-            if str(source) in forget or (short in forget and _is_gone(reader, source)):
+            is_listed = source.without_schema in forget
+            if str(source) in forget or (is_listed and _is_gone(reader, source)):
                 _delete(reader, source)
             elif release and not self._is_dropped_tenant(reader, source):
                 unread.append(source)
@@ -144,12 +149,12 @@ class Reading:
         if unread:
             listed = ", ".join(map(str, unread[:_SHOWN_MAX]))
             more = f" and {len(unread) - _SHOWN_MAX:,} more" if unread[_SHOWN_MAX:] else ""
+            short = unread[0].without_schema  # this form cannot forget a column that exists
             raise ConfigError(
                 "nothing was released, because these columns have names in the namespace "
                 f"{self._namespace}, too, and were not read: {listed}{more}. Reconcile with all "
-                "models, as a user who can read all schemas. If a column was renamed or has no "
-                f"names any more, reconcile once with --forget {unread[0]}, or in Python with "
-                f"forget=['{unread[0]}']"
+                "models, as a user who can read all schemas. If a column was renamed or dropped, "
+                f"reconcile once with --forget {short}, or in Python with forget=['{short}']"
             )
 
     def _noted(self, reader: Reader) -> set[Source]:

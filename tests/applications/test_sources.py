@@ -161,7 +161,7 @@ def test_django_releases_no_name_of_another_application(
     site.begin(Team(login="acme")).commit()
     release = partial(call_command, "namestore_reconcile", "--fix", "--release", verbosity=0)
     for command in (release, partial(call_command, "namestore_reset", "--noinput")):
-        with pytest.raises(CommandError, match=r"--forget \w+\.crews\.login") as refused:
+        with pytest.raises(CommandError, match=r"--forget crews\.login") as refused:
             command()
         assert refused.value.returncode == 2
     with pytest.raises(ConfigError, match=r"not read: \w+\.django_site_user\.username"):
