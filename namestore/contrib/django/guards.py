@@ -34,9 +34,8 @@ _EXACT = (
 )
 
 
-def guarded_fields(model: type[models.Model], using: str) -> Fields:
+def guarded_fields(model: type[models.Model]) -> Fields:
     """Returns the fields whose `guarded` columns a statement on a model's table must keep."""
-    del using
     return () if writes.is_bypassed() else fields_in_table(model)
 
 
@@ -62,10 +61,10 @@ def _watch(kind: Any, guard: Callable[[Any, Fields, Callable[[], Any]], Any]) ->
         model, using = self.query.model, self.connection.alias
         if guard is _delete and not writes.is_bypassed():
             _check_cascades(model, using, set())
-        if guard is _update and any(guarded_fields(p, using) for p in self.query.related_updates):
+        if guard is _update and any(guarded_fields(p) for p in self.query.related_updates):
             # The parents' tables come last, and their refusal must undo the whole update.
             self.execute_sql = transaction.atomic(using)(self.execute_sql)
-        if fields := guarded_fields(model, using):
+        if fields := guarded_fields(model):
             original = self.as_sql
 
             def as_sql(*args: Any, **kwargs: Any) -> Any:
@@ -251,7 +250,7 @@ def _check_cascades(model: Any, using: str, seen: set[Any]) -> None:
         is_reverse = isinstance(relation, models.ManyToOneRel)
         if is_reverse and relation.on_delete in _IN_DATABASE and relation not in seen:
             seen.add(relation)
-            for field in guarded_fields(relation.related_model, using):
+            for field in guarded_fields(relation.related_model):
                 field.require_valid_columns()
                 if field.protected:
                     field.is_protected(using)
