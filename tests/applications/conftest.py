@@ -8,8 +8,13 @@ from contextlib import ExitStack
 import pytest
 
 from tests.applications.databases import VENDORS, Databases
+from tests.applications.scenarios import is_left_to_the_other_framework
 from tests.support.cluster import running_cluster
 from tests.support.postgres import Postgres
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    items[:] = [item for item in items if not is_left_to_the_other_framework(item)]
 
 
 @pytest.fixture(scope="session")

@@ -113,6 +113,19 @@ SCENARIOS = [
     for fault in _FAULTS
 ]
 
+
+def is_left_to_the_other_framework(item: Any) -> bool:
+    """Django and SQLAlchemy share the matrix of vendors and scenarios like a chessboard.
+
+    So each scenario runs on every vendor, and with both frameworks. Both run all telling ones.
+    """
+    given = item.callspec.params if hasattr(item, "callspec") else {}
+    if not isinstance(scenario := given.get("scenario"), Scenario) or scenario[1:] in _TELLING:
+        return False
+    place = _FAULTS.index(scenario[1:]) + (given["instances"] in ("postgresql", "mysql"))
+    return place % 2 == ("django" in item.path.name)
+
+
 # Changes `namestore.claims` in every process, to drop a rule of the protocol.
 Patch = Callable[[Settings], None]
 # The user's new name, None for a deletion, or the target of a move.
