@@ -127,7 +127,7 @@ async def test_an_unanswered_write_is_unknown_and_an_unanswered_read_is_unavaila
 ) -> None:
     fake.switches.drop_answers = True
     with pytest.raises(errors.OutcomeUnknown if ask in WRITES else errors.NoLeader):
-        await ask(node, 0.01)
+        await ask(node, 1.0)  # enough for a busy machine to propose it
 
 
 @pytest.mark.parametrize("ask", WRITES + READS)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import errno
 import os
 import resource
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from unittest.mock import Mock
 
 import pytest
@@ -22,8 +23,15 @@ def _blocks_read_by(read: Callable[[], object]) -> int:
     return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock - before
 
 
-def test_files_are_read_from_the_disk_although_they_are_cached(tmp_path: Path) -> None:
-    file = tmp_path / "file"
+@pytest.fixture
+def on_disk() -> Iterator[Path]:
+    """A directory. Unlike `tmp_path`, it is not in memory in a full run."""
+    with TemporaryDirectory(dir="/var/tmp") as directory:
+        yield Path(directory)
+
+
+def test_files_are_read_from_the_disk_although_they_are_cached(on_disk: Path) -> None:
+    file = on_disk / "file"
     write_atomically(file, b"x" * _SIZE)
     with file.open("rb") as opened:
         os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
