@@ -23,6 +23,8 @@ _LANGUAGES = {".js": "javascript", ".proto": "protobuf", ".yml": "yaml"}
 _TARGET = re.compile(r"(?<=\]\()(?![a-z]+:)[^)#\s]+")
 # Invisible in a clone, where the text before it links to the source of the reference.
 _GENERATED = re.compile(r"^<!-- generated: (\w+)(.*) -->$", re.MULTILINE)
+# A heading or an item of the contents.
+_ENTRY = re.compile(r"^(##| *-) (.+)$", re.MULTILINE)
 
 
 def write_sources(directory: Path) -> None:
@@ -43,6 +45,7 @@ def write_sources(directory: Path) -> None:
             copy.write_text(_page(file, text), "utf-8")
         else:
             copy.write_text(_listing(file), "utf-8")
+    _write_groups(directory)
 
 
 def place_of(file: Path) -> Path:
@@ -71,25 +74,48 @@ def _page(file: Path, text: str) -> str:
 
     text = _TARGET.sub(moved, text)
     if file == HOME:
-        return text + _navigation()
+        return text + _toctree(_navigation()[""], "hidden")
     if file.is_relative_to(DOCS) and file.name == "README.md" and file != CONTENTS:
-        return text + _toctree("glob:", ["*"])
+        return text + _toctree(["*"], "hidden", "glob")
     # Pages of docs/ must be in the navigation. Others can be reached by links alone.
     return text if file.is_relative_to(DOCS) and file != CONTENTS else _front("orphan") + text
 
 
-def _navigation() -> str:
-    """One part for each heading of the contents, with the first link of each item."""
-    parts = []
-    for section in CONTENTS.read_text("utf-8").split("\n## ")[1:]:
-        items = re.findall(r"^- \[(.+?)\]\((.+?)\)", section, re.MULTILINE)
-        pages = [f"{title} <{place_of((DOCS / link).resolve())}>" for title, link in items]
-        parts.append(_toctree(f"caption: {section.splitlines()[0]}", pages))
-    return "".join(parts)
+def _navigation() -> dict[str, list[str]]:
+    """Returns the entries of each group by its title. The top level has the title "".
+
+    A group is a heading of the contents, or an item without a link.
+    """
+    groups: dict[str, list[str]] = {"": []}
+    parents = [(-1, "")]  # the groups around the entry, each with its depth
+    for marker, text in _ENTRY.findall(CONTENTS.read_text("utf-8")):
+        depth = 0 if marker == "##" else len(marker)
+        parents = [each for each in parents if each[0] < depth]
+        siblings = groups[parents[-1][1]]
+        if link := re.match(r"\[(.+?)\]\((.+?)\)", text):
+            siblings.append(f"{link[1]} </{place_of((DOCS / link[2]).resolve())}>")
+        else:
+            siblings.append(f"/{_place_of_group(text)}")
+            groups[text] = []
+            parents.append((depth, text))
+    return groups
 
 
-def _toctree(option: str, pages: list[str]) -> str:
-    return "\n".join(["", "```{toctree}", ":hidden:", f":{option}", *pages, "```", ""])
+def _write_groups(directory: Path) -> None:
+    """Gives each group a page that lists its entries, because the sidebar folds only pages."""
+    for title, entries in _navigation().items():
+        if title:
+            page = directory / _place_of_group(title)
+            page.parent.mkdir(exist_ok=True)
+            page.write_text(f"# {title}\n{_toctree(entries, 'titlesonly')}", "utf-8")
+
+
+def _place_of_group(title: str) -> Path:
+    return Path("groups", re.sub(r"\W+", "-", title.lower()) + ".md")
+
+
+def _toctree(pages: list[str], *flags: str) -> str:
+    return "\n".join(["", "```{toctree}", *(f":{flag}:" for flag in flags), *pages, "```", ""])
 
 
 def _listing(file: Path) -> str:
