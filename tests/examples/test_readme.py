@@ -1,22 +1,30 @@
-"""The README and the tutorial show what really happens, and all examples have valid types."""
+"""The first pages show what really happens, and all examples have valid types."""
 
 from __future__ import annotations
 
 import doctest
 import os
 import re
-import shlex
+import signal
+import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from namestore.localcluster import LocalCluster
+from namestore.localcluster.process import HOST, free_ports
+from tests.support.eventually import eventually
+from tests.support.postgres import Postgres, program_of_postgres
 from tests.support.programs import run_program
 
 README = Path(__file__).resolve().parents[2] / "README.md"
-TUTORIAL = README.parent / "docs" / "tutorial.md"
+QUICKSTART = README.parent / "docs" / "quickstart.md"
+TOUR = README.parent / "docs" / "tutorial.md"
 
 
 def examples(page: Path) -> list[str]:
@@ -27,50 +35,134 @@ def examples(page: Path) -> list[str]:
     return [code for code in found if not is_part and "contrib.django" not in code]
 
 
-def follow(page: Path, cluster: LocalCluster) -> None:
-    """Runs the Python sessions on a page, and compares what they print."""
-    sessions = re.findall(r"(?ms)^```pycon\n(.*?)^```$", page.read_text())
-    text = re.sub(r'"127\.0\.0\.1:.*"', f'"{cluster.endpoints}", timeout=60', "".join(sessions))
-    session = doctest.DocTestParser().get_doctest(text, {}, page.name, None, None)
-    result = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS).run(session, clear_globs=False)
-    session.globs["names"].close()
-    assert result.failed == 0
+class Reader:
+    """Follows a page in an empty folder: saves its files, types its commands, compares the output.
 
+    It changes only the addresses, and the timeouts for busy machines. It does not install
+    namestore again: tests/packaging does that.
+    """
 
-def run_shown(command: str, directory: Path) -> str:
-    """Runs a command of namestore, and returns its output."""
-    program, *arguments = shlex.split(command.replace("cluster up", "cluster up --base-port 0"))
-    if program == "namestore-cli":
-        arguments += ["--timeout", "60"]
-    ended = run_program(Path(sys.executable).with_name(program), *arguments, cwd=directory)
-    assert ended.returncode in (0, 1), ended.stderr
-    return str(ended.stdout)
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        self.folder, self._stack = folder, stack
+        self.environment = os.environ | {
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "PYTHONPATH": str(README.parent),
+        }
+        self.background: list[subprocess.Popen[bytes]] = []
+        self._addresses: dict[str, str] = {}
+        self._variables: dict[str, Any] = {}
+
+    def follow(self, page: Path) -> None:
+        for language, text in re.findall(r"(?ms)^```(\w+)\n(.*?)^```$", page.read_text()):
+            if language == "sh":
+                for command in text.splitlines():
+                    self._do(command)
+            elif language == "console":
+                for command, shown in re.findall(r"(?m)^\$ (.*)\n((?:[^$].*\n)*)", text):
+                    self._compare(command, shown)
+            elif language == "python":
+                self._save(text)
+            else:
+                assert language == "pycon"
+                self._type_into_python(text)
+
+    def run(self, command: str) -> subprocess.CompletedProcess[str]:
+        command = command.replace("cluster up", "cluster up --base-port 0")
+        command = command.replace("namestore-cli", "namestore-cli --timeout 60")
+        options = {"cwd": self.folder, "env": self.environment, "stderr": subprocess.STDOUT}
+        return run_program("bash", "-c", self._with_addresses(command), **options)
+
+    def _do(self, command: str) -> None:
+        if extras := re.fullmatch(r"pip install '\.\[(.+)\]'", command):
+            project = tomllib.loads(README.with_name("pyproject.toml").read_text())["project"]
+            assert set(extras[1].split(",")) <= set(project["optional-dependencies"])
+        elif command == "namestore-server --dev":
+            address = self._start(f"{command} --grpc {HOST}:0", until=r"grpc=(\S+) ")
+            self._addresses["127.0.0.1:7101"] = self.environment["NAMESTORE_ENDPOINTS"] = address
+        elif agent := re.search(r"--listen (\S+) &$", command):
+            self._addresses[agent[1]] = f"{HOST}:{free_ports(1)[0]}"
+            self._start(command, until="listening at")
+        elif command.endswith(" &"):
+            self._start(command, until="rolled back 0")  # a sweep
+        elif not command.endswith("/bin/activate"):
+            ended = self.run(command)
+            assert ended.returncode == 0, ended.stdout
+
+    def _start(self, command: str, *, until: str) -> str:
+        """Runs a command in the background. Waits for a pattern in its log, and returns it."""
+        log = self.folder / f"{len(self.background)}.log"
+        words = ["/bin/bash", "-c", self._with_addresses(f"exec env {command.removesuffix('&')}")]
+        with log.open("wb") as file:
+            process = subprocess.Popen(
+                words, cwd=self.folder, env=self.environment, stdout=file, stderr=file
+            )
+        self._stack.enter_context(process)
+        self._stack.callback(process.kill)
+        self.background.append(process)
+        return eventually(lambda: re.findall(until, log.read_text()), command, 120)[0]
+
+    def _compare(self, command: str, shown: str) -> None:
+        for _ in range(5):  # a trigger waits only seconds for its agent; trying again is safe
+            ended = self.run(command)
+            if not (command.startswith("psql") and "unavailable" in ended.stdout):
+                break
+        output = re.sub(r"^using all nodes of the local cluster .*\n", "", ended.stdout)
+        output += "Killed\n" * (ended.returncode == -signal.SIGKILL)  # as a shell prints it
+        pattern = ".*".join(map(re.escape, shown.split("[…]")))
+        assert re.fullmatch(pattern, output, re.DOTALL), f"{command}\n{output}"
+        assert ended.returncode in (0, 1, -signal.SIGKILL), f"{command}\n{output}"
+
+    def _save(self, code: str) -> None:
+        """Appends code to the file that its first line names."""
+        code = re.sub(r'NameStore\(".*?"', r"\g<0>, timeout=60", code)
+        code = code.replace('"ENDPOINTS"', '"TIMEOUT": 60, "ENDPOINTS"')
+        with (self.folder / code.split()[1]).open("a") as file:
+            file.write(self._with_addresses(code))
+
+    def _type_into_python(self, text: str) -> None:
+        if "NameStore(" in text:
+            endpoints = LocalCluster(self.folder / ".namestore").endpoints
+            text = re.sub(r'"127\.0\.0\.1:.*"', f'"{endpoints}", timeout=60', text)
+            self._stack.callback(lambda: self._variables["names"].close())
+        session = doctest.DocTestParser().get_doctest(text, self._variables, "page", None, None)
+        result = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS).run(session, clear_globs=False)
+        self._variables = session.globs
+        assert result.failed == 0
+
+    def _with_addresses(self, text: str) -> str:
+        return re.sub(r"127\.0\.0\.1:\d+", lambda old: self._addresses.get(old[0], old[0]), text)
 
 
 @pytest.fixture
-def directory(tmp_path: Path) -> Iterator[Path]:
-    yield tmp_path
-    if (tmp_path / ".namestore" / "cluster.toml").exists():
-        run_shown("namestore-local-cluster down", tmp_path)
+def stack() -> Iterator[ExitStack]:
+    with ExitStack() as opened:
+        yield opened
 
 
 @pytest.mark.cluster
-def test_the_readme_can_be_followed(directory: Path) -> None:
-    for command in re.findall(r"(?m)^    (namestore-.*)", README.read_text()):
-        run_shown(command, directory)
-    follow(README, LocalCluster(directory / ".namestore"))
+def test_the_readme_can_be_followed(tmp_path: Path, stack: ExitStack, postgres: Postgres) -> None:
+    for database in ("eu", "us"):
+        stack.callback(postgres.execute, f"DROP DATABASE IF EXISTS {database} WITH (FORCE)")
+    reader = Reader(tmp_path, stack)
+    reader.environment["PATH"] += f":{program_of_postgres('psql').parent}"
+    reader.environment |= {"PGHOST": HOST, "PGPORT": str(postgres.port), "PGUSER": "postgres"}
+    reader.follow(README)
+    assert [each.poll() for each in reader.background] == [None] * 5, "a node, agents and sweeps"
 
 
 @pytest.mark.cluster
-def test_the_tutorial_can_be_followed(directory: Path) -> None:
-    steps = re.findall(r"(?m)^\$ (namestore-.*)\n((?:[^$`].*\n)*)", TUTORIAL.read_text())
-    for command, shown in steps:
-        if "down" in command:
-            follow(TUTORIAL, LocalCluster(directory / ".namestore"))
-        output = run_shown(command, directory)
-        assert re.fullmatch(".*".join(map(re.escape, shown.split("[…]"))), output, re.DOTALL), (
-            output
-        )
+def test_the_quickstart_can_be_followed(tmp_path: Path, stack: ExitStack) -> None:
+    reader = Reader(tmp_path, stack)
+    reader.follow(QUICKSTART)
+    held = reader.run("namestore-cli list user:").stdout
+    assert re.findall(r"user:(\w+)", held) == ["alice", "bob"]
+
+
+@pytest.mark.cluster
+def test_the_tour_can_be_followed(tmp_path: Path, stack: ExitStack) -> None:
+    reader = Reader(tmp_path, stack)
+    stack.callback(reader.run, "namestore-local-cluster down")
+    reader.follow(TOUR)
 
 
 # What the examples of an application use, and what a refusal says without a check for None.
