@@ -20,6 +20,8 @@ pytestmark = pytest.mark.cluster
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/guides/django.md").read_text()
+FORMS = (ROOT / "docs/guides/django-forms.md").read_text()
+LOG_INS = (ROOT / "docs/guides/django-log-ins.md").read_text()
 SET_UP = GUIDE.partition("## With django-allauth")[0]
 
 # What a visitor and an administrator do, through Django's whole stack.
@@ -132,6 +134,41 @@ class One(TestCase):
     def test_a_form(self):
         User(username="alice", password="x").full_clean()
 """
+# A visitor who follows every redirect, and so needs every template and every URL.
+VISITOR = """
+from django.test import TestCase, override_settings
+from accounts.models import User
+
+PASSWORD = "6 long words"
+
+@override_settings(PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"])
+class Visitor(TestCase):
+    def sign_up(self, path):
+        self.assertContains(self.client.get(path), "live-check.js")
+        data = {"username": "Alice", "password1": PASSWORD, "password2": PASSWORD}
+        page = self.client.post(path, data, follow=True)
+        self.assertEqual((page.status_code, User.objects.count()), (200, 1))
+
+    def test_a_sign_up(self):
+        self.sign_up("/sign-up/")
+
+    def test_a_sign_up_with_allauth(self):
+        self.sign_up("/accounts/signup/")
+
+    def test_a_log_in(self):
+        User.objects.create_user("Alice", password=PASSWORD)
+        self.assertContains(self.client.get("/log-in/"), 'name="username"')
+        self.assertContains(self.client.get("/log-in/?username=ALICE"), 'name="password"')
+        page = self.client.post("/log-in/", {"username": "ALICE", "password": PASSWORD})
+        self.assertRedirects(page, "/users/Alice/")
+
+    def test_an_old_link(self):
+        user = User.objects.create_user("Alice")
+        with self.captureOnCommitCallbacks(execute=True):
+            user.username = "Alicia"
+            user.save()
+        self.assertContains(self.client.get("/users/alice/", follow=True), "Alicia")
+"""
 CRASH = """
 import os
 from django.db.transaction import atomic
@@ -166,15 +203,25 @@ def shell(project: Path, commands: str, endpoints: str) -> str:
     return str(result.stdout + result.stderr)
 
 
+def write_files(project: Path, guide: str) -> None:
+    """Appends each block of a guide to the file that its first line names."""
+    for code in (*blocks(guide, "python"), *blocks(guide, "html")):
+        if place := re.match(r"(?:#|<!--) (\S+\.(?:py|html))\s", code):
+            path = project / place[1]
+            path.parent.mkdir(parents=True, exist_ok=True)
+            with path.open("a") as file:
+                file.write(code)
+
+
+def start_project(folder: Path, guide: str) -> None:
+    shell(folder, "python -m django startproject mysite . && python -m django startapp accounts", "")
+    write_files(folder, guide)
+
+
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory, endpoints: str) -> Path:
     folder = tmp_path_factory.mktemp("project")
-    start = "python -m django startproject mysite . && python -m django startapp accounts"
-    shell(folder, start, endpoints)
-    for code in blocks(GUIDE, "python"):
-        if place := re.match(r"# (\S+\.py)\n", code):
-            with (folder / place[1]).open("a") as file:
-                file.write(code.replace("127.0.0.1:7101", endpoints))
+    start_project(folder, GUIDE.replace("127.0.0.1:7101", endpoints))
     with (folder / "mysite/settings.py").open("a") as file:
         file.write('NAMESTORE["TIMEOUT"] = 60  # for slow machines\n')
         file.write('SILENCED_SYSTEM_CHECKS = ["mail.E001"]  # Django 6.1 prints new mail\n')
@@ -203,6 +250,14 @@ def test_the_readme_shows_the_models_of_the_guide() -> None:
         code for code in blocks((ROOT / "README.md").read_text(), "python") if "Unique" in code
     )
     assert [line for line in shown.splitlines() if line not in SET_UP] == []
+
+
+def test_a_visitor_reaches_every_page_of_the_printed_site(tmp_path: Path) -> None:
+    """Unlike the example site, this project has no file and no setting that the guides omit."""
+    start_project(tmp_path, GUIDE + FORMS + LOG_INS)
+    (tmp_path / "visitor.py").write_text(VISITOR)
+    commands = "python manage.py makemigrations accounts && python manage.py test visitor"
+    assert "Ran 4 tests" in shell(tmp_path, commands, "")
 
 
 def test_sign_ups_and_the_admin_use_the_registry(
@@ -266,12 +321,7 @@ def test_a_sweeper_frees_the_names_of_crashes_until_it_is_stopped(
 def test_the_forms_of_their_guide_show_late_refusals(project: Path, tmp_path: Path) -> None:
     copy = shutil.copytree(project, tmp_path / "project")
     (copy / "accounts/admin.py").unlink()
-    guide = (ROOT / "docs/guides/django-forms.md").read_text()
-    for code in (*blocks(guide, "python"), *blocks(guide, "html")):
-        path = copy / code.split()[1]
-        path.parent.mkdir(parents=True, exist_ok=True)
-        with path.open("a") as file:
-            file.write(code)
+    write_files(copy, FORMS)
     with (copy / "mysite/settings.py").open("a") as file:
         social = "allauth.socialaccount"
         file.write(f'INSTALLED_APPS += ["{social}", "{social}.providers.dummy"]\n')

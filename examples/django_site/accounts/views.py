@@ -3,7 +3,7 @@ from contextlib import suppress
 from django.conf import settings
 from django.contrib.auth.mixins import LoginRequiredMixin
 from django.contrib.auth.views import LoginView
-from django.shortcuts import redirect, render
+from django.shortcuts import redirect, render, resolve_url
 from django.views.generic import CreateView, DetailView, UpdateView
 
 from accounts.forms import RenameForm, SignUpForm
@@ -54,3 +54,6 @@ class RegionalLoginView(LoginView):
                 return redirect(settings.REGIONS[region] + request.get_full_path())
         self.initial = {"username": name}
         return super().get(request, *args, **kwargs)
+
+    def get_default_redirect_url(self):
+        return resolve_url("profile", self.request.user.username)
