@@ -214,7 +214,9 @@ def write_files(project: Path, guide: str) -> None:
 
 
 def start_project(folder: Path, guide: str) -> None:
-    shell(folder, "python -m django startproject mysite . && python -m django startapp accounts", "")
+    shell(
+        folder, "python -m django startproject mysite . && python -m django startapp accounts", ""
+    )
     write_files(folder, guide)
 
 
