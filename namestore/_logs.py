@@ -18,7 +18,7 @@ from logging.handlers import QueueHandler, QueueListener
 from queue import SimpleQueue
 from typing import Any, Literal, TextIO, cast
 
-from namestore import _needs_server  # noqa: F401
+from namestore._needs import server_packages  # noqa: F401
 
 # isort: split
 import structlog

@@ -1,7 +1,7 @@
 """A registry in your own process: a single durable node, without a server or a port.
 
 It suits tests, tools and applications with a single process. Only one process at a time can open a
-directory.
+directory. It needs Linux or macOS.
 
 Invariant: the directory is unlocked only after the node has stopped.
 """
@@ -14,22 +14,16 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import AsyncGenerator
 from dataclasses import replace
 from datetime import datetime
-from functools import partial
 from os import PathLike, fspath
 from pathlib import Path
 from random import Random
-from typing import Any
 
-from google.protobuf.message import Message
-
-from namestore import _needs_server  # noqa: F401
 from namestore._config import BackupConfig, ClusterConfig, NodeConfig, RaftConfig
-from namestore._engine import Engine
+from namestore._needs import server_packages  # noqa: F401
 from namestore.client import async_client
-from namestore.client.local import LocalNetwork, SessionStream
+from namestore.client.local import LocalNetwork
 from namestore.client.portal import portal
 from namestore.client.sync_client import NameStore
 from namestore.client.values import Seconds
@@ -41,16 +35,13 @@ from namestore.errors import (
     NoLeader,
 )
 from namestore.raft.node import open_engine
-from namestore.rpc.methods import Method
-from namestore.server.service.node import Node
-from namestore.server.service.session import Session
+from namestore.server.service.in_process import STOP_SECONDS, network_to
 from namestore.storage.data_dir import check_restored
 
 __all__ = ["open", "open_async", "restore"]
 
 _NODE_ID = "embedded"
 _START_SECONDS = 10.0
-_STOP_SECONDS = 10.0
 _POLL_SECONDS = 0.005
 
 _log = logging.getLogger("namestore.embedded")
@@ -188,51 +179,13 @@ def _start(path: Path) -> LocalNetwork:
             if time.monotonic() > deadline:
                 raise NoLeader(f"the registry in {path} did not start in time")
             time.sleep(_POLL_SECONDS)
-        return network_to(engine, config, failure)
-    except BaseException:
-        engine.stop(_STOP_SECONDS)
-        raise
-
-
-class _LocalNode:
-    """Implements `LocalNode` by a server's `Node`."""
-
-    def __init__(self, node: Node) -> None:
-        self._node = node
-
-    async def call(self, method: Method, request: Any, timeout: float) -> Message:
-        """See `LocalNode`."""
-        if method.needs_cluster:
-            raise InvalidRequest("an embedded registry is a single node without other members")
-        answer: Message = await getattr(self._node, method.call)(request, timeout)
-        return answer
-
-    def stream(
-        self, method: Method, request: Any, timeout: float
-    ) -> AsyncGenerator[Message | None, None]:
-        """See `LocalNode`."""
-        messages: AsyncGenerator[Message | None, None] = getattr(self._node, method.call)(
-            request, timeout
-        )
-        return messages
-
-    async def session(self, stream: SessionStream) -> None:
-        """See `LocalNode`."""
-        await Session(self._node, stream, lambda timeout_ms: timeout_ms / 1000).run()
-
-
-def network_to(
-    engine: Engine, config: ClusterConfig, failure: _Failure | None = None
-) -> LocalNetwork:
-    """Returns a network with a running engine as its only node. Stopping it stops the engine."""
-    node = Node(engine, config, config.nodes[0].id)
-    stop = partial(engine.stop, _STOP_SECONDS)
-    network = LocalNetwork(_LocalNode(node), stop, node.run_background)
-    if failure is not None:
-        failure.network = network
+        failure.network = network = network_to(engine, config)
         if failure.error is not None:  # it failed before the network existed
             network.fail(failure.error)
-    return network
+        return network
+    except BaseException:
+        engine.stop(STOP_SECONDS)
+        raise
 
 
 def _config(path: Path) -> ClusterConfig:

@@ -39,7 +39,7 @@ The first level says whether the request was applied:
     ├── ConfigError             invalid configuration
     │   ├── WrongCollection     (documents) it is missing, or not the one that has the names
     │   ├── InconsistentStore   (documents) its reads can miss acknowledged writes
-    │   └── NotInstalled        an optional package is missing
+    │   └── NotInstalled        an optional package is missing, or the system is Windows
     ├── StorageError            the data directory cannot be used
     │   ├── DirectoryInUse
     │   ├── DiskDamaged         a file differs from what was written
@@ -329,7 +329,7 @@ class InconsistentStore(ConfigError):
 
 
 class NotInstalled(ConfigError, ImportError):
-    """A package is missing or too old. The message has the command that installs it."""
+    """A package is missing or too old, or the part does not run on Windows. See the message."""
 
 
 class StorageError(NamestoreError):

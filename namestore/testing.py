@@ -25,7 +25,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Literal, NoReturn
 
-from namestore import _needs_server, _test_registries  # noqa: F401
+from namestore import _test_registries
 from namestore._config import ClusterConfig, NodeConfig
 from namestore._engine import (
     BarrierDone,
@@ -36,6 +36,7 @@ from namestore._engine import (
     Role,
     Step,
 )
+from namestore._needs import server_packages  # noqa: F401
 from namestore.client import async_client
 from namestore.client.batcher import Register
 from namestore.client.channel import Channel, Opened
@@ -47,11 +48,11 @@ from namestore.client.sync_client import NameStore
 from namestore.core.commands import Entry
 from namestore.core.state_machine import apply_entry
 from namestore.core.values import StateMeta
-from namestore.embedded import network_to
 from namestore.errors import InvalidRequest, InvariantViolation, NoQuorum
 from namestore.rpc import methods
 from namestore.rpc.methods import Method
 from namestore.rpc.request_ids import draw_request_id
+from namestore.server.service.in_process import network_to
 from namestore.storage.interfaces import StateView
 from namestore.v1.registry_pb2 import ClaimRequest, RegisterManyRequest
 

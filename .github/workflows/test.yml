@@ -80,12 +80,11 @@ jobs:
           docker compose --file deploy/compose.yaml exec --no-TTY n1
           namestore-cli --endpoints n1:7101,n2:7101,n3:7101 --timeout 60 register user:alice --owner me
 
-  client:
-    strategy:
-      fail-fast: false
-      matrix:
-        system: [macos-latest, windows-latest]
-    runs-on: ${{ matrix.system }}
+  windows:
+    runs-on: windows-latest
+    defaults:
+      run:
+        shell: bash
     steps:
       - uses: actions/checkout@v4
         with:
@@ -93,6 +92,46 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.14"
-      - run: python -m pip install .
-      - run: python -W error -c "from namestore import NameStore, aio"
-      - run: namestore-cli --version
+      - name: Install and import the client alone
+        run: |
+          python -m pip install .
+          python -W error -c "from namestore import NameStore, aio"
+          namestore-cli --version
+      - run: python -m pip install '.[server,django,sqlalchemy,dynamodb,mongodb,postgres,tls]' pytest
+      - name: Run the tests of the example site
+        working-directory: examples/django_site
+        run: python manage.py test
+      - name: Test the clients, SQLAlchemy, the fixture and the commands
+        run: |
+          mkdir ../windows
+          cp tests/packaging/on_windows.py ../windows/test_windows.py
+          cd ../windows
+          python -m pytest
+
+  macos:
+    runs-on: macos-latest
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.14"
+      - name: Install and import the client alone
+        run: |
+          python -m pip install .
+          python -W error -c "from namestore import NameStore, aio"
+          namestore-cli --version
+      - run: python -m pip install '.[server,django]'
+      - name: Start a node, and sign up in Django
+        working-directory: examples/django_site
+        run: |
+          namestore-server --dev &
+          trap "kill $!" EXIT
+          namestore-cli --endpoints 127.0.0.1:7101 --timeout 120 register probe:first --owner me
+          python manage.py makemigrations accounts
+          python manage.py migrate
+          python manage.py namestore_policies
+          python manage.py shell --command 'User.objects.create_user("Alice")'
+          namestore-cli --endpoints 127.0.0.1:7101 lookup user:alice
+          python manage.py test

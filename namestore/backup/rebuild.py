@@ -17,6 +17,7 @@ from typing import NamedTuple, Self
 from msgspec.structs import replace
 
 from namestore._logs import get_logger
+from namestore._needs import unix  # noqa: F401
 from namestore.backup.archive import Archive, Log, Moment, archives, pieces_of
 from namestore.backup.progress import Progress
 from namestore.core import backup, integrity, keys

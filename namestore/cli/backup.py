@@ -204,7 +204,7 @@ def _place(session: Session, url: str | None) -> str:
     Raises:
         NotInstalled: The packages for backups are missing.
     """
-    from namestore import _needs_server  # noqa: F401
+    from namestore._needs import server_packages  # noqa: F401
 
     if url is not None:
         return url

@@ -513,6 +513,8 @@ def rolling_restart(session: Session, restart: str | None, wait_seconds: float) 
     Waits until each node serves again and has caught up. If a node does not return, the command
     stops, and the other nodes continue to serve.
     """
+    if restart is not None:
+        from namestore._needs import unix  # noqa: F401  # the command is for /bin/sh
     restarted: dict[str, float] = {}  # when each node was stopped
     with session.store(timeout=STATUS_SECONDS) as store:
         while True:

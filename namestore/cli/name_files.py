@@ -662,7 +662,7 @@ def _sink(output: Path | None) -> Iterator[BinaryIO]:
     try:
         with partial.open("xb") as sink:
             if path.exists():  # keep its permissions
-                os.fchmod(sink.fileno(), stat.S_IMODE(path.stat().st_mode))
+                partial.chmod(stat.S_IMODE(path.stat().st_mode))
             yield sink
             sink.flush()
             os.fsync(sink.fileno())

@@ -901,6 +901,8 @@ def _reason(error: BaseException) -> str:
             return "does not answer"
         case socket.gaierror():
             return error.strerror or str(error)
+        case OSError(strerror=str(text)) if getattr(error, "winerror", None):
+            return text  # os.strerror does not know the codes of Windows
         case OSError(errno=int(number)):  # asyncio's text has the address instead
             return os.strerror(number)
     return str(error) or repr(error)

@@ -25,6 +25,9 @@ from namestore.errors import ClientMisuse, Unavailable
 ResultT = TypeVar("ResultT")
 ParametersT = ParamSpec("ParametersT")
 
+# On Windows, Ctrl-C does not interrupt the wait for a lock, so a thread waits in steps there.
+_WAIT_SECONDS = 0.2 if sys.platform == "win32" else -1
+
 
 class Portal:
     """A background event loop."""
@@ -67,7 +70,8 @@ class Portal:
         work = _Work(self.loop, partial(function, *args, **kwargs))
         try:
             self.post(work.begin)
-            work.done.acquire()
+            while not work.done.acquire(timeout=_WAIT_SECONDS):
+                pass
         except BaseException:  # raised by the handler of a signal
             self.post(work.cancel)
             raise

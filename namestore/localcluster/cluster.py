@@ -6,7 +6,6 @@ wait has a timeout and raises an error that says what did not happen.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import secrets
 import shutil
@@ -19,6 +18,7 @@ from typing import Self
 
 from namestore import NameStore
 from namestore._config import load, unusable_node_id
+from namestore._needs.unix import fcntl
 from namestore.certificates import AUTHORITY_FILE, make_authority
 from namestore.client.credentials import Credentials
 from namestore.client.values import NodeStatus, Seconds, seconds_of, several
@@ -428,8 +428,7 @@ class LocalCluster:
         """Pauses a node (SIGSTOP). It keeps its connections, but does not answer."""
         process = self.process(node_id)
         process.signal(signal.SIGSTOP)
-        state = Path(f"/proc/{process.pid}/status")
-        self.wait_until(lambda: "State:\tT" in state.read_text(), f"{node_id} is paused")
+        self.wait_until(lambda: process.is_paused, f"{node_id} is paused")
 
     def resume(self, node_id: str) -> None:
         """Resumes a paused node (SIGCONT)."""

@@ -7,7 +7,6 @@ any program can find the node, and no signal reaches a process that reused its p
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import random
 import signal
@@ -22,6 +21,7 @@ from pathlib import Path
 from types import FrameType
 from typing import ClassVar
 
+from namestore._needs.unix import fcntl
 from namestore.errors import NamestoreError
 
 SERVER_COMMAND: tuple[str, ...] = (sys.executable, "-m", "namestore", "server")
@@ -92,6 +92,18 @@ class NodeProcess:
     def crashed(self) -> bool:
         """Whether the process ended without a request, which leaves its pid file."""
         return self.pid_path.exists() and self.pid is None
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether SIGSTOP has stopped the process."""
+        pid = self.pid
+        if pid is None:
+            return False
+        try:
+            return "State:\tT" in Path(f"/proc/{pid}/status").read_text()
+        except FileNotFoundError:  # macOS has no /proc
+            command = "ps", "-o", "state=", "-p", str(pid)
+            return b"T" in subprocess.run(command, capture_output=True, check=False).stdout
 
     def start(self, command: Sequence[str] | None = None) -> None:
         """Starts the process in the background, unless it is running.

@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from namestore._config import is_address, unusable_node_id
+from namestore._needs import unix  # noqa: F401  # for process groups
 from namestore.client.values import MemberState
 from namestore.errors import NamestoreError
 from namestore.monitor.plan import Host

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from namestore import _needs_server  # noqa: F401
+from namestore._needs import server_packages  # noqa: F401
 from namestore.core.names import LABEL_BYTES_MAX, shown
 from namestore.core.policy import KeyKind, Policy, PolicyDetails, PolicyReason, Profile, details_in
 from namestore.errors import InvalidName

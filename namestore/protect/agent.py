@@ -20,6 +20,7 @@ from http import HTTPStatus
 import psycopg
 
 from namestore._config import split_address
+from namestore._needs import unix  # noqa: F401  # for signals and the watchdog
 from namestore.aio import NameStore
 from namestore.errors import ConfigError
 from namestore.protect.calls import CALL_SECONDS_MAX, Answer, Call

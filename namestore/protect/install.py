@@ -245,7 +245,9 @@ def _create_objects(db: Connection, database: str, agents: list[str], *, is_new:
         ) from None
     query = "SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'dblink'"
     (dblink,) = db.execute(query).fetchall()[0]
-    db.execute(files(__package__).joinpath("objects.sql").read_text().replace("{dblink}", dblink))
+    db.execute(
+        files(__package__).joinpath("objects.sql").read_text("utf-8").replace("{dblink}", dblink)
+    )
     _check_links(db)
     _revoke_rights(db)
     db.execute(

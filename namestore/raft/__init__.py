@@ -1,3 +1,3 @@
 """Replication: the Raft algorithm, its transport, and `Engine`, the interface for the server."""
 
-from namestore import _needs_server  # noqa: F401
+from namestore._needs import server_packages  # noqa: F401

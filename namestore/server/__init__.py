@@ -4,7 +4,7 @@
 `console` receive the calls, and `recovery` makes and restores backups. `process` connects them.
 """
 
-from namestore import _needs_server  # noqa: F401
+from namestore._needs import server_packages  # noqa: F401
 
 EXIT_DONE = 0
 EXIT_FAILED = 1

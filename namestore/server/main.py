@@ -24,7 +24,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-import resource
 import signal
 import sys
 import time
@@ -50,6 +49,7 @@ from namestore._config import (
     on_database,
     split_address,
 )
+from namestore._needs.unix import allow_open_files
 from namestore._terminal import SafeCommand, emit, hush, tell
 from namestore.errors import (
     ConfigError,
@@ -477,7 +477,7 @@ def serve(
     # Once a node serves, SIGHUP makes it reload. Until then, the signal must not end it.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     memory.use_few_arenas()
-    _allow_open_files()
+    allow_open_files()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     gc.freeze()
     repair = SelfRepair(config, node_id, _lasting_options(config, node_id))
@@ -513,16 +513,6 @@ def _lasting_options(config: ClusterConfig, node_id: str) -> list[str]:
         options += "--log-level", context.params["log_level"]
         options += "--log-format", context.params["log_format"]
     return options
-
-
-def _allow_open_files() -> None:
-    """Raises the limit on open files to the maximum that the system allows.
-
-    Each connection needs one. Most systems start with 1024, which a few hundred application servers
-    use up. The node could then not open its own files any more.
-    """
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
 def _dev(

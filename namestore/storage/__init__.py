@@ -1,3 +1,3 @@
 """A node's storage: the Raft log (WAL), the state in RocksDB, and the data directory of both."""
 
-from namestore import _needs_server  # noqa: F401
+from namestore._needs import server_packages  # noqa: F401

@@ -20,7 +20,6 @@ other files.
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import secrets
@@ -36,6 +35,7 @@ from typing import Any, NamedTuple, Self
 
 from namestore._config import is_address, unusable_node_id
 from namestore._logs import get_logger
+from namestore._needs.unix import fcntl
 from namestore.errors import DirectoryInUse, DiskDamaged, StateDiverged, StorageError
 from namestore.storage.errors import (
     REMEDY,

@@ -15,21 +15,39 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 
+from namestore._needs.unix import fcntl
+
 # Only the owner may read the WAL: its content is enough to forge records.
 _MODE = 0o600
 # Files grow in larger steps than a write needs, so that most writes do not change the size.
 _PREALLOCATED_BYTES = 256 * 1024
 # The errors of file systems that do not support fallocate.
 _NO_FALLOCATE = (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOSYS)
+# On macOS, fsync and O_DSYNC leave the data in the drive's cache; see its fsync(2).
+_FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+# The errors of file systems that do not support it, such as network shares.
+_NO_FULL_SYNC = (errno.EINVAL, errno.ENOTSUP, errno.ENOTTY)
 _LOST = (errno.ENOENT, errno.EIO)
 _READ_BYTES = 1024 * 1024
+
+
+def sync_descriptor(descriptor: int) -> None:
+    """Makes an open file or directory durable. Every sync of the storage goes through here."""
+    if _FULL_SYNC is not None:
+        try:
+            fcntl.fcntl(descriptor, _FULL_SYNC)
+            return
+        except OSError as error:
+            if error.errno not in _NO_FULL_SYNC:
+                raise  # a second sync could succeed although the data is lost
+    os.fsync(descriptor)
 
 
 def sync_directory(directory: Path) -> None:
     """Makes the names of the files in a directory durable."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        sync_descriptor(descriptor)
     finally:
         os.close(descriptor)
 
@@ -38,7 +56,7 @@ def sync_file(path: Path) -> None:
     """Makes the content of a file durable."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync_descriptor(descriptor)
     finally:
         os.close(descriptor)
 
@@ -93,7 +111,7 @@ def write_atomically(path: Path, data: bytes) -> None:
     with beside.open("wb") as file:
         file.write(data)
         file.flush()
-        os.fsync(file.fileno())
+        sync_descriptor(file.fileno())
     beside.replace(path)
     sync_directory(path.parent)
 
@@ -166,8 +184,8 @@ class WalFiles(Protocol):
 class DirectoryFiles:
     """Implements `WalFiles` for a directory. Opens each file only once.
 
-    A write is a single system call (O_DSYNC), which releases the interpreter lock only once. It
-    rarely changes the size of the file, which would make the file system sync its journal, too.
+    On Linux, a write is one system call (O_DSYNC), which releases the interpreter lock only once.
+    It rarely changes the size of the file, which would make the file system sync its journal, too.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -213,11 +231,13 @@ class DirectoryFiles:
         written = os.pwrite(descriptor, data, offset)
         while written < len(data):  # the disk is almost full: the next write raises the error
             written += os.pwrite(descriptor, data[written:], offset + written)
+        if _FULL_SYNC is not None:
+            sync_descriptor(descriptor)
 
     def cut(self, name: str, size: int) -> None:
         """See `WalFiles.cut`."""
         os.ftruncate(self._descriptor(name), size)
-        os.fsync(self._descriptor(name))
+        sync_descriptor(self._descriptor(name))
         self._sizes[name] = size
 
     def sync(self, name: str) -> None:

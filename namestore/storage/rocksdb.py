@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import re
-import resource
 import struct
 import threading
 import time
@@ -34,6 +33,7 @@ from rocksdict import (
 )
 from rocksdict import Checkpoint as RocksdictCheckpoint
 
+from namestore._needs.unix import open_files_limit
 from namestore.core.keys import META_KEY
 from namestore.errors import DiskDamaged, DiskFailed, NamestoreError
 from namestore.storage.errors import damaged, failed, unusable
@@ -100,8 +100,7 @@ def open_files_max() -> int:
 
     With fewer than it has, RocksDB would reopen files all the time, and read their filters again.
     """
-    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return max(_OPEN_FILES_MIN, files // 8)
+    return max(_OPEN_FILES_MIN, open_files_limit() // 8)
 
 
 def _options(limits: StateLimits, create: bool) -> Options:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
 import re
 import shutil
 import threading
@@ -13,6 +12,7 @@ from pathlib import Path
 from namestore.core.values import StateMeta, encode
 from namestore.errors import DiskFailed, InvariantViolation
 from namestore.storage.errors import failed, unusable
+from namestore.storage.files import sync_descriptor
 from namestore.storage.interfaces import CheckpointFile
 
 _READ_BYTES = 1 << 20
@@ -251,7 +251,7 @@ class IncomingDirectory:
             with path.open("rb") as source:
                 while block := source.read(_READ_BYTES):
                     digest.update(block)
-                os.fsync(source.fileno())
+                sync_descriptor(source.fileno())
                 size = source.tell()
         except OSError as error:
             # After a failed sync the data may be only in memory, but the next sync would succeed.

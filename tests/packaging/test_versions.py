@@ -11,7 +11,7 @@ from runpy import run_path
 
 import pytest
 
-from namestore._versions import OLDEST
+from namestore._needs.versions import OLDEST
 from namestore.errors import NotInstalled
 from tests.support.programs import run_program
 from tests.support.wheel import ROOT

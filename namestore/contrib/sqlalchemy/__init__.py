@@ -18,7 +18,8 @@ import sqlalchemy as sa
 from sqlalchemy import event, orm
 from sqlalchemy.util import await_only, greenlet_spawn
 
-from namestore import _versions, aio
+from namestore import aio
+from namestore._needs import versions
 from namestore.claims import Claims, Swept, check_schema, check_vendor, name_options
 from namestore.claims._lookups import Finder
 from namestore.client.sync_client import NameStore
@@ -39,7 +40,7 @@ if TYPE_CHECKING:  # it needs greenlet
 
 __all__ = ["AsyncDatabase", "Database", "attach", "name_options", "unique_name", "unique_slug"]
 
-_versions.require("sqlalchemy", sa.__version__)
+versions.require("sqlalchemy", sa.__version__)
 
 T = TypeVar("T")
 

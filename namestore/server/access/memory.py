@@ -17,7 +17,6 @@ import asyncio
 import ctypes
 import gc
 import os
-import resource
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager
@@ -25,6 +24,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import unquote
 
+from namestore._logs import get_logger
+from namestore._needs.unix import resource
 from namestore.server.access.ports import close_connections
 from namestore.server.service.wait import Wait
 
@@ -53,6 +54,8 @@ _M_ARENA_MAX = -8  # mallopt(3)
 _STATM = Path("/proc/self/statm")
 
 _T = TypeVar("_T")
+
+_log = get_logger(__name__)
 
 
 def use_few_arenas() -> None:
@@ -109,11 +112,20 @@ class MemoryGuard:
             del self._waits[wait]
 
     async def run(self, name_count: Callable[[], int] = lambda: 0) -> None:
-        """Runs until it is cancelled. `name_count` returns the number of names in the store."""
+        """Runs until it is cancelled. `name_count` returns the number of names in the store.
+
+        Without /proc, as on macOS, it returns at once, and the memory has no limit.
+        """
         # glibc keeps freed memory. Other C libraries do not have this function.
         trim = getattr(ctypes.CDLL(None), "malloc_trim", lambda _: None)
         collect_at = 0.0
-        statm = os.open(_STATM, os.O_RDONLY)  # later, no file descriptor may be free
+        try:
+            statm = os.open(_STATM, os.O_RDONLY)  # later, no file descriptor may be free
+        except FileNotFoundError:
+            _log.warning(
+                "memory.not_limited", reason="this system has no /proc; use Linux in production"
+            )
+            return
         try:
             while True:
                 bytes_max = self._bytes_max + BYTES_PER_NAME * name_count()

@@ -64,7 +64,11 @@ def close_connections(is_meant: Callable[[int, str], bool]) -> None:
     Raises:
         OSError: No file descriptor is free.
     """
-    for file in filter(Path.is_socket, Path("/proc/self/fd").iterdir()):
+    try:
+        files = list(Path("/proc/self/fd").iterdir())
+    except FileNotFoundError:  # macOS
+        files = list(Path("/dev/fd").iterdir())
+    for file in filter(Path.is_socket, files):
         # Use a duplicate, so that no other connection can get the same number meanwhile.
         try:
             with socket.socket(fileno=os.dup(int(file.name))) as copy:
@@ -82,6 +86,7 @@ def mark_running(cluster: str, node: NodeConfig) -> socket.socket:
 
     A node on a database has no data directory to lock. The socket has an abstract address, which
     only Linux has: it needs no file, ends with its process, and has the same scope as a port.
+    On other systems, `is_running` is always False.
     """
     mark = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     with suppress(OSError):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import resource
 import socket
+import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack
 from typing import Any
@@ -17,6 +17,7 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
 from namestore._config import LimitsConfig
+from namestore._needs.unix import open_files_limit
 from namestore.errors import Overloaded
 from namestore.rpc.methods import SERVICES
 from namestore.server.access.callers import Callers
@@ -31,8 +32,10 @@ from namestore.storage.rocksdb import open_files_max
 REGISTRY_SERVICE = "namestore.v1.NameRegistry"
 
 # A `grpc.aio` server accepts one call in each turn of the event loop. Several servers at one port,
-# among which the kernel distributes the connections, make a unary call a third cheaper.
-_SERVERS = 8
+# among which the kernel distributes the connections, make a unary call a third cheaper. Only Linux
+# distributes them, so other systems have one server.
+_SHARES_PORT = sys.platform == "linux"
+_SERVERS = 8 if _SHARES_PORT else 1
 
 # Large enough for 1000 answers of the largest kind, with the conflicting records.
 ANSWER_BYTES_MAX = 8 * 1024 * 1024
@@ -45,8 +48,8 @@ _CALLS_BEYOND_ADMISSION = 2_000
 _STREAMS_MAX, _UNREAD_BYTES_MAX = 500, 64 * 1024
 # gRPC gives up a waiting call after this time, so that abandoned calls do not delay others.
 _PENDING_S_MAX = 5
-# Open files besides gRPC connections and the state. Most connections if files are unlimited.
-_OWN_FILES, _CONNECTIONS_MAX = 512 + HTTP_CONNECTIONS_MAX, 1_000_000
+# Open files besides gRPC connections and the state.
+_OWN_FILES = 512 + HTTP_CONNECTIONS_MAX
 
 # Maximum time from the start of a connection to the end of its TLS handshake.
 _HANDSHAKE_MS_MAX = 10_000
@@ -93,11 +96,14 @@ class GrpcServer:
                 # Servers that share a port would also share it with foreign processes. So take it
                 # exclusively first, and then open it to other sockets of the same user.
                 claimed = claim(address, claims, loopback=loopback)
-                for each in claimed:
-                    each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
                 port = claimed[0].getsockname()[1]
                 # For a name with several hosts, gRPC would silently skip those in use.
                 hosts = list(map(_numeric_host, claimed))
+                for each in claimed:
+                    if _SHARES_PORT:
+                        each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+                    else:
+                        each.close()  # the only server takes it exclusively
                 for server in self._servers:
                     for host in hosts:
                         if self._certificate is None:
@@ -289,16 +295,15 @@ def _calls_max(limits: LimitsConfig) -> int:
 
 def _connections_max() -> int:
     """Returns the maximum number of connections that leaves enough files for the node itself."""
-    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    own = _OWN_FILES + open_files_max()
-    return _CONNECTIONS_MAX if files < 0 else max(files - own, files // 2)
+    files = open_files_limit()
+    return max(files - _OWN_FILES - open_files_max(), files // 2)
 
 
 def _options() -> list[tuple[str, int]]:
     return [
         # Further connections are refused, and their callers try another node.
         ("grpc.max_allowed_incoming_connections", _connections_max() // _SERVERS),
-        ("grpc.so_reuseport", 1),
+        ("grpc.so_reuseport", int(_SHARES_PORT)),
         # Further calls wait in the caller's library. gRPC's overload protection would count a call
         # for longer than its caller does, and so refuse calls of well-behaved callers.
         ("grpc.max_concurrent_streams", _STREAMS_MAX),

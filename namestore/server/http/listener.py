@@ -10,7 +10,6 @@ on its request. If there are too many, the one with the earliest deadline is clo
 from __future__ import annotations
 
 import asyncio
-import resource
 import socket
 import time
 from collections.abc import Iterator, Mapping
@@ -25,6 +24,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
 from namestore._logs import get_logger
+from namestore._needs.unix import open_files_limit
 from namestore.server.access.limits import HTTP_CONNECTIONS_MAX
 from namestore.server.access.ports import claim, not_served, with_port
 from namestore.server.access.tls import CertificateFiles
@@ -285,5 +285,4 @@ def _parts(message: Message) -> Iterator[Message]:
 
 def _connections_max() -> int:
     """Returns a fraction of the number of files that the node may open."""
-    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return HTTP_CONNECTIONS_MAX if files < 0 else min(HTTP_CONNECTIONS_MAX, files // 8)
+    return min(HTTP_CONNECTIONS_MAX, open_files_limit() // 8)

@@ -188,7 +188,7 @@ def test_a_node_raises_its_limit_of_open_files() -> None:
     code = (
         "import resource as r; most = r.getrlimit(r.RLIMIT_NOFILE)[1];"
         "r.setrlimit(r.RLIMIT_NOFILE, (100, most));"
-        "from namestore.server import main; main._allow_open_files();"
+        "from namestore.server import main; main.allow_open_files();"
         "print(r.getrlimit(r.RLIMIT_NOFILE) == (most, most))"
     )
     assert run_python(code).stdout == "True\n"

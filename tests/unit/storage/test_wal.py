@@ -8,9 +8,9 @@ import os
 import random
 import shutil
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import ANY, Mock
 
 import pytest
 
@@ -573,6 +573,24 @@ def test_writes_names_and_truncations_are_synced(
     assert synced == [tmp_path, "cut"]
     assert files.read("one") == b"a"
     files.close()
+
+
+@pytest.mark.parametrize("error", (None, errno.ENOTSUP, errno.EIO))
+def test_macos_also_empties_the_cache_of_the_drive(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int | None
+) -> None:
+    """Only a file system without F_FULLFSYNC gets a plain sync. A failed sync is not repeated."""
+    files = DirectoryFiles(tmp_path)
+    files.create("one", b"abc")
+    full, plain = Mock(side_effect=error and OSError(error, "failed")), Mock()
+    monkeypatch.setattr(files_module, "_FULL_SYNC", 51)
+    monkeypatch.setattr(fcntl, "fcntl", full)
+    monkeypatch.setattr(os, "fsync", plain)
+    with pytest.raises(OSError, match="failed") if error == errno.EIO else nullcontext():
+        files.write("one", 3, b"def")
+    files.close()
+    full.assert_called_once_with(ANY, 51)
+    assert plain.called == (error == errno.ENOTSUP)
 
 
 def test_a_file_system_without_fallocate(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,1 @@
+"""Checks what namestore needs of its environment. A failed check raises `NotInstalled`."""

@@ -1,0 +1,129 @@
+"""namestore on Windows and macOS. The tests take away what those systems lack."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from namestore import NameStore
+from namestore.localcluster.process import free_ports
+from tests.support.programs import run_python
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parents[2]
+ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+
+LIKE_WINDOWS = """
+import asyncio, os, signal, sys, time
+for name in ("fcntl", "grp", "pwd", "resource", "termios", "uvloop"):
+    sys.modules[name] = None
+for name in ("SIGALRM", "SIGCONT", "SIGHUP", "SIGKILL", "SIGPIPE", "SIGSTOP", "SIGUSR1"):
+    delattr(signal, name)
+for name in (
+    "O_DIRECTORY", "O_DSYNC", "fchmod", "killpg", "posix_fadvise", "posix_fallocate", "pread",
+    "pwrite", "sched_yield",
+):
+    delattr(os, name)
+del time.clock_gettime
+"""
+LIKE_MACOS = """
+import os, resource, socket, sys, time
+import grpc, prometheus_client, uvicorn, uvloop  # they read sys.platform
+
+def without_proc(event, arguments):
+    if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith("/proc"):
+        raise FileNotFoundError(2, "No such file or directory", str(arguments[0]))
+
+def set_limit(kind, limits):
+    if limits[0] > 24_576:
+        raise ValueError("current limit exceeds maximum limit")
+    LIMITS[:] = limits
+
+sys.addaudithook(without_proc)
+sys.platform = "darwin"
+resource.RLIM_INFINITY = 2**63 - 1
+LIMITS = [256, resource.RLIM_INFINITY]
+resource.getrlimit, resource.setrlimit = lambda kind: tuple(LIMITS), set_limit
+del os.posix_fadvise, os.posix_fallocate, time.CLOCK_BOOTTIME
+del socket.TCP_KEEPIDLE, socket.TCP_USER_TIMEOUT
+del socket.SO_REUSEPORT  # macOS has it, but gives all connections to one socket
+"""
+
+
+def test_the_clients_work_on_windows_and_the_servers_name_the_remedy(tmp_path: Path) -> None:
+    shutil.copy(ROOT / "tests/packaging/on_windows.py", tmp_path / "test_windows.py")
+    program = LIKE_WINDOWS + "import pytest; sys.exit(pytest.main())"
+    result = run_python(program, "-p", "namestore.pytest_plugin", cwd=tmp_path, env=ENVIRONMENT)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_the_tests_of_the_example_site_pass_on_windows(tmp_path: Path) -> None:
+    site = shutil.copytree(ROOT / "examples/django_site", tmp_path / "site")
+    program = LIKE_WINDOWS + "import runpy; runpy.run_path('manage.py', run_name='__main__')"
+    result = run_python(program, "test", cwd=site, env=ENVIRONMENT)
+    assert result.returncode == 0, result.stderr
+    assert "Ran 0 tests" not in result.stderr
+
+
+def test_a_node_serves_on_macos_and_says_that_its_memory_has_no_limit(tmp_path: Path) -> None:
+    grpc, raft = (f"127.0.0.1:{port}" for port in free_ports(2))
+    (tmp_path / "cluster.toml").write_text(
+        f'[cluster]\nname = "one"\n[[nodes]]\nid = "n1"\ngrpc = "{grpc}"\nraft = "{raft}"\n'
+        'data_dir = "n1"\n'
+    )
+    program = LIKE_MACOS + "from namestore.__main__ import server; server()"
+    command = sys.executable, "-c", program, "--config", "cluster.toml", "--node", "n1"
+    log = tmp_path / "log"
+    with (
+        log.open("w") as file,
+        subprocess.Popen(command, cwd=tmp_path, env=ENVIRONMENT, stdout=file, stderr=file) as node,
+    ):
+        try:
+            with NameStore(grpc, timeout=120) as names:
+                assert names.register("user:alice", owner="1")
+        finally:
+            node.terminate()
+    assert "memory.not_limited" in log.read_text()
+    assert "Traceback" not in log.read_text()
+
+
+def test_files_connections_and_paused_nodes_are_found_on_macos(tmp_path: Path) -> None:
+    program = """
+import signal
+from pathlib import Path
+from namestore._needs.unix import allow_open_files, open_files_limit
+from namestore.localcluster.process import NodeProcess
+from namestore.server.access.ports import close_connections
+
+allow_open_files()
+assert LIMITS[0] == 10_240
+LIMITS[0] = resource.RLIM_INFINITY  # after `ulimit -n unlimited`; too much for RocksDB and gRPC
+assert open_files_limit() == 10_240
+
+with socket.create_server(("127.0.0.1", 0)) as server:
+    with socket.create_connection(server.getsockname(), 60) as caller, server.accept()[0]:
+        close_connections(lambda port, _: port == server.getsockname()[1])
+        assert caller.recv(1) == b""
+
+node = NodeProcess("n1", Path.cwd(), [sys.executable, "-c", "import time; time.sleep(100)"])
+node.start()
+try:
+    assert not node.is_paused
+    node.signal(signal.SIGSTOP)
+    os.waitpid(node.pid, os.WUNTRACED)
+    assert node.is_paused
+finally:
+    node.signal(signal.SIGKILL)
+"""
+    # For `ps -o state= -p PID` on a machine without ps.
+    (tmp_path / "ps").write_text("#!/bin/sh\ncut -d ' ' -f 3 /proc/$4/stat\n")
+    (tmp_path / "ps").chmod(0o755)
+    environment = ENVIRONMENT | {"PATH": f"{os.environ['PATH']}:{tmp_path}"}
+    result = run_python(LIKE_MACOS + program, cwd=tmp_path, env=environment)
+    assert result.returncode == 0, result.stderr
