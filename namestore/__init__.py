@@ -124,13 +124,14 @@ _MODULES = [
     for each in ("core.policy", "client.values", "client.sync_client", "client.score")
 ]
 
+if not TYPE_CHECKING:  # a type checker that sees it accepts every misspelled name
 
-def __getattr__(name: str) -> Any:
-    """Loads the client when it is first used, because servers and tools do not need it."""
-    if name in __all__:
-        modules = map(import_module, _MODULES)
-        return next(getattr(module, name) for module in modules if hasattr(module, name))
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    def __getattr__(name: str) -> Any:
+        """Loads the client on first use, because servers and tools do not need it."""
+        if name in __all__:
+            modules = map(import_module, _MODULES)
+            return next(getattr(module, name) for module in modules if hasattr(module, name))
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:

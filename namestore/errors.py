@@ -55,7 +55,12 @@ to a gRPC status code.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, ClassVar, cast
+
+if TYPE_CHECKING:
+    from namestore.claims import Swept
+    from namestore.client.values import NameRecord, NotGranted, Refusal
+    from namestore.reconcile import Report
 
 
 class NamestoreError(Exception):
@@ -135,15 +140,19 @@ class NameTaken(Refused):
 
     Attributes:
         record: The `namestore.NameRecord` that prevents it, or None.
-        result: The complete answer, a `namestore.NotGranted`, or None.
+        result: The complete answer, a `namestore.NotGranted`.
     """
 
     def __init__(
-        self, message: str, record: Any = None, result: Any = None, **metadata: str
+        self,
+        message: str,
+        record: NameRecord | None = None,
+        result: NotGranted | None = None,
+        **metadata: str,
     ) -> None:
         super().__init__(message, **metadata)
         self.record = record
-        self.result = result
+        self.result = cast("NotGranted", result)  # optional only for pickle and mocks
 
 
 class NameRefused(Refused):
@@ -157,10 +166,10 @@ class NameRefused(Refused):
         refusal: The `namestore.Refusal`; `INVALID_BY_POLICY` for every invalid name.
     """
 
-    def __init__(self, message: str, refusal: Any = None, **metadata: str) -> None:
+    def __init__(self, message: str, refusal: Refusal | None = None, **metadata: str) -> None:
         super().__init__(message, **metadata)
         self.field = metadata.get("field", "")
-        self.refusal = refusal
+        self.refusal = cast("Refusal", refusal)  # optional only for pickle and mocks
 
 
 class DocumentMissing(Refused):
@@ -182,9 +191,9 @@ class ReservationExpired(Refused):
         record: The `namestore.NameRecord` of the reservation that ended.
     """
 
-    def __init__(self, message: str, record: Any = None, **metadata: str) -> None:
+    def __init__(self, message: str, record: NameRecord | None = None, **metadata: str) -> None:
         super().__init__(message, **metadata)
-        self.record = record
+        self.record = cast("NameRecord", record)  # optional only for pickle and mocks
 
 
 class ChangeUnderWay(Refused):
@@ -317,7 +326,7 @@ class DocumentsSkipped(NamestoreError):
     """
 
     documents: Mapping[str, Exception]
-    result: Any
+    result: Swept | dict[str, Report] | None
 
 
 class WrongCollection(ConfigError):

@@ -16,8 +16,10 @@ from typing import Any, TypeVar, cast
 from urllib.parse import unquote
 from uuid import UUID
 
+from namestore.claims import Swept
 from namestore.core.limits import OWNER_BYTES_MAX
 from namestore.errors import ConfigError, DocumentsSkipped, InvalidRequest
+from namestore.reconcile import Report
 
 T = TypeVar("T")
 Document = Mapping[str, Any]
@@ -153,7 +155,9 @@ class Store(ABC):
         return None
 
 
-def skipped_error(documents: Mapping[str, Exception], result: object = None) -> DocumentsSkipped:
+def skipped_error(
+    documents: Mapping[str, Exception], result: Swept | dict[str, Report] | None = None
+) -> DocumentsSkipped:
     """Returns the error that names documents which a call could not handle."""
     named = [f"{key} ({error})" for key, error in islice(documents.items(), 3)]
     more = f", and {len(documents) - 3} more" if len(documents) > 3 else ""

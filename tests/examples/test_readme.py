@@ -178,8 +178,30 @@ async def taken_by(names: namestore.aio.NameStore) -> str:
 """
 
 
+# In strict mode, mypy reports each `ignore` whose line has no error.
+MISTAKES = """
+from namestore import Polcy  # type: ignore[attr-defined]
+from namestore import errors
+from namestore.contrib.django.forms import NameImput  # type: ignore[attr-defined]
+
+def mistakes(
+    refused: errors.NameRefused,
+    taken: errors.NameTaken,
+    expired: errors.ReservationExpired,
+    skipped: errors.DocumentsSkipped,
+) -> None:
+    print(refused.refusal.name, taken.result.message, expired.record.owner)
+    print(refused.refusal.nmae)  # type: ignore[attr-defined]
+    print(taken.result.mesage)  # type: ignore[attr-defined]
+    print(taken.record.owner)  # type: ignore[union-attr]
+    print(expired.record.onwer)  # type: ignore[attr-defined]
+    print(skipped.result.committed)  # type: ignore[union-attr]
+"""
+
+
 @pytest.mark.slow
-def test_examples_pass_a_strict_type_checker(tmp_path: Path) -> None:
+def test_examples_pass_a_strict_type_checker_and_mistakes_do_not(tmp_path: Path) -> None:
+    (tmp_path / "mistakes.py").write_text(MISTAKES)
     for page in (README, *(README.parent / "docs").rglob("*.md")):
         programs: list[list[str]] = [[]]
         for code in examples(page):

@@ -74,6 +74,12 @@ def test_client_and_command_line_need_no_package_of_the_server() -> None:
     assert result.returncode == 0, result.stderr
 
 
+def test_the_errors_load_no_other_module() -> None:
+    """The import contracts ignore what they import, because it is only for type checkers."""
+    program = "import sys, namestore.errors; print(*(m for m in sys.modules if 'namestore.' in m))"
+    assert run_python(program).stdout.split() == ["namestore.errors"]
+
+
 def test_an_embedded_registry_loads_no_network_server(tmp_path: Path) -> None:
     """gRPC would cost the application memory, and start threads of its own."""
     result = run_python(EMBEDDED, str(tmp_path))

@@ -15,14 +15,15 @@ if TYPE_CHECKING:
 
 __all__ = ["NameInput", "PasswordResetForm"]
 
+if not TYPE_CHECKING:  # a type checker that sees it accepts every misspelled name
 
-def __getattr__(name: str) -> Any:
-    """Imports the form late, so that a project without `django.contrib.auth` can use the widget."""
-    if name != "PasswordResetForm":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from namestore.contrib.django.password_reset import PasswordResetForm
+    def __getattr__(name: str) -> Any:
+        """Imports the form late, so that the widget works without `django.contrib.auth`."""
+        if name != "PasswordResetForm":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from namestore.contrib.django.password_reset import PasswordResetForm
 
-    return PasswordResetForm
+        return PasswordResetForm
 
 
 class NameInput(forms.TextInput):
