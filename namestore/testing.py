@@ -25,6 +25,9 @@ from pathlib import Path
 from random import Random
 from typing import Any, Literal, NoReturn
 
+from namestore._needs import server_packages  # noqa: F401
+
+# isort: split
 from namestore import _test_registries
 from namestore._config import ClusterConfig, NodeConfig
 from namestore._engine import (
@@ -36,7 +39,6 @@ from namestore._engine import (
     Role,
     Step,
 )
-from namestore._needs import server_packages  # noqa: F401
 from namestore.client import async_client
 from namestore.client.batcher import Register
 from namestore.client.channel import Channel, Opened

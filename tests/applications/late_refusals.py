@@ -47,7 +47,8 @@ class LateRefusals(TestCase):
             self.assertContains(page, f"<li>This name {message}", count=1)
             self.assertContains(page, 'id="id_username_error"')
         assert self.client.post(url, {"username": "alina", **PASSWORDS}).status_code == 302
-        assert User.objects.filter(username="alina").exists()
+        assert not User.objects.filter(username="alice").exists()
+        assert self.names.lookup("user:alina").owner == str(User.objects.get(username="alina").uid)
 
     def has_the_widget(self, url):
         for text in ('data-namestore-url="/check/"', "/static/namestore/live-check.js"):

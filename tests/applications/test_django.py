@@ -424,8 +424,10 @@ def test_a_save_during_another_one_uses_the_registry(
 
 
 @pytest.mark.parametrize("username", ("PayPal", "paypa1", "another"))
-def test_a_user_s_own_name_does_not_prevent_a_rename(username: str) -> None:
+def test_a_user_s_own_name_does_not_prevent_a_rename(names: MemoryStore, username: str) -> None:
     UserForm({"username": username}, instance=sign_up("paypal")).save()
+    assert User.objects.get().username == username
+    assert held(names) == [f"user:{username.lower()}"]
 
 
 def test_libraries_can_use_the_validators_without_an_instance() -> None:

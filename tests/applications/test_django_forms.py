@@ -255,9 +255,18 @@ def test_every_reason_has_a_message_also_if_it_is_new() -> None:
     assert {*PolicyReason} <= {key.split()[0] for key in MESSAGES}
     assert message(PolicyReason.OTHER) == "This name is not allowed."
     assert message(PolicyReason.TOO_LONG, PolicyDetails("NEW")) == "This name is too long."
-    table = (Path(__file__).parents[2] / "docs/errors.md").read_text()
-    rules = set(re.findall(r" ([A-Z_]+)$", "\n".join(MESSAGES), re.MULTILINE))
-    assert [rule for rule in rules if f"`{rule}`" not in table] == []
+
+
+def test_every_message_for_a_rule_is_shown_for_some_name(names: MemoryStore) -> None:
+    """A misspelled rule would silently get the general message of its reason."""
+    reached = {"BAD_FORM NEW_POLICY"}  # only while a policy changes
+    too_long_for_the_field = {"profile": "username"}, "\u0436" * 200, ""
+    for policy, name, _ in (*REFUSED, too_long_for_the_field):
+        names.put_namespace("handle", policy_from(policy))
+        answer = names.check(f"handle:{name}")
+        reason, details = answer.policy_reason or answer.refusal, answer.policy_details
+        reached.add(f"{reason} {details and details.rule}")
+    assert {key for key in MESSAGES if re.fullmatch("[A-Z_]+ [A-Z_]+", key)} - reached == set()
 
 
 def test_the_catalogues_are_complete_and_current() -> None:

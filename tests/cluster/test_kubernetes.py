@@ -135,6 +135,7 @@ def test_objects_are_valid_and_pods_are_restricted(kubernetes: Kubernetes, case:
     """The release has the longest possible name."""
     kubernetes.add_namespace(case)
     objects = objects_of(kubernetes.helm(case, "template", "r" * 53, **VALUES[case]))
+    assert "StatefulSet" in {kind for kind, _ in objects}
     for each in objects.values():
         kubernetes.create(case, each)
     for (kind, name), each in objects.items():
@@ -149,6 +150,9 @@ def test_objects_are_valid_and_pods_are_restricted(kubernetes: Kubernetes, case:
                 volume = {"name": claim["metadata"]["name"]}
                 pod["spec"]["volumes"] += [volume | {"persistentVolumeClaim": {"claimName": "a"}}]
             kubernetes.create(case, pod, dry_run=True)
+            pod["spec"]["hostNetwork"] = True  # shows that the namespace enforces the restrictions
+            with pytest.raises(AssertionError, match="violates PodSecurity"):
+                kubernetes.create(case, pod, dry_run=True)
 
 
 def test_a_recovery_waits_until_the_other_voters_have_no_volumes(kubernetes: Kubernetes) -> None:

@@ -53,6 +53,10 @@ def test_damage_to_applied_log_entries_on_two_nodes_stops_neither(cluster: Local
         cluster.start(node_id)
         cluster.wait_until_serving(timeout=SERVE_SECONDS)
         _wait_for(cluster, node_id, "log.damaged_entries_dropped")
+    for node_id in ("n1", "n2"):
+        with cluster.connect(node_id, timeout=SERVE_SECONDS) as store:
+            assert all(store.lookup_many(_NAMES))
+            assert store.register(f"user:after-{node_id}", "ann")
 
 
 def test_a_running_node_writes_a_damaged_identity_again(cluster: LocalCluster) -> None:

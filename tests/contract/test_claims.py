@@ -361,6 +361,8 @@ def test_an_update_moves_a_name_only_between_two_databases(
 ) -> None:
     with pytest.raises(InvalidRequest, match="moving_from"):
         names.update("user:ann", "ann", database=database, moving_from="eu")
+    names.update("user:ann", "ann", database="us", moving_from="eu")
+    assert places(names) == ("eu", "us")
 
 
 @pytest.mark.parametrize(("first", "second"), (("eu", "us"), ("us", "eu")))
@@ -443,6 +445,9 @@ def test_a_move_keeps_the_name_and_changes_the_database(
         names.claims.claim(
             "c1", "us", "ann", names=[new], old_name="user:ann", from_database=source
         )
+    commit(names, "us", source="eu")
+    commit(names, "eu")
+    assert (held(names), places(names)) == ({"user:ann": "ann"}, ("", "us"))
 
 
 def test_only_the_holder_of_a_name_passes_the_rules_for_new_names(names: NameStore) -> None:

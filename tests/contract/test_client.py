@@ -47,7 +47,7 @@ def test_a_foreign_grpc_server_is_recognised_at_once() -> None:
     """A gRPC server of another kind does not know the service, and waiting does not help."""
     with foreign_grpc_server() as endpoint:
         with pytest.raises(errors.Unreachable, match=f"{endpoint}: is not a namestore server"):
-            register(endpoint, timeout=60)
+            register(endpoint, timeout=3600)  # longer than a test may take
 
 
 @pytest.mark.parametrize(

@@ -112,7 +112,7 @@ def test_dialing_without_tls_requires_loopback(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("address", ("", "host", ":1", "host:", "host:x", "host:65536", "h:-1"))
-def test_an_address_is_host_and_port(address: str) -> None:
+def test_an_address_without_host_and_port_is_refused(address: str) -> None:
     """Anything else is refused before a socket is made."""
     with pytest.raises(ConfigError, match="host:port"):
         Station("n1", peers={"n2": address})

@@ -299,6 +299,8 @@ def test_owners_and_renames_are_links(page: Any) -> None:
         page.goto(f"/#/{view}")
         page.get_by_role("link", name="account-17").first.click()
         page.get_by_role("heading", name="Names of account-17").wait_for()
+        page.get_by_role("link", name="post:second").wait_for()
+        assert page.get_by_role("link", name="user:joining").count() == 0  # of another owner
 
 
 def test_people_sign_in_with_their_provider(

@@ -213,9 +213,9 @@ def test_the_other_settings_of_a_session_do_not_matter(url: str) -> None:
 def test_a_node_restarts_on_a_database_without_an_encoding(postgres: Postgres) -> None:
     """SQL_ASCII is the default of initdb on machines without a locale."""
     postgres.execute("CREATE DATABASE ascii ENCODING SQL_ASCII LOCALE 'C' TEMPLATE template0")
-    for _ in range(2):
-        with running_engine(postgres.url("ascii")):
-            pass
+    for verdict in (Verdict.GRANTED, Verdict.TAKEN):
+        with running_engine(postgres.url("ascii")) as engine:
+            assert ask(engine, "user:zoé") is verdict
 
 
 def test_the_tables_of_another_cluster_or_version_are_refused(url: str) -> None:

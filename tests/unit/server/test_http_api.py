@@ -217,14 +217,24 @@ def test_every_other_rpc_has_a_path() -> None:
     assert BY_NAME.keys() - {each.rpc for each in OPERATIONS} == without
 
 
-def test_every_error_has_a_status() -> None:
-    assert set(problems.ANSWERS) == set(STATUS_OF_ERROR)
-
-
-def test_callers_pause_before_they_repeat_a_request() -> None:
-    for kind, (_, retry) in problems.ANSWERS.items():
-        answer = problems.response(problems.of_error(kind("")))
-        assert ("Retry-After" in answer.headers) is (retry == problems.SAFE), kind
+@pytest.mark.parametrize("kind", STATUS_OF_ERROR)
+async def test_an_error_says_whether_to_repeat_the_request(
+    kind: type[errors.NamestoreError],
+) -> None:
+    """The place of an error in the tree decides. Callers pause before a safe retry."""
+    if issubclass(kind, errors.Unavailable):
+        statuses, retry = {503}, "safe"
+    elif kind is errors.ChangeUnderWay:
+        statuses, retry = {409}, "safe"
+    elif kind is errors.OutcomeUnknown:
+        statuses, retry = {504}, "same-id"
+    else:
+        statuses, retry = {*range(400, 500), 501}, "never"
+    async with serving(SimpleNamespace(register=AsyncMock(side_effect=kind("no")))) as client:
+        answer = await client.put("/v1/names/user:new", json=ANN)
+    assert answer.status_code in statuses
+    assert (answer.json()["reason"], answer.json()["retry"]) == (kind.REASON, retry)
+    assert ("Retry-After" in answer.headers) is (retry == "safe")
 
 
 async def test_a_lost_answer_is_recovered_with_its_idempotency_key(

@@ -564,6 +564,8 @@ async def test_rights_apply_to_canonical_names(node: Node, fake: FakeEngine) -> 
     team = guarded(node, "change:post:T")
     with pytest.raises(PermissionDenied, match="'post:Team'"):
         await team.release(pb.ReleaseRequest(name="post:Team", owner="ann"), 5)
+    request = pb.ReleaseRequest(name="post:Team", owner="ann")
+    assert (await guarded(node, "change:post:t").release(request, 5)).released
 
 
 async def test_the_right_to_list_applies_to_the_folded_prefix(node: Node, fake: FakeEngine) -> None:

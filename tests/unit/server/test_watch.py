@@ -358,7 +358,9 @@ async def test_changes_are_read_once_for_all_current_watchers(
 
 
 @pytest.mark.parametrize("from_revision", (2**40, 2**63 + 5, 2**64 - 1))
-async def test_a_feed_from_a_future_revision_waits_for_it(stage: Stage, from_revision: int) -> None:
+async def test_a_feed_from_a_future_revision_sends_no_earlier_event(
+    stage: Stage, from_revision: int
+) -> None:
     await stage.register("user:a")
     async with aclosing(await stage.begun(from_revision=from_revision)) as watch:
         with pytest.raises(TimeoutError):
