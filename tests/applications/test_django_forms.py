@@ -260,7 +260,7 @@ def test_every_reason_has_a_message_also_if_it_is_new() -> None:
 def test_every_message_for_a_rule_is_shown_for_some_name(names: MemoryStore) -> None:
     """A misspelled rule would silently get the general message of its reason."""
     reached = {"BAD_FORM NEW_POLICY"}  # only while a policy changes
-    too_long_for_the_field = {"profile": "username"}, "\u0436" * 200, ""
+    too_long_for_the_field = EMAIL, "a" * 60 + "@" + ("b" * 60 + ".") * 4 + "org", ""
     for policy, name, _ in (*REFUSED, too_long_for_the_field):
         names.put_namespace("handle", policy_from(policy))
         answer = names.check(f"handle:{name}")
