@@ -7,8 +7,9 @@ SCRATCH ?= .pytest_tmp
 # Several processes share the test files, in the order of `testpaths` in pyproject.toml.
 # More than one for each of two cores, since the tests often wait for timeouts and disks.
 PROCESSES := 3
+# A test that hangs ends its process, and then the run: a new process would repeat that test.
 PYTEST = mkdir -p $(SCRATCH) && $(PYTHON) -m pytest -n $(PROCESSES) --dist loadfile --no-loadscope-reorder \
-	--basetemp=$(SCRATCH)/$$$$
+	--max-worker-restart=0 --basetemp=$(SCRATCH)/$$$$
 FAST_TESTS := $(wildcard tests/contract tests/database tests/properties tests/golden tests/benchmarks tests/unit)
 # For `test-newest-django`: its own environment, since Django 6 needs a newer Python than namestore does.
 DJANGO_VENV ?= $(VENV)/newest-django
@@ -67,6 +68,7 @@ test: lint docs ## lint, docs and the tests; some start real clusters on loopbac
 	$(PYTEST)
 
 env-full: $(VENV)/.installed-full
+	@touch "$(VENV)/.installed-dev"
 
 test-full: env-full lint docs ## test, the longest tests, and those with further databases and packages
 	$(PYTEST) --full

@@ -98,9 +98,10 @@ def test_the_leader_follows_preference_and_reach_and_a_short_cut_costs_no_host(
 def test_two_monitors_replace_a_leader_that_is_lost_with_its_disk(cluster: LocalCluster) -> None:
     with cluster.connect(timeout=SERVE_SECONDS) as store:
         store.cluster.transfer_leadership("n1")
-    with MonitorProcess(cluster, dead_after=3), MonitorProcess(cluster, dead_after=3):
+    # The new host must start within `dead_after`, or the other monitor gives it up.
+    with MonitorProcess(cluster, dead_after=15), MonitorProcess(cluster, dead_after=15):
         _lose(cluster, "n1")
-        eventually(lambda: _is_gone(cluster, "n1"), "n1 is destroyed", 120)
+        eventually(lambda: _is_gone(cluster, "n1"), "n1 is destroyed", 180)
     assert cluster.node_ids == ("n2", "n3", "n1-gen2")
     assert list(cluster.path.glob("destroyed/n1-*/n1.log")), "a voter's files are kept"
 
