@@ -155,6 +155,8 @@ def set_command(
     """
     policy = chosen_policy(preset, policy_file)
     with session.store() as store:
+        # If no node answers, this fails within seconds. The next call would try for ten minutes.
+        store.get_namespace(namespace)
         result = store.put_namespace(
             namespace,
             policy,

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from namestore.client.values import Ending, Holding, NameHistory
+from namestore.errors import Unreachable
 from namestore.policy import HoldBack, Policy, Profile
 from tests.support.observed_store import EPOCH, ObservedStore
 from tests.unit.cli.conftest import Run
@@ -51,6 +52,18 @@ def test_namespace_set_replaces_the_current_policy(
     stale = run("namespace", "set", "user", "--policy", str(slug), "--expected-version", "0")
     assert stale.exit_code == 1
     assert store.names.get_namespace("user") == in_force
+
+
+def test_namespace_set_does_not_wait_ten_minutes_for_a_registry_that_is_down(
+    run: Run, store: ObservedStore
+) -> None:
+    def refuse(method: str, asked: object) -> None:
+        raise Unreachable("connection refused")
+
+    store.before = refuse
+    assert run("namespace", "set", "user", "--preset", "username").exit_code == 3
+    assert store.calls == [("get_namespace", "user", {})]
+    assert store.timeouts == [5]
 
 
 def test_namespace_set_reads_the_output_of_namespace_get(
