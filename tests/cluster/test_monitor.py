@@ -98,7 +98,7 @@ def test_the_leader_follows_preference_and_reach_and_a_short_cut_costs_no_host(
 def test_two_monitors_replace_a_leader_that_is_lost_with_its_disk(cluster: LocalCluster) -> None:
     with cluster.connect(timeout=SERVE_SECONDS) as store:
         store.cluster.transfer_leadership("n1")
-    # The new host must start within `dead_after`, or the other monitor gives it up.
+    # The new host must start within `dead_after`, or it counts as dead, too.
     with MonitorProcess(cluster, dead_after=15), MonitorProcess(cluster, dead_after=15):
         _lose(cluster, "n1")
         eventually(lambda: _is_gone(cluster, "n1"), "n1 is destroyed", 180)
