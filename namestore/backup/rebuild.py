@@ -376,7 +376,17 @@ async def verify(archive: Archive, directory: Path) -> StateMeta:
             async with aclosing(archive.rows(newest)) as pieces:
                 async for _ in pieces:
                     pass  # reading verifies the checksum of each piece
-    with await load(archive, begin, directory) as state:
+    try:
+        state = await load(archive, begin, directory)
+    except DiskDamaged as error:
+        if begin == bases[-1]:
+            raise
+        raise DiskDamaged(
+            f"{error.message}. This affects an earlier state, {describe(begin)}. A restore of the "
+            f"newest state, {describe(bases[-1])}, does not need it. Verify again after the next "
+            "state has been archived"
+        ) from error
+    with state:
         log = await archive.log_after(begin.index)
         await _replay(state, archive, log, Until(index=bases[-1].index))
         if state.meta != newest.meta or list(pieces_of(state.chunks())) != list(newest.pieces):

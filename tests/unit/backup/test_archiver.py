@@ -432,6 +432,21 @@ async def test_a_damaged_base_is_skipped(registry: Registry, tmp_path: Path) -> 
         await verify(archive, tmp_path / "verify")
 
 
+async def test_verifying_says_if_only_an_earlier_state_is_damaged(
+    registry: Registry, tmp_path: Path
+) -> None:
+    """An operator sees this after the leader has replaced a state that had lost a piece."""
+    archiver = await registry.begun()
+    (piece,) = (tmp_path / "backups").glob("*/pieces/*/*")
+    piece.unlink()
+    with pytest.raises(DiskDamaged, match=r"missing from the backup$"):
+        await verify(await registry.archive(), tmp_path / "before")
+    await registry.use(10)
+    await registry.archive_state(archiver)
+    with pytest.raises(DiskDamaged, match=f"{piece.name}.* affects an earlier state"):
+        await verify(await registry.archive(), tmp_path / "after")
+
+
 @pytest.mark.parametrize("harm", ("damaged", "lost"))
 async def test_a_damaged_log_is_restored_only_on_request(
     registry: Registry, tmp_path: Path, harm: str
