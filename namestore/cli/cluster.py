@@ -160,12 +160,14 @@ def _voters(node: NodeStatus) -> int:
 
 
 def _databases(answers: Sequence[EndpointStatus]) -> str:
-    """Returns a line for each database that the nodes use. Empty with Raft."""
-    lines = {
-        shown(f"database: {each.product} at {each.address}, schema {each.schema}", chars_max=1000)
-        for node in _nodes(answers)
-        if (each := node.database)
-    }
+    """Returns a line for each database that the nodes use, and for its leader. Empty with Raft."""
+    lines = set()
+    for node in _nodes(answers):
+        if each := node.database:
+            line = f"database: {each.product} at {each.address}, schema {each.schema}"
+            lines.add(shown(line, chars_max=1000))
+            if each.is_writer:
+                lines.add(f"leader: {shown(node.node_id)}")
     return "\n".join(sorted(lines))
 
 

@@ -248,6 +248,7 @@ def test_status_shows_the_database_and_raft_commands_say_that_they_do_not_apply(
     assert "role" not in run("status").stdout
     status = json.loads(run("--json", "status").stdout)
     assert (status["database"]["schema"], status["raft"]) == ("namestore", None)
+    eventually(lambda: f"\nleader: {status['node_id']}\n" in run("status").stdout, "the leader")
     (tmp_path / "monitor.toml").write_text('leader_regions = ["eu"]')
     for command in (
         "members list",
