@@ -71,6 +71,68 @@ def test_the_tests_of_the_example_site_pass_on_windows(tmp_path: Path) -> None:
     assert "Ran 0 tests" not in result.stderr
 
 
+def test_on_windows_ctrl_c_ends_a_call_and_errors_have_the_text_of_the_system() -> None:
+    """Like Ctrl-C on Windows, `interrupt_main` does not wake a thread that waits for a lock."""
+    program = """
+import _thread, asyncio, signal, sys
+sys.platform = "win32"
+from namestore.client.portal import portal
+sys.platform = "linux"
+from namestore.client.connection import _reason
+
+refused = OSError(1225, "The remote computer refused the network connection")
+refused.winerror = 1225
+print(_reason(refused))
+
+async def interrupted():
+    await asyncio.sleep(0.5)
+    _thread.interrupt_main()
+    await asyncio.sleep(3600)
+
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a job in the background ignores it
+print(portal().run(asyncio.sleep, 0.5, "a slow answer"))
+try:
+    portal().run(interrupted)
+except KeyboardInterrupt:
+    print("interrupted")
+"""
+    result = run_python(program, env=ENVIRONMENT)
+    assert result.stdout.splitlines() == [
+        "The remote computer refused the network connection",
+        "a slow answer",
+        "interrupted",
+    ], result.stderr
+
+
+def test_every_sync_of_the_storage_empties_the_cache_of_the_drive_on_macos(tmp_path: Path) -> None:
+    program = """
+import fcntl, os
+from hashlib import sha256
+from pathlib import Path
+
+calls = []
+fcntl.F_FULLFSYNC, fcntl.fcntl = 51, lambda _, command: calls.append(command)
+del os.fsync  # macOS has it, but it leaves the data in the cache
+from namestore.storage import files, interfaces, snapshots
+
+wal, incoming = files.DirectoryFiles(Path.cwd()), snapshots.IncomingDirectory(Path("incoming"))
+incoming.begin("one", [interfaces.CheckpointFile("empty", 0, sha256().digest())])
+for function, *arguments in (
+    (wal.create, "one", b"abc"),
+    (wal.write, "one", 3, b"def"),
+    (wal.cut, "one", 3),
+    (wal.sync, "one"),
+    (files.write_atomically, Path("two"), b"abc"),
+    (incoming.verify,),
+):
+    calls.clear()
+    function(*arguments)
+    assert 51 in calls, function
+"""
+    result = run_python(program, cwd=tmp_path, env=ENVIRONMENT)
+    assert result.returncode == 0, result.stderr
+
+
 def test_a_node_serves_on_macos_and_says_that_its_memory_has_no_limit(tmp_path: Path) -> None:
     grpc, raft = (f"127.0.0.1:{port}" for port in free_ports(2))
     (tmp_path / "cluster.toml").write_text(
