@@ -31,6 +31,12 @@ for name in (
 ):
     delattr(os, name)
 del time.clock_gettime
+
+def like_wine(event, arguments):
+    if event == "import" and arguments[0].partition(".")[0] in ("obstore", "rocksdict"):
+        raise ImportError("DLL load failed")
+
+sys.addaudithook(like_wine)
 """
 LIKE_MACOS = """
 import os, resource, socket, sys, time
