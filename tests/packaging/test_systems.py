@@ -64,6 +64,7 @@ del socket.SO_REUSEPORT  # macOS has it, but gives all connections to one socket
 
 def test_the_clients_work_on_windows_and_the_servers_name_the_remedy(tmp_path: Path) -> None:
     shutil.copy(ROOT / "tests/packaging/on_windows.py", tmp_path / "test_windows.py")
+    (tmp_path / "pytest.ini").touch()  # else the clone's settings apply, if tmp_path is in it
     program = LIKE_WINDOWS + "import pytest; sys.exit(pytest.main())"
     result = run_python(program, "-p", "namestore.pytest_plugin", cwd=tmp_path, env=ENVIRONMENT)
     assert result.returncode == 0, result.stdout + result.stderr

@@ -24,8 +24,8 @@ pytestmark = pytest.mark.slow
 _STEPS = 70
 # Only times and request ids may differ, and the revision at which a policy refuses a name.
 _INCIDENTAL = re.compile(
-    r"datetime\.datetime\(.*?\)|\d{4}-\d\d-\d\d[ T:.\dZ]*|request_id=b(['\"]).*?\1[,)]"
-    r"|\brevision=\d+"
+    r"datetime\.datetime\(.*?\)|\d{4}-\d\d-\d\d[ T:.\dZ]*"
+    r"|request_id=b(['\"])(?:\\.|[^\\])*?\1|\brevision=\d+"
 )
 
 
