@@ -83,7 +83,7 @@ $(DJANGO_VENV)/.installed: pyproject.toml
 
 test-newest-django: PYTHON := $(DJANGO_VENV)/bin/python
 test-newest-django: env-newest-django ## The main tests of Django on its newest version; needs Python 3.12 or newer
-	$(PYTEST) --full -m "not full or newest_django" $(DJANGO_TESTS)
+	$(PYTEST) --full -k "not mariadb and not mysql" $(DJANGO_TESTS)
 
 docs: env ## Build the documentation into build/site; fails on a warning or a broken link
 	$(PYTHON) -m tools.docs

@@ -58,13 +58,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Runs the tests with the fixture `engine` on Raft and on PostgreSQL.
+    """Runs the tests with the fixture `engine` on Raft, and with `--full` on PostgreSQL.
 
     Those that only need a client, which they call `store` or `names`, also run embedded.
     """
     if "engine" not in metafunc.fixturenames:
         return
-    engines = ["raft", pytest.param("postgres", marks=pytest.mark.slow)]
+    engines = ["raft", pytest.param("postgres", marks=(pytest.mark.slow, pytest.mark.full))]
     if {"store", "names"} & {*metafunc.fixturenames} and "node" not in metafunc.fixturenames:
         engines.append("embedded")
     only = metafunc.config.getoption("--engine")

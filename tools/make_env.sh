@@ -34,4 +34,5 @@ if ! is_usable "$dir/bin/python"; then
     "$python" -m venv --clear "$dir"
 fi
 echo "installing namestore[$extra] into $dir (the first time, this can take minutes)"
-"$dir/bin/python" -m pip install --quiet --editable ".[server,tls,$extra]"
+# Most modules of the tools are never imported. Python compiles the others on their first use.
+"$dir/bin/python" -m pip install --quiet --no-compile --editable ".[server,tls,$extra]"

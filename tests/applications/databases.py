@@ -12,11 +12,9 @@ import sqlalchemy as sa
 from tests.support.mysql import MySQL
 from tests.support.postgres import Postgres
 
-MYSQLS = tuple(
-    pytest.param(vendor, marks=(pytest.mark.slow, pytest.mark.full))
-    for vendor in ("mariadb", "mysql")
-)
-SERVERS = (pytest.param("postgresql", marks=pytest.mark.slow), *MYSQLS)
+_MARKS = (pytest.mark.slow, pytest.mark.full)
+MYSQLS = tuple(pytest.param(vendor, marks=_MARKS) for vendor in ("mariadb", "mysql"))
+SERVERS = (pytest.param("postgresql", marks=_MARKS), *MYSQLS)
 VENDORS = ("sqlite", *SERVERS)
 
 # Values of a scope, and how every framework spells them in a name.

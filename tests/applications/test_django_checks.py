@@ -174,6 +174,7 @@ def test_tests_get_their_own_registry_if_their_database_has_the_real_name(tmp_pa
     assert result.stdout.split() == ["NameStore", "MemoryStore"], result.stderr
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("steps", "found"),
     (

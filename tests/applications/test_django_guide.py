@@ -262,6 +262,7 @@ def test_a_visitor_reaches_every_page_of_the_printed_site(tmp_path: Path) -> Non
     assert "Ran 4 tests" in shell(tmp_path, commands, "")
 
 
+@pytest.mark.full
 def test_sign_ups_and_the_admin_use_the_registry(
     project: Path, names: NameStore, endpoints: str
 ) -> None:
@@ -331,6 +332,7 @@ def test_the_forms_of_their_guide_show_late_refusals(project: Path, tmp_path: Pa
     assert "Ran 4 tests" in shell(copy, "python manage.py test late_refusals", "")
 
 
+@pytest.mark.full
 def test_an_existing_table_is_migrated_and_imported(project: Path, endpoints: str) -> None:
     team = """
 class Team(models.Model):
@@ -351,6 +353,7 @@ class Team(models.Model):
     assert "held  team:red" in shell(project, commands, endpoints)
 
 
+@pytest.mark.full
 def test_a_test_case_rolls_back_the_names_of_all_its_databases(
     project: Path, endpoints: str
 ) -> None:

@@ -41,6 +41,7 @@ import namestore.contrib.django.allauth
 """
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("change", "part"),
     (

@@ -76,6 +76,7 @@ def says(page: Any, text: str) -> None:
     page.get_by_role("status").filter(has_text=text).wait_for()
 
 
+@pytest.mark.full
 def test_the_widget_works_by_keyboard_under_a_strict_policy(page: Any) -> None:
     page.goto("/?username=support")
     field = page.get_by_label("Username")

@@ -28,6 +28,7 @@ def test_no_name_has_two_rows_and_one_sweep_repairs_the_registry(
     instances.run(scenario)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("patch", "change", "fault", "step"),
     (

@@ -14,6 +14,7 @@ from tests.support.proxy import Proxy
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.full
 def test_nodes_find_each_other_by_configured_or_announced_addresses(tmp_path: Path) -> None:
     """A node uses the addresses in its own file while they work, and otherwise those that its peers
     announce."""

@@ -24,6 +24,7 @@ from tests.support.programs import run_program
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.full
 def test_the_survivor_of_a_lost_majority_can_recover_alone(tmp_path: Path) -> None:
     """It keeps the names that reached it. The other nodes join without their old data."""
     with running_cluster(tmp_path / "cluster") as cluster:
@@ -65,6 +66,7 @@ def test_the_survivor_of_a_lost_majority_can_recover_alone(tmp_path: Path) -> No
         alone.wait_gone(SERVE_SECONDS)
 
 
+@pytest.mark.full
 def test_nodes_from_disk_snapshots_start_closed(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster") as cluster, cluster.connect("n1", "n2") as names:
         for node_id in cluster.node_ids:

@@ -49,6 +49,7 @@ def _register(cluster: LocalCluster, owner: str) -> int:
     return run_program(*cli, "register", "user:alice", "--owner", owner).returncode
 
 
+@pytest.mark.full
 def test_a_local_cluster_can_be_started_stopped_and_restarted(run: Run, tmp_path: Path) -> None:
     """Names survive until the data is wiped."""
     place = tmp_path / ".namestore"

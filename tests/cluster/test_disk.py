@@ -73,6 +73,7 @@ def _warnings(cluster: LocalCluster, node_id: str) -> list[str]:
     return list(cluster.statuses()[node_id].warnings)
 
 
+@pytest.mark.full
 def test_a_full_disk_stops_its_node_only(tmp_path: Path, history: History) -> None:
     with cluster_on_small_disks(tmp_path / "cluster", nodes=3) as cluster:
         _, (node_id, _) = role_ids(cluster)

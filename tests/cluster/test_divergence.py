@@ -30,6 +30,7 @@ def _grant_alice(cluster: LocalCluster, owner: str, *node_ids: str) -> None:
         assert store.register("user:alice", owner)
 
 
+@pytest.mark.full
 def test_a_name_that_was_granted_twice_after_a_copy_was_restored_is_found(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster") as cluster:
         with cluster.connect(timeout=SERVE_SECONDS) as store:

@@ -42,6 +42,7 @@ def answers(names: NameStore, revision: int) -> str:
     return repr([events, list(names.list(stale=True)), names.history(NAME, stale=True)])
 
 
+@pytest.mark.full
 def test_no_node_and_no_later_backup_has_an_erased_owner(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
@@ -85,6 +86,7 @@ def files_with(directory: Path, *secrets: str) -> set[str]:
     return found
 
 
+@pytest.mark.full
 def test_erased_data_leaves_every_file_of_a_quiet_cluster(cluster: LocalCluster) -> None:
     """The first erasure is purged by itself, and the second on request. Nothing else is written."""
 

@@ -40,6 +40,7 @@ def injected(cluster: LocalCluster, node_id: str, calls: str, effect: str) -> It
         strace.communicate()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("victim", "calls", "error", "message"),
     (
@@ -66,6 +67,7 @@ def test_failing_disk_stops_its_node_only(
     finish(cluster, history)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("seconds", "serves"), ((0.25, True), (30.0, False)), ids=("slow", "hangs")
 )

@@ -53,6 +53,7 @@ def test_acknowledged_names_survive_killing_all_nodes(
     assert finish(cluster, history)[Said.GRANTED] > 20
 
 
+@pytest.mark.full
 def test_a_restart_keeps_every_answer(cluster: LocalCluster, history: History) -> None:
     with NameStore(cluster.endpoints) as store:
         granted = Caller(store, history, "alice").register("user:restart")
@@ -98,6 +99,7 @@ def test_calls_held_by_a_paused_leader_do_not_grant_again(
     finish(cluster, history)
 
 
+@pytest.mark.full
 def test_each_name_is_granted_once_while_leaders_die(
     cluster: LocalCluster, history: History
 ) -> None:

@@ -37,6 +37,7 @@ def _copy(store: NameStore, until: list[int]) -> dict[str, int]:
     raise AssertionError("the feed ended")
 
 
+@pytest.mark.full
 def test_a_copy_follows_through_leader_changes(cluster: LocalCluster, history: History) -> None:
     """It is kept by events alone. In the end it equals an export, record for record."""
     until: list[int] = []
@@ -61,6 +62,7 @@ def test_a_copy_follows_through_leader_changes(cluster: LocalCluster, history: H
     assert copy == expected
 
 
+@pytest.mark.full
 def test_a_feed_moves_away_from_a_paused_node(cluster: LocalCluster) -> None:
     """No connection breaks; the client notices the silence and resumes at another node."""
     with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as store:
@@ -79,6 +81,7 @@ def test_a_feed_moves_away_from_a_paused_node(cluster: LocalCluster) -> None:
             assert feed.resumes >= 1
 
 
+@pytest.mark.full
 def test_a_node_without_a_majority_ends_its_feeds(cluster: LocalCluster) -> None:
     leader, (alone, other) = role_ids(cluster)
     with grpc.insecure_channel(cluster.endpoint(alone)) as channel:
@@ -96,6 +99,7 @@ def test_a_node_without_a_majority_ends_its_feeds(cluster: LocalCluster) -> None
             assert isinstance(error_from_rpc(caught.value), NoQuorum | NoLeader)
 
 
+@pytest.mark.full
 def test_an_export_is_the_registry_at_its_revision(cluster: LocalCluster) -> None:
     names = [f"export:{number:05}" for number in range(1500)]
     stop, exports = threading.Event(), dict[int, dict[str, int]]()

@@ -15,6 +15,7 @@ from tests.support.eventually import eventually
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.full
 def test_a_distant_node_keeps_the_bounds_of_stale_reads(tmp_path: Path) -> None:
     """The clients reach the nodes directly, so a write's answer overtakes its replication."""
     cluster = LocalCluster.create(tmp_path / "cluster", regions=["us", "eu", "ap"], base_port=0)

@@ -130,6 +130,7 @@ VALUES: dict[str, dict[str, Any]] = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("case", VALUES)
 def test_objects_are_valid_and_pods_are_restricted(kubernetes: Kubernetes, case: str) -> None:
     """The release has the longest possible name."""
@@ -155,6 +156,7 @@ def test_objects_are_valid_and_pods_are_restricted(kubernetes: Kubernetes, case:
                 kubernetes.create(case, pod, dry_run=True)
 
 
+@pytest.mark.full
 def test_a_recovery_waits_until_the_other_voters_have_no_volumes(kubernetes: Kubernetes) -> None:
     """No upgrade touches a field that Kubernetes does not allow to change."""
     kubernetes.add_namespace("shop")

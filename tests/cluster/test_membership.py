@@ -83,6 +83,7 @@ def _change_with_kill(
         under_way.result(SERVE_SECONDS)
 
 
+@pytest.mark.full
 def test_a_cluster_grows_to_five_nodes_and_shrinks_again_under_load(
     cluster: LocalCluster, history: History
 ) -> None:
@@ -150,6 +151,7 @@ def _refused(cluster: LocalCluster, node_id: str, options: Sequence[str] = ()) -
     return run_program(*command, stdin=subprocess.DEVNULL).returncode
 
 
+@pytest.mark.full
 def test_an_emptied_node_neither_votes_nor_serves_until_it_rejoins(
     cluster: LocalCluster, history: History
 ) -> None:

@@ -95,6 +95,7 @@ def test_the_leader_follows_preference_and_reach_and_a_short_cut_costs_no_host(
     assert all(action.startswith("transfer") for action in monitor.actions("begins"))
 
 
+@pytest.mark.full
 def test_two_monitors_replace_a_leader_that_is_lost_with_its_disk(cluster: LocalCluster) -> None:
     with cluster.connect(timeout=SERVE_SECONDS) as store:
         store.cluster.transfer_leadership("n1")
@@ -190,6 +191,7 @@ def _reading_at(cluster: LocalCluster, node_id: str) -> Iterator[None]:
             result()
 
 
+@pytest.mark.full
 def test_load_adds_a_replica_which_goes_when_the_load_ends(cluster: LocalCluster) -> None:
     """The thresholds are low, because the node may share its core with other tests."""
     limits = {"busy_above": 0.12, "idle_below": 0.12, "busy_for": 1, "idle_for": 3}

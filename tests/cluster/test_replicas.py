@@ -16,6 +16,7 @@ from tests.support.eventually import eventually
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.full
 def test_a_replica_joins_by_itself_also_after_losing_its_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

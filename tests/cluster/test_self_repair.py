@@ -46,6 +46,7 @@ def _wait_for(cluster: LocalCluster, node_id: str, event: str) -> None:
     cluster.wait_until(lambda: event in log.read_text(), event, timeout=2 * SERVE_SECONDS)
 
 
+@pytest.mark.full
 def test_damage_to_applied_log_entries_on_two_nodes_stops_neither(cluster: LocalCluster) -> None:
     for node_id in ("n1", "n2"):
         segment = max((_stop_with_names(cluster, node_id) / "log").glob("*.wal"))
@@ -59,6 +60,7 @@ def test_damage_to_applied_log_entries_on_two_nodes_stops_neither(cluster: Local
             assert store.register(f"user:after-{node_id}", "ann")
 
 
+@pytest.mark.full
 def test_a_running_node_writes_a_damaged_identity_again(cluster: LocalCluster) -> None:
     file = cluster.config.node("n1").data_dir / "identity"
     before = file.read_bytes()
@@ -67,6 +69,7 @@ def test_a_running_node_writes_a_damaged_identity_again(cluster: LocalCluster) -
     assert file.read_bytes() == before
 
 
+@pytest.mark.full
 def test_a_running_node_finds_a_damaged_table_and_refills_itself(
     cluster: LocalCluster, history: History
 ) -> None:
@@ -119,6 +122,7 @@ def test_a_node_repairs_itself_although_its_file_lists_no_other_member(
         assert not store.cluster.status()[0].node.raft.vacant_seats
 
 
+@pytest.mark.full
 def test_a_node_that_a_damaged_block_stops_refills_itself_with_tls_and_tokens(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -57,6 +57,7 @@ def use(names: NameStore) -> None:
     names.register("user:bob", owner="b")
 
 
+@pytest.mark.full
 def test_backups_are_created_listed_and_verified(url: str, tmp_path: Path) -> None:
     """Without a URL, the command uses the destination in the configuration."""
     registry = tmp_path / "registry"

@@ -466,6 +466,7 @@ def test_the_command_line_takes_credentials_from_options_or_variables(
     assert run("lookup", "user:c", **variables).exit_code == 0
 
 
+@pytest.mark.full
 @pytest.mark.slow  # tokens are valid for whole seconds
 def test_calls_continue_when_a_token_expires(
     authority: Authority, files: TlsConfig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -510,6 +511,7 @@ def test_calls_continue_when_a_token_expires(
                 list(ending)
 
 
+@pytest.mark.full
 @pytest.mark.slow  # a node reads the keys every three seconds
 def test_a_withdrawn_key_ends_open_sessions(
     authority: Authority, files: TlsConfig, tmp_path: Path

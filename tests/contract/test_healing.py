@@ -52,6 +52,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(connection, f"{name}_SECONDS", seconds / 10)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("endpoints", "seconds_max"), (pytest.param(1, 15.0, marks=pytest.mark.slow), (3, 2.0))
 )

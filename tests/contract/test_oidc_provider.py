@@ -82,6 +82,7 @@ class Provider:
             return str(json.load(answer)["access_token"])
 
 
+@pytest.mark.full
 def test_only_valid_tokens_of_a_provider_give_rights(authority: Authority, tmp_path: Path) -> None:
     first, second = (RSAKey.generate_key(2048, {"kid": kid, "use": "sig"}) for kid in "ab")
     provider = Provider(tmp_path / "provider")

@@ -73,6 +73,7 @@ def test_every_title_gets_a_slug(names: MemoryStore, title: str, expected: str) 
     assert re.fullmatch(expected, slug(names, title=title))
 
 
+@pytest.mark.full
 @given(st.text(), st.integers(16, 60))
 def test_slugs_from_titles_are_valid_and_short_enough(title: str, length_max: int) -> None:
     candidates = slug_candidates("", title=title, seed=b"s", short=True, length_max=length_max)

@@ -228,6 +228,7 @@ def test_the_console_shows_names_and_confirms_changes(page: Any) -> None:
     assert page.get_by_role("main").get_by_role("button").count() == 0
 
 
+@pytest.mark.full
 def test_staff_make_an_exception_and_erase_an_owner(page: Any) -> None:
     sign_in(page, "operator")
     search(page, "user:login")
@@ -303,6 +304,7 @@ def test_owners_and_renames_are_links(page: Any) -> None:
         assert page.get_by_role("link", name="user:joining").count() == 0  # of another owner
 
 
+@pytest.mark.full
 def test_people_sign_in_with_their_provider(
     page: Any, guarded: ServedNode, authority: Authority
 ) -> None:
@@ -338,6 +340,7 @@ def test_people_sign_in_with_their_provider(
     ]
 
 
+@pytest.mark.full
 def test_the_console_reports_an_unreachable_node(page: Any) -> None:
     """It never shows a page of names under the wrong page number."""
     sign_in(page, "operator")
@@ -421,6 +424,7 @@ def test_the_console_shows_that_a_restored_cluster_is_closed(browser: Any, tmp_p
         page.get_by_text("(revision 1)").wait_for()
 
 
+@pytest.mark.full
 @pytest.mark.cluster
 def test_the_console_shows_regions_and_replicas(browser: Any, tmp_path: Path) -> None:
     with LocalCluster.create(tmp_path, regions=["us"], base_port=0) as cluster:

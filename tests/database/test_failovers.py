@@ -78,6 +78,7 @@ def test_a_node_reads_nothing_from_a_read_only_server_and_leaves_it(url: str) ->
         assert (ask(engine, "user:ann"), is_taken(engine, "user:ann")) == (Verdict.GRANTED, True)
 
 
+@pytest.mark.full
 def test_nodes_leave_an_old_primary_and_never_return(
     server: Postgres, standby: Postgres, tmp_path: Path
 ) -> None:

@@ -131,6 +131,7 @@ def test_the_writer_declines_a_write_from_another_server_term_or_day(
     assert ask(writer, "user:ann") is Verdict.GRANTED
 
 
+@pytest.mark.full
 def test_a_write_that_the_writer_may_have_committed_is_never_called_not_applied(
     postgres: Postgres, url: str, patient: None
 ) -> None:

@@ -53,7 +53,7 @@ def test_the_contract_holds(server: str, files: str, tmp_path: Path) -> None:
     """These files use every statement. The others would take minutes, and test the server."""
     paths = [f"tests/contract/test_{each}.py" for each in files.split()]
     options = "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/run", f"--engine={server}"
-    assert " passed" in run(server, "pytest", *options, *paths)
+    assert " passed" in run(server, "pytest", "--full", *options, *paths)
 
 
 @pytest.mark.full

@@ -189,6 +189,7 @@ def test_a_recovery_closes_the_registry_although_failovers_are_lossless(
             assert cause_of(engine) is Cause.DATABASE_RECOVERED
 
 
+@pytest.mark.full
 def test_closed_protects_the_names_that_a_disk_snapshot_lacks(
     server: Postgres, tmp_path: Path
 ) -> None:

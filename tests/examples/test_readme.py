@@ -158,6 +158,7 @@ def test_the_quickstart_can_be_followed(tmp_path: Path, stack: ExitStack) -> Non
     assert re.findall(r"user:(\w+)", held) == ["alice", "bob"]
 
 
+@pytest.mark.full
 @pytest.mark.cluster
 def test_the_tour_can_be_followed(tmp_path: Path, stack: ExitStack) -> None:
     reader = Reader(tmp_path, stack)
@@ -199,6 +200,7 @@ def mistakes(
 """
 
 
+@pytest.mark.full
 @pytest.mark.slow
 def test_examples_pass_a_strict_type_checker_and_mistakes_do_not(tmp_path: Path) -> None:
     (tmp_path / "mistakes.py").write_text(MISTAKES)

@@ -52,6 +52,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         server.shutdown()
 
 
+@pytest.mark.full
 def test_the_page_says_whether_a_username_is_free(site: str, browser: Any) -> None:
     page = browser.new_page(ignore_https_errors=True)
     page.goto(site)

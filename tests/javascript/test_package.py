@@ -133,6 +133,7 @@ def test_client(nodes: dict[str, Any], authority: Authority, tmp_path: Path) -> 
         run_tests("client.test.mjs", NODES=json.dumps(nodes | more, default=str))
 
 
+@pytest.mark.full
 def test_a_node_and_the_registry_in_memory_pass_the_same_tests(nodes: dict[str, Any]) -> None:
     run_tests("contract.test.mjs", NODES=json.dumps(nodes))
 

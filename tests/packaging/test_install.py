@@ -113,10 +113,12 @@ def oldest() -> list[str]:
     return [re.sub(r">=([^,]+).*", r"==\1", each) for each in project["dependencies"]]
 
 
+@pytest.mark.full
 def test_client_runs_on_the_oldest_packages(tmp_path: Path, wheel: Path) -> None:
     check_calls(install(tmp_path / "env", wheel, *oldest()), tmp_path / "node")
 
 
+@pytest.mark.full
 def test_client_is_small_and_runs_on_the_newest_packages(tmp_path: Path, wheel: Path) -> None:
     commands = install(tmp_path / "env", wheel)
     check_calls(commands, tmp_path / "node")

@@ -6,6 +6,7 @@ from copy import deepcopy
 from typing import Any
 from unittest.mock import patch
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -73,6 +74,7 @@ def _set_policy(registry: RegistryDriver, namespace: str, policy: Policy | None)
         registry.decide(PutNamespace(request_id, namespace, encode_policy(policy), version))
 
 
+@pytest.mark.full
 @given(st.data())
 def test_granting_many_names_stores_the_same_bytes_as_granting_each(data: st.DataObject) -> None:
     """With hold-backs, expired reservations, limits, retries, and pending or outdated policies."""

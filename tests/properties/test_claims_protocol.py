@@ -474,6 +474,7 @@ def test_no_two_owners_share_a_name_and_settled_names_equal_the_rows(scenario: s
     assert Model(SCENARIOS[scenario], None).violation() is None
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("rule", Rule, ids=lambda rule: rule.name.lower())
 def test_every_rule_is_needed(rule: Rule) -> None:
     assert any(Model(scenario, rule).violation() for scenario in SCENARIOS.values())

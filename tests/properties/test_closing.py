@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -71,6 +72,7 @@ _POLICY = Policy(
 )
 
 
+@pytest.mark.full
 @given(st.randoms(use_true_random=True))
 def test_claims_and_closing_never_lead_to_a_state_that_a_restore_refuses(random: Random) -> None:
     life = Life(_POLICY)

@@ -47,6 +47,7 @@ def test_new_seeds_find_nothing() -> None:
     assert not tally.found, "\n".join(told)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("subject", "seeds"),
     (
@@ -112,6 +113,7 @@ def test_entries_of_a_term_may_differ_only_if_a_crash_undid_it(term_after_crash:
         watch.appends(host, [LogEntry(b"\x00second", 133, 7)])
 
 
+@pytest.mark.full
 def test_a_crash_between_reserve_and_confirm_loses_no_name() -> None:
     """If an application dies between `reserve` and `confirm`, the name becomes free again.
 
@@ -150,6 +152,7 @@ def test_old_nodes_stop_at_their_successor_but_not_at_a_stranger() -> None:
         assert not ending.check, ending.told
 
 
+@pytest.mark.full
 def test_a_seed_always_gives_the_same_run() -> None:
     code = (
         "import sys\n"

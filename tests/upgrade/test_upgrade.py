@@ -33,6 +33,7 @@ def test_no_call_fails_while_a_cluster_is_upgraded_and_goes_back(tmp_path: Path)
     check_answers(run)
 
 
+@pytest.mark.full
 def test_no_call_fails_while_the_leader_moves_to_another_address(tmp_path: Path) -> None:
     """The other nodes find it without a restart. The steps are those of
     `docs/guides/adding-and-removing-nodes.md`."""

@@ -173,6 +173,7 @@ class Faulty:
         return call
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(2))
 async def test_a_backup_stays_consistent_when_its_leader_dies(
     registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -245,6 +246,7 @@ async def test_a_purge_leaves_no_gap(registry: Registry) -> None:
     assert (await archive.log_after(base.index)).files[-1].end == Moment.of(registry.replica.meta)
 
 
+@pytest.mark.full
 async def test_a_gap_in_the_log_is_followed_by_a_new_state(
     registry: Registry, tmp_path: Path
 ) -> None:
@@ -266,6 +268,7 @@ async def test_a_gap_in_the_log_is_followed_by_a_new_state(
             assert Moment.of(state.meta) == moment
 
 
+@pytest.mark.full
 async def test_unchanged_pieces_are_reused_and_old_ones_are_removed(
     registry: Registry, tmp_path: Path
 ) -> None:

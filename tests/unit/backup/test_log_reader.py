@@ -41,6 +41,7 @@ class _Writer:
             (self.committed[index],) = log.entries(index, 1)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(5))
 def test_committed_entries_are_read_once_and_in_order(tmp_path: Path, seed: int) -> None:
     writer = _Writer(tmp_path / "log", seed)

@@ -121,6 +121,7 @@ READS: tuple[Ask, ...] = (
 )
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("ask", WRITES + READS)
 async def test_an_unanswered_write_is_unknown_and_an_unanswered_read_is_unavailable(
     node: Node, fake: FakeEngine, ask: Ask

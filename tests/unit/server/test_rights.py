@@ -192,6 +192,7 @@ def has_prefixes(verb: str, method: str) -> bool:
     )
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("method", BY_NAME)
 async def test_every_call_needs_its_right(method: str) -> None:
     if method == "Session":
@@ -436,6 +437,7 @@ def over_http(right: str) -> httpx.AsyncClient:
     return httpx.AsyncClient(transport=httpx.ASGITransport(served), base_url="http://node")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("operation", OPERATIONS, ids=lambda each: f"{each.verb} {each.path}")
 async def test_every_call_over_http_needs_the_right_of_its_rpc(operation: Operation) -> None:
     needed, token = NEEDS[operation.rpc], {"Authorization": "Bearer secret"}
