@@ -64,13 +64,13 @@ check: PROCESSES := 4
 check: lint ## lint and all fast tests
 	$(PYTEST) -m "not slow and not cluster" $(FAST_TESTS)
 
-test: lint docs ## lint, docs and the tests; some start real clusters on loopback
+test: lint ## lint and the tests, except the long ones; some start real clusters on loopback
 	$(PYTEST)
 
 env-full: $(VENV)/.installed-full
 	@touch "$(VENV)/.installed-dev"
 
-test-full: env-full lint docs ## test, the longest tests, and those with further databases and packages
+test-full: env-full lint docs ## test, docs, the long tests, and those with further databases and packages
 	$(PYTEST) --full
 
 env-newest-django: $(DJANGO_VENV)/.installed

@@ -26,6 +26,8 @@ from tests.support.mongodb import ReplicaSet, ShardedCluster
 from tests.support.postgres import Postgres
 from tests.support.skips import pytest_make_collect_report, pytest_runtest_makereport  # noqa: F401
 
+_SLOW_AND_FULL = pytest.mark.slow, pytest.mark.full
+
 gc.set_threshold(20_000, 20, 100)  # as in a node: Python's default searches far more often
 
 # Machines are shared and slow at times: how long one example takes says nothing.
@@ -64,7 +66,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """
     if "engine" not in metafunc.fixturenames:
         return
-    engines = ["raft", pytest.param("postgres", marks=(pytest.mark.slow, pytest.mark.full))]
+    engines = ["raft", pytest.param("postgres", marks=_SLOW_AND_FULL)]
     if {"store", "names"} & {*metafunc.fixturenames} and "node" not in metafunc.fixturenames:
         engines.append("embedded")
     only = metafunc.config.getoption("--engine")
@@ -169,7 +171,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
             terminalreporter.line(line)
 
 
-@pytest.fixture(scope="module", params=[pytest.param("chromium", marks=pytest.mark.slow)])
+@pytest.fixture(scope="module", params=[pytest.param("chromium", marks=_SLOW_AND_FULL)])
 def browser() -> Iterator[Any]:
     """It runs an event loop: a module's async tests and blocking clients must come before it."""
     path = which("chromium") or which("chromium-browser") or which("google-chrome")

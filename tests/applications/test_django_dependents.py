@@ -12,6 +12,7 @@ from tests.applications.databases import Databases
 from tests.support.programs import run_program
 
 
+@pytest.mark.full
 @pytest.mark.slow
 def test_a_move_loses_no_kind_of_dependent_row(databases: Databases, database_url: str) -> None:
     ran = run_program(

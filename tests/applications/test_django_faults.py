@@ -10,7 +10,7 @@ from tests.applications.databases import VENDORS, Databases
 from tests.applications.django_users import Users
 from tests.applications.scenarios import SCENARIOS, Scenario, World, world
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 
 @pytest.fixture(scope="module", params=VENDORS)

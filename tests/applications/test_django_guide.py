@@ -288,6 +288,7 @@ def test_sign_ups_and_the_admin_use_the_registry(
     ]
 
 
+@pytest.mark.full
 def test_the_tests_of_the_project_never_reach_the_real_registry(
     project: Path, names: NameStore, endpoints: str
 ) -> None:

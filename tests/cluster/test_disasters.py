@@ -27,7 +27,7 @@ from tests.support.cluster import SERVE_SECONDS, running_cluster
 from tests.support.eventually import eventually
 from tests.support.programs import run_program
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 GUIDE = Path(__file__).parents[2] / "docs/guides/disaster-recovery.md"
 
@@ -138,7 +138,6 @@ class Operator:
 
 
 @pytest.mark.parametrize("disaster", ("Most nodes are lost", "All nodes are lost"))
-@pytest.mark.full
 def test_no_name_gets_two_rows_if_the_guide_is_followed(tmp_path: Path, disaster: str) -> None:
     """The survivor lacks more than the backup, and the backup lacks the last names.
 
@@ -197,7 +196,7 @@ def _last_words(process: NodeProcess) -> str:
     return process.log_tail(3)
 
 
-@pytest.mark.parametrize("way", ("recover", pytest.param("restore", marks=pytest.mark.full)))
+@pytest.mark.parametrize("way", ("recover", "restore"))
 def test_no_new_cluster_begins_beside_old_nodes_and_those_that_boot_later_stop(
     tmp_path: Path, way: str
 ) -> None:
@@ -237,7 +236,6 @@ def test_no_new_cluster_begins_beside_old_nodes_and_those_that_boot_later_stop(
             assert names.lookup("user:early")
 
 
-@pytest.mark.full
 def test_the_steps_of_the_guide_undo_a_recovery(tmp_path: Path) -> None:
     """The recovered node lacks a name, and the old nodes have stopped because of it."""
     with running_cluster(tmp_path / "cluster") as cluster:

@@ -21,7 +21,7 @@ from tests.support.cluster import SERVE_SECONDS, finish, repair, role_ids, runni
 from tests.support.history import History
 from tests.support.programs import run_program
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 EXIT_STORAGE, EXIT_FATAL = 3, 70
 
@@ -73,7 +73,6 @@ def _warnings(cluster: LocalCluster, node_id: str) -> list[str]:
     return list(cluster.statuses()[node_id].warnings)
 
 
-@pytest.mark.full
 def test_a_full_disk_stops_its_node_only(tmp_path: Path, history: History) -> None:
     with cluster_on_small_disks(tmp_path / "cluster", nodes=3) as cluster:
         _, (node_id, _) = role_ids(cluster)
@@ -116,7 +115,6 @@ def test_a_nearly_full_disk_causes_a_warning_and_refuses_new_names(tmp_path: Pat
             assert store.register("user:last")
 
 
-@pytest.mark.full
 def test_a_damaged_state_can_be_replaced_by_a_copy_from_another_node(
     cluster: LocalCluster, history: History
 ) -> None:

@@ -21,7 +21,7 @@ from tests.support.eventually import eventually
 from tests.support.history import History
 from tests.support.programs import run_program
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 FOUNDERS = ["n1", "n2", "n3"]
 ALL = [*FOUNDERS, "n4", "n5"]
@@ -83,7 +83,6 @@ def _change_with_kill(
         under_way.result(SERVE_SECONDS)
 
 
-@pytest.mark.full
 def test_a_cluster_grows_to_five_nodes_and_shrinks_again_under_load(
     cluster: LocalCluster, history: History
 ) -> None:
@@ -151,7 +150,6 @@ def _refused(cluster: LocalCluster, node_id: str, options: Sequence[str] = ()) -
     return run_program(*command, stdin=subprocess.DEVNULL).returncode
 
 
-@pytest.mark.full
 def test_an_emptied_node_neither_votes_nor_serves_until_it_rejoins(
     cluster: LocalCluster, history: History
 ) -> None:

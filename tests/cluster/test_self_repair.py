@@ -16,7 +16,7 @@ from tests.support.callers import Load
 from tests.support.cluster import SERVE_SECONDS, environment_of, finish, logs_of_failures, role_ids
 from tests.support.history import History
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 _NAMES = [f"filler:{number * 2654435761 % 2**32:08x}" for number in range(3000)]
 
@@ -46,7 +46,6 @@ def _wait_for(cluster: LocalCluster, node_id: str, event: str) -> None:
     cluster.wait_until(lambda: event in log.read_text(), event, timeout=2 * SERVE_SECONDS)
 
 
-@pytest.mark.full
 def test_damage_to_applied_log_entries_on_two_nodes_stops_neither(cluster: LocalCluster) -> None:
     for node_id in ("n1", "n2"):
         segment = max((_stop_with_names(cluster, node_id) / "log").glob("*.wal"))
@@ -60,7 +59,6 @@ def test_damage_to_applied_log_entries_on_two_nodes_stops_neither(cluster: Local
             assert store.register(f"user:after-{node_id}", "ann")
 
 
-@pytest.mark.full
 def test_a_running_node_writes_a_damaged_identity_again(cluster: LocalCluster) -> None:
     file = cluster.config.node("n1").data_dir / "identity"
     before = file.read_bytes()
@@ -69,7 +67,6 @@ def test_a_running_node_writes_a_damaged_identity_again(cluster: LocalCluster) -
     assert file.read_bytes() == before
 
 
-@pytest.mark.full
 def test_a_running_node_finds_a_damaged_table_and_refills_itself(
     cluster: LocalCluster, history: History
 ) -> None:
@@ -122,7 +119,6 @@ def test_a_node_repairs_itself_although_its_file_lists_no_other_member(
         assert not store.cluster.status()[0].node.raft.vacant_seats
 
 
-@pytest.mark.full
 def test_a_node_that_a_damaged_block_stops_refills_itself_with_tls_and_tokens(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

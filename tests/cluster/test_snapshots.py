@@ -16,7 +16,7 @@ from tests.support.cluster import SERVE_SECONDS, finish, role_ids, running_clust
 from tests.support.eventually import eventually
 from tests.support.history import History
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 _PIECE_BYTES = 512 * 1024
 _BATCH = 500

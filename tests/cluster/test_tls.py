@@ -28,6 +28,7 @@ pytestmark = pytest.mark.cluster
 ALERT = b"\x15\x03"
 
 
+@pytest.mark.full
 def test_only_nodes_of_the_cluster_are_answered(tmp_path: Path, history: History) -> None:
     """A peer without a certificate of the cluster's authority receives nothing, under load and
     while the leader changes."""

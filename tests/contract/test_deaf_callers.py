@@ -29,7 +29,7 @@ from tests.support.http2 import RawCaller
 from tests.support.running_node import REGISTRY, RunningNode, start, until
 from tests.support.stubs import error_from_rpc
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 
 async def test_a_blocked_health_watcher_delays_no_other(tmp_path: Path) -> None:

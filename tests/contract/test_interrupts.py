@@ -28,6 +28,7 @@ CALLS: dict[str, Callable[[NameStore], object]] = {
 
 # What interrupts a destructor is dropped, by Python, which says so.
 pytestmark = [
+    pytest.mark.full,
     pytest.mark.slow,
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
@@ -58,7 +59,6 @@ def test_an_interrupted_caller_can_call_again(store: NameStore) -> None:
         assert others_find_it(store)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("name", CALLS)
 def test_the_first_call_of_a_client_may_be_interrupted(node: ServedNode, name: str) -> None:
     """It opens channels and streams, and starts threads, which the next calls need."""

@@ -26,7 +26,7 @@ from tests.support.postgres import Postgres, url_of
 from tests.support.proxy import Proxy
 from tests.support.served_node import served_node
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 # Keeps the registry open after a promotion, although these servers have no synchronous standby.
 VOUCHED: dict[str, Any] = {"failover": "lossless", "durable_storage": True}
@@ -78,7 +78,6 @@ def test_a_node_reads_nothing_from_a_read_only_server_and_leaves_it(url: str) ->
         assert (ask(engine, "user:ann"), is_taken(engine, "user:ann")) == (Verdict.GRANTED, True)
 
 
-@pytest.mark.full
 def test_nodes_leave_an_old_primary_and_never_return(
     server: Postgres, standby: Postgres, tmp_path: Path
 ) -> None:
@@ -106,7 +105,6 @@ def test_nodes_leave_an_old_primary_and_never_return(
         assert ask(engine, "user:ann", timeout=0.3) is errors.NoDatabase
 
 
-@pytest.mark.full
 def test_a_read_only_old_primary_is_left_without_closing_the_registry(
     server: Postgres, standby: Postgres
 ) -> None:
@@ -119,7 +117,6 @@ def test_a_read_only_old_primary_is_left_without_closing_the_registry(
         assert (is_taken(engine, "user:ann"), engine.meta.closure) == (True, None)
 
 
-@pytest.mark.full
 def test_a_commit_that_waited_on_an_old_primary_is_decided_again(
     server: Postgres, standby: Postgres
 ) -> None:
@@ -158,7 +155,6 @@ def test_two_addresses_of_one_server_are_not_two_primaries(postgres: Postgres, u
         assert check_database(config_for(url.replace("@", f"@{proxy.address},")))[1] == []
 
 
-@pytest.mark.full
 def test_the_switchover_of_the_guide_loses_nothing(
     server: Postgres, standby: Postgres, tmp_path: Path
 ) -> None:
@@ -181,7 +177,6 @@ def test_the_switchover_of_the_guide_loses_nothing(
         assert (bool(names.register("user:ann")), bool(names.register("user:bob"))) == (False, True)
 
 
-@pytest.mark.full
 def test_a_running_node_says_that_a_promoted_standby_lacked_commits(
     server: Postgres, standby: Postgres
 ) -> None:

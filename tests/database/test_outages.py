@@ -26,13 +26,12 @@ from tests.support.postgres import Postgres, url_of
 from tests.support.proxy import Proxy
 from tests.support.served_node import served_node
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 WAITS = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 CANCEL_WAITS = f"SELECT pg_cancel_backend(pid) FROM ({WAITS}) AS waits"
 
 
-@pytest.mark.full
 def test_while_the_database_hangs_every_call_ends_and_status_answers(
     server: Postgres, tmp_path: Path
 ) -> None:
@@ -72,7 +71,6 @@ def test_while_the_database_hangs_every_call_ends_and_status_answers(
             assert next(iter(feed)).record.name == "user:bob"
 
 
-@pytest.mark.full
 def test_a_node_stops_while_the_database_hangs(server: Postgres) -> None:
     with running_engine(server.url()) as engine:
         server.pause()
@@ -100,7 +98,6 @@ def test_a_crash_loses_nothing_and_does_not_close_the_registry(server: Postgres)
         assert (waiting.result(), ask(engine, "user:ann")) == (Verdict.GRANTED, Verdict.TAKEN)
 
 
-@pytest.mark.full
 def test_a_commit_counts_only_once_the_synchronous_standby_has_it(server: Postgres) -> None:
     """If its wait is cancelled, PostgreSQL confirms the commit, and only warns.
 
@@ -207,7 +204,6 @@ def test_the_promotion_of_an_asynchronous_standby_closes_the_registry(
             assert ask(engine, "user:later") is Verdict.GRANTED
 
 
-@pytest.mark.full
 def test_a_lossless_failover_keeps_the_registry_open(server: Postgres) -> None:
     with running_engine(server.url()):
         pass

@@ -36,7 +36,7 @@ from tests.support.postgres import Postgres
 from tests.support.programs import run_program
 from tests.support.served_node import server_process
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 TABLES = "namestore.head, namestore.lease, namestore.state"
 
@@ -166,7 +166,6 @@ def test_a_commit_fails_if_rows_were_replaced_since_the_read(url: str, change: s
         assert not state.tables.commit(connection, head, {META_KEY: encode_meta(head.meta)})
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("target", ("", "recovery_target = immediate"))
 def test_a_recovery_closes_the_registry_although_failovers_are_lossless(
     server: Postgres, target: str
@@ -189,7 +188,6 @@ def test_a_recovery_closes_the_registry_although_failovers_are_lossless(
             assert cause_of(engine) is Cause.DATABASE_RECOVERED
 
 
-@pytest.mark.full
 def test_closed_protects_the_names_that_a_disk_snapshot_lacks(
     server: Postgres, tmp_path: Path
 ) -> None:

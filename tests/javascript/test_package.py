@@ -27,7 +27,7 @@ from tests.support.served_node import served_node
 from tests.support.servers import closed_port
 from tests.support.wheel import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("tarball")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("tarball"), pytest.mark.full]
 
 TITLES = ("Hello, World!", "Don\u2019t ÆØÅ Straße Łódź İı ™ ﬁ", "a-long-title " * 9, "x" * 60)
 
@@ -133,17 +133,14 @@ def test_client(nodes: dict[str, Any], authority: Authority, tmp_path: Path) -> 
         run_tests("client.test.mjs", NODES=json.dumps(nodes | more, default=str))
 
 
-@pytest.mark.full
 def test_a_node_and_the_registry_in_memory_pass_the_same_tests(nodes: dict[str, Any]) -> None:
     run_tests("contract.test.mjs", NODES=json.dumps(nodes))
 
 
-@pytest.mark.full
 def test_documents_in_mongodb(nodes: dict[str, Any], mongodb: Any) -> None:
     run_tests("documents.test.mjs", NODES=json.dumps(nodes), MONGODB_URL=mongodb.url)
 
 
-@pytest.mark.full
 def test_ids_come_from_the_driver_of_the_collection(
     nodes: dict[str, Any], mongodb: Any, tmp_path: Path
 ) -> None:
@@ -155,7 +152,6 @@ def test_ids_come_from_the_driver_of_the_collection(
     assert collection.count_documents({}) == 0
 
 
-@pytest.mark.full
 def test_unsafe_ways_to_use_mongodb_are_refused(sharded_mongodb: ShardedCluster) -> None:
     def error_of(url: str, collection: Any, code: str = CREATE) -> str:
         program = ("node", "--input-type=module", "-e", code)
@@ -171,7 +167,6 @@ def test_unsafe_ways_to_use_mongodb_are_refused(sharded_mongodb: ShardedCluster)
     assert "ConfigError: two" in error_of(sharded_mongodb.url, sharded_mongodb.new_twins(), READ)
 
 
-@pytest.mark.full
 def test_documents_in_dynamodb(nodes: dict[str, Any], dynamodb: Any, tmp_path: Path) -> None:
     project = project_with(tmp_path, "@aws-sdk/client-dynamodb")
     shutil.copytree(PACKAGE / "test", project / "test")
@@ -179,7 +174,6 @@ def test_documents_in_dynamodb(nodes: dict[str, Any], dynamodb: Any, tmp_path: P
     run_tests("documents.test.mjs", project, NODES=json.dumps(nodes), **variables)
 
 
-@pytest.mark.full
 @pytest.mark.cluster
 def test_callers_notice_nothing_when_the_leader_dies_or_pauses(tmp_path: Path) -> None:
     """A retry with a new key would find its name taken, and end the program."""

@@ -86,6 +86,7 @@ def check_calls(commands: Path, directory: Path) -> None:
         checked(commands / "namestore-cli", "--endpoints", node.endpoint, "status")
 
 
+@pytest.mark.full
 def test_wheel_holds_the_package_and_the_protos(wheel: Path) -> None:
     files = {
         path.relative_to(base).as_posix()

@@ -19,7 +19,7 @@ from tests.properties.mixed_calls import Driver
 from tests.support.postgres import Postgres
 from tests.support.served_node import registry
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 _STEPS = 70
 # Only times and request ids may differ, and the revision at which a policy refuses a name.
@@ -81,9 +81,7 @@ def both(tmp_path: Path, postgres: Postgres, monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.timeout(900)  # for the further seeds, on a busy machine
-@pytest.mark.parametrize(
-    "seeds", (range(1), pytest.param(range(1, 16), marks=pytest.mark.full)), ids=str
-)
+@pytest.mark.parametrize("seeds", (range(1), range(1, 16)), ids=str)
 def test_both_engines_keep_the_promises_and_answer_alike(both: Any, seeds: range) -> None:
     for seed in seeds:
         driver = Driver(both, seed, both.allow_steps)

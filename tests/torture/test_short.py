@@ -13,7 +13,7 @@ import pytest
 from tests.support.drawn import DRAWN
 from tests.support.eventually import eventually
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.full]
 
 ROOT = Path(__file__).resolve().parents[2]
 

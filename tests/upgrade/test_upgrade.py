@@ -14,7 +14,7 @@ from tests.upgrade.changes import change, move
 from tests.upgrade.run import Run
 from tests.upgrade.upgrade import upgrade
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 
 def check_answers(run: Run) -> None:
@@ -33,7 +33,6 @@ def test_no_call_fails_while_a_cluster_is_upgraded_and_goes_back(tmp_path: Path)
     check_answers(run)
 
 
-@pytest.mark.full
 def test_no_call_fails_while_the_leader_moves_to_another_address(tmp_path: Path) -> None:
     """The other nodes find it without a restart. The steps are those of
     `docs/guides/adding-and-removing-nodes.md`."""
