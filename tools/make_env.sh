@@ -34,5 +34,6 @@ if ! is_usable "$dir/bin/python"; then
     "$python" -m venv --clear "$dir"
 fi
 echo "installing namestore[$extra] into $dir (the first time, this can take minutes)"
-# Most modules of the tools are never imported. Python compiles the others on their first use.
-"$dir/bin/python" -m pip install --quiet --no-compile --editable ".[server,tls,$extra]"
+# `make test` imports few modules of the tools, and Python compiles those on their first use.
+[[ $extra == dev ]] && compile=--no-compile || compile=--compile
+"$dir/bin/python" -m pip install --quiet $compile --editable ".[server,tls,$extra]"
