@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -149,6 +150,12 @@ def test_release_frees_only_the_names_of_this_table(names: NameStore, eu: Site) 
         "neighbour": f"{eu.name}.{t}.x1",
         "unprotected": "team-1",
     }
+
+
+def test_protect_runs_where_files_are_not_utf_8_by_default(eu: Site) -> None:
+    """As on Windows."""
+    ascii_only = os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    subprocess.run([*CLI, *eu.protect_words(f"{filled(eu)}.name")], env=ascii_only, check=True)
 
 
 def test_writers_pass_while_protect_waits_for_its_lock(names: NameStore, eu: Site) -> None:
