@@ -80,10 +80,9 @@ def both(tmp_path: Path, postgres: Postgres, monkeypatch: pytest.MonkeyPatch) ->
         yield made
 
 
-@pytest.mark.timeout(900)  # for the further seeds, on a busy machine
-@pytest.mark.parametrize("seeds", (range(1), range(1, 16)), ids=str)
-def test_both_engines_keep_the_promises_and_answer_alike(both: Any, seeds: range) -> None:
-    for seed in seeds:
+@pytest.mark.timeout(900)  # on a busy machine
+def test_both_engines_keep_the_promises_and_answer_alike(both: Any) -> None:
+    for seed in range(16):
         driver = Driver(both, seed, both.allow_steps)
         try:
             driver.run(_STEPS)
