@@ -43,6 +43,7 @@ if TYPE_CHECKING:
         NameHistory,
         NameRecord,
         NamespaceState,
+        NewClaim,
         NewName,
         NodeRole,
         NodeStatus,
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
         RaftStatus,
         Refusal,
         RegisterResult,
+        Settled,
     )
     from namestore.core.policy import (
         PRESETS,
@@ -83,7 +85,9 @@ __all__ = [
     "PolicyDetails",
     "CheckResult",
     "LookupResult",
+    "NewClaim",
     "OpenClaim",
+    "Settled",
     # Changes and streams
     "NameEvent",
     "EventKind",

@@ -14,6 +14,7 @@ The first level says whether the request was applied:
     │   ├── RevisionCompacted
     │   ├── ChangeUnderWay      another change of members, policy or name is in progress
     │   ├── NameTaken           (client) the slug, reservation or claim was not granted
+    │   ├── ClaimsRefused       (client) the claims of a row were not granted
     │   ├── NameRefused         (frameworks) a row cannot have its name
     │   ├── DocumentMissing     (documents) no document has the key
     │   ├── DocumentExists      (documents) another document has the key
@@ -155,6 +156,23 @@ class NameTaken(Refused):
         self.result = cast("NotGranted", result)  # optional only for pickle and mocks
 
 
+class ClaimsRefused(Refused):
+    """None of the claims of a row was granted, because at least one of them was refused.
+
+    Attributes:
+        errors: The reason for each refused claim, by its position. It is never empty.
+    """
+
+    def __init__(
+        self,
+        message: str,
+        errors: Mapping[int, NameTaken | InvalidName] | None = None,
+        **metadata: str,
+    ) -> None:
+        super().__init__(message, **metadata)
+        self.errors = dict(errors or {})  # optional only for pickle
+
+
 class NameRefused(Refused):
     """A row was not written, because its name is taken, invalid or otherwise refused.
 
@@ -164,12 +182,14 @@ class NameRefused(Refused):
         message: A sentence that the application can show to its user. It hides the holder.
         field: The model's field with the name, such as "username".
         refusal: The `namestore.Refusal`; `INVALID_BY_POLICY` for every invalid name.
+        others: The errors for the row's further fields that were refused in the same call.
     """
 
     def __init__(self, message: str, refusal: Refusal | None = None, **metadata: str) -> None:
         super().__init__(message, **metadata)
         self.field = metadata.get("field", "")
         self.refusal = cast("Refusal", refusal)  # optional only for pickle and mocks
+        self.others: list[NameRefused] = []
 
 
 class DocumentMissing(Refused):

@@ -54,6 +54,7 @@ from namestore.errors import InvalidRequest, InvariantViolation, NoQuorum
 from namestore.rpc import methods
 from namestore.rpc.methods import Method
 from namestore.rpc.request_ids import draw_request_id
+from namestore.rpc.requests import claim_parts
 from namestore.server.service.in_process import network_to
 from namestore.storage.interfaces import StateView
 from namestore.v1.registry_pb2 import ClaimRequest, RegisterManyRequest
@@ -167,15 +168,21 @@ class _Channel(Channel):
         elif ending == "taken" and method in (methods.REGISTER, methods.REGISTER_MANY):
             self._planned.popleft()
             await super().call(method, _by_somebody_else(request), timeout)
-        elif ending == "taken" and isinstance(request, ClaimRequest) and request.names:
+        elif ending == "taken" and (claim := _first_that_takes(request)):
             self._planned.popleft()
-            await super().call(methods.REGISTER_MANY, _by_somebody_else(request), timeout)
+            await super().call(methods.REGISTER_MANY, _by_somebody_else(claim), timeout)
         return await super().call(method, request, timeout, opened)
 
     def _fail(self, method: Method, request: Any, timeout: float, failure: Failure) -> NoReturn:
         attempts = Attempts(method, request, timeout, 1, self.random)
         attempts.failed(_NODE_ID, failure, was_sent=True, left=0.0)
         raise InvariantViolation("there was no time for another attempt")
+
+
+def _first_that_takes(request: Any) -> Any:
+    """Returns the first claim of a request that takes a name, or None."""
+    claims = claim_parts(request) if isinstance(request, ClaimRequest) else []
+    return next((each for each in claims if each.names), None)
 
 
 def _by_somebody_else(request: Any) -> Register | RegisterManyRequest:

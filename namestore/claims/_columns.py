@@ -1,4 +1,4 @@
-"""Orders the claims of one write, so that a name can move between the columns of a row.
+"""Claims the names of one write together, in an order that lets a name move between its columns.
 
 Invariant: a column takes the name of another one only after that has given it up in the same
 transaction. The name is pending in between, so no other row can take it.
@@ -6,56 +6,108 @@ transaction. The name is pending in between, so no other row can take it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple, Protocol
 
-from namestore.errors import NameRefused
+from namestore.claims import Source, Wanted
+from namestore.claims._rows import Translation, raise_refusals
+from namestore.errors import ClaimsRefused, NameTaken
 from namestore.rpc.refusals import Refusal
 
 
 class Renaming(NamedTuple):
-    """What a write does to the name in one column. With neither name, it changes nothing.
+    """What a write does to the name in one column.
 
     Attributes:
-        namespace: The column's namespace.
-        old: The name that the column gives up.
-        new: Its candidates.
-        claim: Calls `Claims.change` with `old` and `new`. Returns the granted value, or raises
-            `NameRefused`.
+        is_protected: Whether triggers claim the name.
+        translation: Turns errors into those of the column's field.
     """
 
-    namespace: str
-    old: str | None
-    new: Sequence[str]
-    claim: Callable[[str | None, Sequence[str]], str | None]
+    source: Source
+    wanted: Wanted
+    is_protected: bool
+    translation: Translation
 
 
-def claim_columns(renamings: Sequence[Renaming]) -> list[str | None]:
-    """Claims the names of a row's columns. Returns the granted value for each.
+class Writer(Protocol):
+    """The transaction that writes the row."""
 
-    Only the registry knows which spellings are one name. So a column whose name is taken tries
-    again after the others, if one of them may be giving that name up.
+    def change_all(self, changes: Sequence[tuple[Source, Wanted]]) -> Sequence[str | None]:
+        """Calls `Claims.change_all`, and returns the granted names."""
+        ...
+
+    def choose(self, owner: str, old: str | None, new: Sequence[str]) -> str | None:
+        """Calls `Claims.choose`."""
+        ...
+
+
+def claim_columns(writer: Writer, renamings: Sequence[Renaming | None]) -> list[str | None]:
+    """Claims the names of a row's columns. Returns the granted name for each, if any.
+
+    Args:
+        writer: The transaction.
+        renamings: One for each column. None: its name stays.
 
     Raises:
-        NameRefused: The caller must roll back all claims of the write.
+        NameRefused: No name was claimed. Its `others` has the further columns that were refused.
     """
     granted: list[str | None] = [None] * len(renamings)
-    changes = ((place, each) for place, each in enumerate(renamings) if each.old or each.new)
-    waiting = dict(sorted(changes, key=lambda change: bool(change[1].new)))
-    while waiting:
-        count = len(waiting)
-        for place, own in list(waiting.items()):
-            try:
-                granted[place] = own.claim(own.old, own.new)
-                del waiting[place]
-            except NameRefused as error:
-                others = (each for other, each in waiting.items() if other != place)
-                may_help = any(each.old and each.namespace == own.namespace for each in others)
-                if error.refusal is not Refusal.TAKEN or not may_help:
-                    raise
-        if len(waiting) == count:  # they may be swapping their names
-            for place, own in waiting.items():
-                if own.old:
-                    own.claim(own.old, ())
-                    waiting[place] = own._replace(old=None)
+    steps = []
+    for place, each in enumerate(renamings):
+        if each and each.is_protected:
+            with each.translation():
+                granted[place] = writer.choose(*each.wanted)
+        elif each:
+            steps.append((place, each))
+    if steps:
+        with steps[0][1].translation():
+            for place, name in _in_some_order(writer, sorted(steps, key=_takes_a_name)):
+                granted[place] = name
     return granted
+
+
+_Step = tuple[int, Renaming]  # with the place of its column
+
+
+def _in_some_order(writer: Writer, steps: list[_Step]) -> list[tuple[int, str | None]]:
+    """Claims all steps. A column whose name is taken tries again after those that may give it up.
+
+    The order cannot be computed here, because only the registry knows which spellings are one name.
+    """
+    while True:
+        try:
+            names = writer.change_all([(each.source, each.wanted) for _, each in steps])
+        except ClaimsRefused as refused:
+            errors = refused.errors
+        else:
+            return [(place, name) for (place, _), name in zip(steps, names, strict=True)]
+        final = {steps[at][0]: at for at in errors if not _may_get_free(at, steps, errors)}
+        if final:
+            in_order = (final[place] for place in sorted(final))
+            raise_refusals((steps[at][1].translation, errors[at]) for at in in_order)
+        first = [step for at, step in enumerate(steps) if at not in errors]
+        last = [steps[at] for at in errors]
+        if min(errors) == len(first):  # they were last already, so they may be swapping their names
+            first += [_with(step, new=()) for step in last if step[1].wanted.old]
+            last = [_with(step, old=None) for step in last]
+        steps = first + last
+
+
+def _may_get_free(at: int, steps: Sequence[_Step], errors: Mapping[int, Exception]) -> bool:
+    """Returns True if a step's name is taken, and another step had yet to give up such a name."""
+    error, namespace = errors[at], steps[at][1].source.namespace
+    is_taken = isinstance(error, NameTaken) and error.result.refusal is Refusal.TAKEN
+    return is_taken and any(
+        each.wanted.old and each.source.namespace == namespace
+        for other, (_, each) in enumerate(steps)
+        if other > at or (other in errors and other != at)
+    )
+
+
+def _with(step: _Step, **fields: Any) -> _Step:
+    place, renaming = step
+    return place, renaming._replace(wanted=renaming.wanted._replace(**fields))
+
+
+def _takes_a_name(step: _Step) -> bool:
+    return bool(step[1].wanted.new)

@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
 from enum import Enum
-from typing import Any
+from typing import Any, NoReturn
 
 from namestore import errors
 from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, Slugify, slug_candidates
-from namestore.client.values import CheckResult, NotGranted, reason_from
+from namestore.client.values import CheckResult, NewClaim, NotGranted, reason_from
 from namestore.core.policy import details_in
 from namestore.rpc.refusals import Refusal, sentence
 
@@ -24,6 +25,8 @@ SLUG_CHARS_MIN = 16
 Values = Sequence[Any]
 # Why a name is refused, from a check or from a claim.
 Answer = CheckResult | NotGranted
+# Returns `translated_errors` for one field.
+Translation = Callable[[], AbstractContextManager[None]]
 
 _ESCAPES = str.maketrans({"%": "%25", "/": "%2F"})
 
@@ -91,6 +94,32 @@ def translated_errors(
         # A claim with an unknown outcome rolls back, because its id has left the table.
         message = f"{field} was not changed, because namestore is unavailable: {error.message}"
         raise unavailable(message, field=field) from error
+
+
+def raise_refusals(refusals: Iterable[tuple[Translation, Exception]]) -> NoReturn:
+    """Raises the error for the first of several refused claims, with the others in `others`."""
+    found = []
+    for translation, error in refusals:
+        try:
+            with translation():
+                raise error
+        except errors.NameRefused as refused:
+            found.append(refused)
+    found[0].others = found[1:]
+    raise found[0]
+
+
+def without_malformed(
+    claims: Sequence[NewClaim], refused: errors.ClaimsRefused
+) -> list[NewClaim] | None:
+    """Returns the claims without an old name that was refused as malformed; None if none was.
+
+    The registry cannot have such a name, so the row has nothing to give up.
+    """
+    for place, error in refused.errors.items():
+        if error.metadata.get("field") == "old_name":
+            return [*claims[:place], replace(claims[place], old_name=None), *claims[place + 1 :]]
+    return None
 
 
 def as_answer(error: errors.InvalidRequest) -> CheckResult:

@@ -27,6 +27,7 @@ from typing import Any, Self, TypeVar, cast
 
 from google.protobuf.message import Message
 
+from namestore.client.backlog import CALL_SECONDS_MAX, Backlog
 from namestore.client.batcher import PERMANENT, Lookup, Register
 from namestore.client.channel import Channel
 from namestore.client.connection import Http2Network, Network, NoAnswer, Path, Tls, Token
@@ -53,12 +54,14 @@ from namestore.client.values import (
     NameHistory,
     NameRecord,
     NamespaceState,
+    NewClaim,
     NewName,
     NotGranted,
     OpenClaim,
     PutResult,
     RegisterResult,
     Seconds,
+    Settled,
     Ttl,
     check_result_from,
     claim_from,
@@ -80,6 +83,7 @@ from namestore.core.limits import BATCH_REQUESTS_MAX, PAGE_SIZE_MAX, REQUEST_ID_
 from namestore.core.names import normalized_name, shown
 from namestore.core.policy import Policy, PolicyReason, details_as_metadata
 from namestore.errors import (
+    ClaimsRefused,
     ClientMisuse,
     ConfigError,
     InvalidName,
@@ -116,6 +120,8 @@ _REVISION_MAX = 2**64 - 1
 _TIMEOUT_SECONDS_MAX = 1_000_000
 _ATTEMPTS_MAX = BATCH_REQUESTS_MAX
 _PLACE = re.compile(r"(requests|names)\[(\d+)\]")
+_OTHER_CLAIM = re.compile(r"others\[(\d+)\]\.")
+_SETTLED_POLL_SECONDS = 0.005
 
 ItemT = TypeVar("ItemT")
 
@@ -143,13 +149,16 @@ class NameStore:
         token: Token = None,
         weights: Weights = DEFAULT_WEIGHTS,
         discover: bool = False,
+        wait_for_settle: bool = False,
     ) -> None:
         addresses = parse_endpoints(endpoints)
         network = Http2Network(tls, certificate, token)
         if not isinstance(cast("object", weights), Weights):
             raise ConfigError(f"weights is {type(weights).__name__}; give a namestore.Weights")
-        # Forked children must not draw the same numbers.
-        self._set_up(addresses, network, timeout, SystemRandom(), weights, bool(discover))
+        if not isinstance(cast("object", wait_for_settle), bool):
+            raise ConfigError(f"wait_for_settle is {wait_for_settle!r}; give True or False")
+        random = SystemRandom()  # forked children must not draw the same numbers
+        self._set_up(addresses, network, timeout, random, weights, bool(discover), wait_for_settle)
 
     @classmethod
     def _over(
@@ -168,8 +177,11 @@ class NameStore:
         random: Random,
         weights: Weights = DEFAULT_WEIGHTS,
         discover: bool = False,
+        wait_for_settle: bool = True,
     ) -> None:
         self._addresses = tuple(addresses)
+        self._waits_for_settle = wait_for_settle
+        self._backlogs: dict[tuple[int, str], Backlog] = {}  # by process and database
         self._weights, self._discover = weights, discover
         self._network = network
         self._timeout = checked_timeout(timeout)
@@ -182,11 +194,12 @@ class NameStore:
 
     def __getstate__(self) -> tuple[Any, ...]:
         """Supports pickling. A client in another process opens its own connections."""
-        return self._addresses, self._network, self._timeout, self._weights, self._discover
+        options = self._weights, self._discover, self._waits_for_settle
+        return self._addresses, self._network, self._timeout, *options
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
-        addresses, network, timeout, weights, discover = state
-        self._set_up(addresses, network, timeout, SystemRandom(), weights, discover)
+        addresses, network, timeout, *options = state
+        self._set_up(addresses, network, timeout, SystemRandom(), *options)
 
     # -- names --------------------------------------------------------------------------------
 
@@ -753,10 +766,16 @@ class NameStore:
         return ClaimCalls(self)
 
     async def close(self) -> None:
-        """Closes the connections. Calls in progress fail."""
-        self._closed = True
-        _close_all(self._channels)
-        await self._network.close()
+        """Closes the connections; see `namestore.NameStore.close`."""
+        own = [each for (pid, _), each in self._backlogs.copy().items() if pid == os.getpid()]
+        until = time.monotonic() + CALL_SECONDS_MAX
+        try:
+            while any(each.is_busy for each in own) and time.monotonic() < until:  # noqa: ASYNC110
+                await asyncio.sleep(_SETTLED_POLL_SECONDS)  # another thread does the work
+        finally:
+            self._closed = True
+            _close_all(self._channels)
+            await self._network.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -952,22 +971,65 @@ class ClaimCalls:
         timeout: Seconds | None = None,
     ) -> NameRecord | None:
         """Claims the names of a row; see `namestore.ClaimCalls.claim`."""
+        claim = NewClaim(claim_id, owner, several(names), old_name, from_database)
+        if not claim.names and not old_name:
+            raise InvalidRequest("a claim needs names, old_name or both", field="names")
+        try:
+            (record,) = await self.claim_all(
+                database,
+                [claim],
+                follows=follows,
+                override=override,
+                skip_hold_back=skip_hold_back,
+                redirect=redirect,
+                timeout=timeout,
+            )
+        except ClaimsRefused as error:
+            raise error.errors[0] from None
+        return record
+
+    async def claim_all(
+        self,
+        database: str,
+        claims: Iterable[NewClaim],
+        *,
+        follows: Iterable[str] = (),
+        override: bool = False,
+        skip_hold_back: bool = False,
+        redirect: bool = True,
+        timeout: Seconds | None = None,
+    ) -> builtins.list[NameRecord | None]:
+        """Claims all names of a row, or none; see `namestore.ClaimCalls.claim_all`."""
+        given = [_claim_fields(*each) for each in enumerate(several(claims, "claims"))]
+        places = [place for place, each in enumerate(given) if each["names"] or each["old_name"]]
+        if not places:
+            return [None] * len(given)
         request = registry.ClaimRequest(
-            claim_id=_checked_text(claim_id, "claim_id"),
+            **given[places[0]],
+            others=[registry.OtherClaim(**given[place]) for place in places[1:]],
             database=_checked_text(database, "database"),
-            owner=_checked_text(owner),
-            names=[_checked_name(name) for name in several(names)],
-            old_name=_checked_text(old_name or "", "old_name", InvalidName),
             follows=[_checked_text(each, "follows") for each in several(follows, "follows")],
-            from_database=_checked_text(from_database, "from_database"),
             override=bool(override),
             skip_hold_back=bool(skip_hold_back),
             skip_redirect=not redirect,
         )
-        response = await self._names._call(request, self._names._seconds(timeout))
+        try:
+            response = await self._names._call(request, self._names._seconds(timeout))
+        except InvalidName as error:
+            raise _malformed(error, places) from None
+        answers = dict(zip(places, (response, *response.others), strict=True))
         if not response.claimed:
-            raise refused(not_granted_from(request.names[0], response, b""))
-        return record_from(response.record) if request.names else None
+            raise _claims_refused(
+                {
+                    place: refused(not_granted_from(given[place]["names"][0], answer, b""))
+                    for place, answer in answers.items()
+                    if answer.refusal
+                }
+            )
+        return [
+            record_from(answers[place].record) if each["names"] else None
+            for place, each in enumerate(given)
+        ]
 
     async def settle(
         self,
@@ -976,7 +1038,7 @@ class ClaimCalls:
         committed: Iterable[str] = (),
         rolled_back: Iterable[str] = (),
         timeout: Seconds | None = None,
-    ) -> builtins.list[str]:
+    ) -> Settled:
         """Ends claims; see `namestore.ClaimCalls.settle`."""
         request = registry.SettleRequest(
             database=_checked_text(database, "database"),
@@ -987,7 +1049,22 @@ class ClaimCalls:
                 _checked_text(each, "rolled_back") for each in several(rolled_back, "rolled_back")
             ],
         )
-        return list((await self._names._call(request, self._names._seconds(timeout))).settled)
+        response = await self._names._call(request, self._names._seconds(timeout))
+        settled = Settled(response.settled)
+        settled.pending = tuple(response.pending)
+        return settled
+
+    async def settle_soon(self, database: str, committed: Iterable[str]) -> builtins.list[str]:
+        """Settles sign-ups in the background; see `namestore.ClaimCalls.settle_soon`."""
+        names, claim_ids = self._names, several(committed, "committed")
+        if names._waits_for_settle:
+            await self.settle(database, committed=claim_ids)
+            return claim_ids
+        seconds = min(names._timeout, CALL_SECONDS_MAX)
+        backlog = names._backlogs.setdefault((os.getpid(), database), Backlog())
+        return backlog.add(
+            claim_ids, lambda due: self.settle(database, committed=due, timeout=seconds)
+        )
 
     async def list(
         self,
@@ -1015,6 +1092,36 @@ class ClaimCalls:
             token = response.next_page_token
             if not token:
                 return found
+
+
+def _claim_fields(place: int, claim: NewClaim) -> dict[str, Any]:
+    """Converts a claim to the fields of a request."""
+    if not isinstance(cast("object", claim), NewClaim):
+        raise InvalidRequest(f"a claim is {type(claim).__name__}; give a NewClaim", field="claims")
+    try:
+        return {
+            "claim_id": _checked_text(claim.claim_id, "claim_id"),
+            "owner": _checked_text(claim.owner),
+            "names": [_checked_name(name) for name in several(claim.names)],
+            "old_name": _checked_text(claim.old_name or "", "old_name", InvalidName),
+            "from_database": _checked_text(claim.from_database, "from_database"),
+        }
+    except InvalidName as error:
+        raise _claims_refused({place: error}) from None
+
+
+def _malformed(error: InvalidName, places: Sequence[int]) -> ClaimsRefused:
+    """Finds the claim that has a malformed name. Its error looks like that of a first claim."""
+    field = error.metadata.get("field", "")
+    if not (other := _OTHER_CLAIM.match(field)):
+        return _claims_refused({places[0]: error})
+    metadata = error.metadata | {"field": field.removeprefix(other[0])}
+    own = InvalidName(error.message.removeprefix(other[0]), **metadata)
+    return _claims_refused({places[int(other[1]) + 1]: own})
+
+
+def _claims_refused(errors: dict[int, NameTaken | InvalidName]) -> ClaimsRefused:
+    return ClaimsRefused(" ".join(each.message for each in errors.values()), errors)
 
 
 def _roles(members: Iterable[MemberState]) -> builtins.list[cluster.Member]:

@@ -19,6 +19,7 @@ import socket
 import ssl
 import struct
 import threading
+import weakref
 from base64 import b64decode
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
@@ -49,6 +50,7 @@ from h2.settings import SettingCodes, Settings
 
 from namestore import _tracing as tracing
 from namestore import errors
+from namestore.client.portal import is_portal_thread
 from namestore.rpc.errors import DETAILS_KEY, Code, error_from_details
 from namestore.rpc.methods import Method
 
@@ -197,6 +199,12 @@ class Network(Protocol):
         ...
 
 
+# The process and the event loop of the application that last asked each network for a token.
+_application_loops: weakref.WeakKeyDictionary[
+    Http2Network, tuple[int, weakref.ref[asyncio.AbstractEventLoop]]
+] = weakref.WeakKeyDictionary()
+
+
 class Http2Network:
     """Connections over TCP, with or without TLS.
 
@@ -270,13 +278,24 @@ class Http2Network:
         try:
             async with asyncio.timeout(_TOKEN_SECONDS):
                 found = token() if iscoroutinefunction(token) else await _in_thread(token)
-                found = await found if isawaitable(found) else found
+                found = await self._awaited(found) if isawaitable(found) else found
         except (Exception, SystemExit) as error:  # whatever the application raises
             raise errors.Unavailable(f"the token function failed: {error!r}") from error
         checked = _checked_token(found)
         if not checked:  # a file that is being replaced
             raise errors.Unavailable("the token function returned an empty token")
         return checked
+
+    async def _awaited(self, token: Awaitable[str]) -> str:
+        """Awaits a token on the application's event loop, to which its code may be bound."""
+        if not is_portal_thread():
+            _application_loops[self] = os.getpid(), weakref.ref(asyncio.get_running_loop())
+            return await token
+        process, known = _application_loops.get(self, (0, lambda: None))
+        if process == os.getpid() and (loop := known()) and loop.is_running():
+            waiting = asyncio.wait_for(token, _TOKEN_SECONDS)
+            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(waiting, loop))
+        return await token
 
     async def close(self) -> None:
         """See `Network`."""

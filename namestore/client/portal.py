@@ -156,6 +156,12 @@ def portal() -> Portal:
     return found
 
 
+def is_portal_thread() -> bool:
+    """Returns True on the loop of this process's portal. It starts none."""
+    found = _portals.get(os.getpid())
+    return found is not None and found.is_this_thread
+
+
 def warn_inside_event_loop(client_loop: asyncio.AbstractEventLoop) -> None:
     """Warns once when a thread that runs an event loop is about to block."""
     global _has_warned

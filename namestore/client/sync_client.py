@@ -25,11 +25,13 @@ from namestore.client.values import (
     NameHistory,
     NameRecord,
     NamespaceState,
+    NewClaim,
     NewName,
     OpenClaim,
     PutResult,
     RegisterResult,
     Seconds,
+    Settled,
     Ttl,
     several,
 )
@@ -82,6 +84,9 @@ class NameStore:
             the node with the best score. See `cluster.scores`.
         discover: Also use the members of the cluster that `endpoints` lacks, such as new replicas,
             at the addresses that the cluster lists. These must be valid from here.
+        wait_for_settle: True: a sign-up waits until its names are settled, which takes a second
+            round trip. Set it on a platform that freezes or kills a process after its answer, such
+            as AWS Lambda. False: a background thread settles them; see `claims.settle_soon`.
 
     Raises:
         ConfigError: An endpoint is not a valid host:port, or a file cannot be used.
@@ -97,6 +102,7 @@ class NameStore:
         token: Token = None,
         weights: Weights = DEFAULT_WEIGHTS,
         discover: bool = False,
+        wait_for_settle: bool = False,
     ) -> None:
         self._names = async_client.NameStore(
             endpoints,
@@ -106,6 +112,7 @@ class NameStore:
             token=token,
             weights=weights,
             discover=discover,
+            wait_for_settle=wait_for_settle,
         )
 
     @classmethod
@@ -893,7 +900,10 @@ class NameStore:
         return ClaimCalls(self._names.claims)
 
     def close(self) -> None:
-        """Closes the connections. Calls in progress fail. Destructors can call it."""
+        """Closes the connections. Calls in progress fail. Destructors can call it.
+
+        It first waits up to five seconds for what `claims.settle_soon` has yet to settle.
+        """
         if sys.is_finalizing():
             return  # the connections end with the process
         background = portal()
@@ -1127,6 +1137,8 @@ class ClaimCalls:
     ) -> NameRecord | None:
         """Makes the new and the old name of a row pending, until `settle`.
 
+        It is the short form of `claim_all`, for a row with one name.
+
         Args:
             claim_id: A new random id: 1 to 64 of A-Z, a-z, 0-9, ".", "_" and "-".
             database: The name of the database that has the row, in the same form.
@@ -1174,6 +1186,52 @@ class ClaimCalls:
             timeout=timeout,
         )
 
+    def claim_all(
+        self,
+        database: str,
+        claims: Iterable[NewClaim],
+        *,
+        follows: Iterable[str] = (),
+        override: bool = False,
+        skip_hold_back: bool = False,
+        redirect: bool = True,
+        timeout: Seconds | None = None,
+    ) -> builtins.list[NameRecord | None]:
+        """Claims the names in all columns of a row, in one round trip. All are granted, or none.
+
+        Args:
+            database: As for `claim`.
+            claims: Up to 100 claims, with up to 1000 candidates in all. They must commit or roll
+                back together. They are decided in order, and each follows those before it. A claim
+                with neither `names` nor `old_name` is left out.
+            follows: As for `claim`; it applies to all claims, and so do the three options.
+            override: As for `claim`.
+            skip_hold_back: As for `claim`.
+            redirect: As for `claim`.
+            timeout: See `NameStore`.
+
+        Returns:
+            What `claim` returns, for each claim.
+
+        Raises:
+            ClaimsRefused: Nothing was changed. Its `errors` has the `NameTaken` or `InvalidName` of
+                each refused claim. If a name is malformed, it has only that one.
+            ChangeUnderWay: As for `claim`.
+            PermissionDenied: As for `claim`.
+
+        Retry: with the same arguments.
+        """
+        return _run(
+            self._calls.claim_all,
+            database,
+            several(claims, "claims"),
+            follows=several(follows, "follows"),
+            override=override,
+            skip_hold_back=skip_hold_back,
+            redirect=redirect,
+            timeout=timeout,
+        )
+
     def settle(
         self,
         database: str,
@@ -1181,7 +1239,7 @@ class ClaimCalls:
         committed: Iterable[str] = (),
         rolled_back: Iterable[str] = (),
         timeout: Seconds | None = None,
-    ) -> builtins.list[str]:
+    ) -> Settled:
         """Ends 1 to 1000 claims. Returns the ids of those that were not settled before.
 
         Args:
@@ -1204,6 +1262,26 @@ class ClaimCalls:
             rolled_back=several(rolled_back, "rolled_back"),
             timeout=timeout,
         )
+
+    def settle_soon(self, database: str, committed: Iterable[str]) -> builtins.list[str]:
+        """Settles claims as committed in the background, and returns at once.
+
+        Use it for claims that give up no name. One call to the registry settles all that are due.
+        A process that ends normally waits for it, and so does `NameStore.close`. If a call fails or
+        takes five seconds, or if 10,000 claims are due, the logger `namestore.claims` warns, and
+        those claims are left to the sweep.
+
+        With `wait_for_settle`, and in an embedded or test registry, it is `settle` with its errors.
+
+        Args:
+            database: As for `claim`.
+            committed: The ids of 1 to 1000 claims.
+
+        Returns:
+            The ids of this database that have been settled in this way, each of them once. They are
+            usually those of earlier calls. You can now delete them from the table of claims.
+        """
+        return _run(self._calls.settle_soon, database, several(committed, "committed"))
 
     def list(
         self,

@@ -149,6 +149,27 @@ class NameRecord:
 
 
 @value
+class NewClaim:
+    """One claim for `ClaimCalls.claim_all`. `ClaimCalls.claim` describes the attributes."""
+
+    claim_id: str
+    owner: str = ""
+    names: Sequence[str] = ()
+    old_name: str | None = None
+    from_database: str = ""
+
+
+class Settled(list[str]):
+    """The ids of the claims that `ClaimCalls.settle` has ended.
+
+    Attributes:
+        pending: The old names of the committed ones, if other claims keep them pending.
+    """
+
+    pending: Sequence[str] = ()
+
+
+@value
 class OpenClaim:
     """A claim that is not settled. Its names are pending.
 

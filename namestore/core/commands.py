@@ -12,12 +12,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from itertools import repeat
 from operator import attrgetter
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, TypeVar, cast
 
 from msgspec import Meta, MsgspecError, Struct, structs
 from msgspec.msgpack import Decoder
 
-from namestore.core.limits import BATCH_REQUESTS_MAX, CANDIDATES_MAX, REQUEST_ID_BYTES_MAX
+from namestore.core.limits import (
+    BATCH_REQUESTS_MAX,
+    CANDIDATES_MAX,
+    CLAIMS_MAX,
+    REQUEST_ID_BYTES_MAX,
+)
 from namestore.core.values import Cause, decode_policy, encode
 from namestore.errors import InvariantViolation
 
@@ -333,8 +338,23 @@ class Candidate(Part, frozen=True):
     must_be_held: bool = False
 
 
+Candidates = Annotated[tuple[Candidate, ...], Meta(max_length=CANDIDATES_MAX)]
+
+
+class OtherClaim(Part, frozen=True):
+    """The claim for another column of a row. It has the fields of `Claim` that can differ."""
+
+    claim_id: ClaimLabel
+    owner: str
+    candidates: Candidates = ()
+    old_name: str = ""
+    old_written: str = ""
+    policy_version: RevisionOrNone = 0
+    from_database: str = ""
+
+
 class Claim(Command, frozen=True, tag=20):
-    """Changes the name of a row in an application's database; see `claims`.
+    """Changes the names of a row in an application's database; see `claims`.
 
     Attributes:
         claim_id: The id of the claim, which also identifies the request.
@@ -351,12 +371,13 @@ class Claim(Command, frozen=True, tag=20):
         override: For the candidates, as in `Wanted`.
         skip_hold_back: For the old name, as in `Rename`.
         skip_redirect: Whether the old name ends without a link to the new one.
+        others: The claims for the row's other columns. All claims are granted, or none.
     """
 
     claim_id: ClaimLabel
     database: ClaimLabel
     owner: str
-    candidates: Annotated[tuple[Candidate, ...], Meta(max_length=CANDIDATES_MAX)] = ()
+    candidates: Candidates = ()
     old_name: str = ""
     follows: Annotated[tuple[ClaimLabel, ...], Meta(max_length=BATCH_REQUESTS_MAX)] = ()
     old_written: str = ""
@@ -367,11 +388,22 @@ class Claim(Command, frozen=True, tag=20):
     override: bool = False
     skip_hold_back: bool = False
     skip_redirect: bool = False
+    others: Annotated[tuple[OtherClaim, ...], Meta(max_length=CLAIMS_MAX - 1)] = ()
 
     def __post_init__(self) -> None:
-        """Raises `ValueError` if there is no name."""
-        if not self.candidates and not self.old_name:
-            raise ValueError("a claim without a name")
+        """Raises `ValueError` if a claim has no name, or the id of another one."""
+        ids = set()
+        for each in self.parts:
+            if not each.candidates and not each.old_name:
+                raise ValueError("a claim without a name")
+            ids.add(each.claim_id)
+        if len(ids) <= len(self.others):
+            raise ValueError("claims with the same id")
+
+    @property
+    def parts(self) -> tuple[Claim | OtherClaim, ...]:
+        """The first claim, which is the command itself, and the others."""
+        return (self, *self.others)
 
     @property
     def request_id(self) -> bytes:
@@ -382,6 +414,21 @@ class Claim(Command, frozen=True, tag=20):
     def any_name(self) -> str:
         """One of the names, which tells the namespace."""
         return self.old_name or self.candidates[0].name
+
+
+def single_claims(command: Claim) -> list[Claim]:
+    """The claims of a command, each without others. A claim follows those before it."""
+    claims = [structs.replace(command, others=()) if command.others else command]
+    for other in command.others:
+        follows = (*claims[-1].follows, claims[-1].claim_id)
+        claims.append(structs.replace(claims[0], follows=follows, **structs.asdict(other)))
+    return claims
+
+
+def with_parts(parts: Sequence[Claim | OtherClaim]) -> Claim:
+    """Builds a command from the changed `Claim.parts` of another one."""
+    first, *others = parts
+    return cast("Claim", structs.replace(first, others=tuple(others)))
 
 
 def claim_request_id(claim_id: str) -> bytes:
@@ -638,7 +685,9 @@ def decode_command(data: bytes) -> Command:
 
 
 def names_count(command: Command) -> int:
-    """The number of outcomes of a command, at least 1. A claim has one for all its names."""
+    """The number of outcomes of a command, at least 1. A claim has one for all its candidates."""
+    if type(command) is Claim:
+        return len(command.parts)
     if type(command) is Repair:
         return names_count(command.command)
     fields = command.__struct_fields__
@@ -648,17 +697,20 @@ def names_count(command: Command) -> int:
 
 def weight(command: Command) -> int:
     """The number of names that a command can make the registry decide: a measure of its cost."""
-    return max(1, len(command.candidates)) if type(command) is Claim else names_count(command)
+    if type(command) is Claim:
+        return sum(len(each.candidates) or 1 for each in command.parts)
+    return names_count(command)
 
 
-_CLAIM_TAG = encode(Claim.__struct_config__.tag)
+# The bytes of a `Claim` before its first field: the header of an array with 16 or more items.
+_CLAIM_START = encode(Claim("c", "d", "", old_name="n"))[:4]
 # The bytes of a `Repair` before those of its command.
 _REPAIR_START = encode((Repair.__struct_config__.tag, None))[:-1]
 
 
 def names_asked(data: bytes) -> int:
     """Like `weight`, for an encoded command. Of a batch, it reads only the first bytes."""
-    if data[1:2] == _CLAIM_TAG:
+    if data.startswith(_CLAIM_START):
         return weight(decode_command(data))
     data = data.removeprefix(_REPAIR_START)
     head = data[2] if len(data) > 2 else 0  # the first field's type, after array header and tag

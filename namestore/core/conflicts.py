@@ -23,6 +23,13 @@ from namestore.core.values import NamespaceState, Outcome, Record, UniqueKey, Ve
 
 # Exceptions cannot give one unique key to more names than this, because they are stored as a list.
 LOOK_ALIKES_MAX = 100
+# The verdicts of `conflict`.
+CONFLICTS = frozenset(
+    (
+        *(Verdict.TAKEN, Verdict.HELD_BACK, Verdict.CONFUSABLE, Verdict.EXCLUDED),
+        *(Verdict.NAMESPACE_FULL, Verdict.OWNER_LIMIT),
+    )
+)
 
 
 class Wish(Struct, frozen=True):
@@ -99,14 +106,11 @@ def conflict(
         # A pending name also has the keys of spellings that its row does not have.
         new_keys = [key for key in own_keys if there.pending or key not in there.keys]
         return _similar(txn, replace(wish, leaving=""), new_keys)
-    earlier = earlier or Earlier()
-    if wish.override:
+    if wish.override and earlier:
         _too_many(txn, wish, there, earlier)  # the later names of the request still count it
-    found = (
-        _held_back(txn, wish)
-        or _similar(txn, wish, own_keys)
-        or _similar_in_request(txn, name, own_keys, earlier)
-    )
+    found = _held_back(txn, wish) or _similar(txn, wish, own_keys)
+    if earlier and not found:
+        found = _similar_in_request(txn, name, own_keys, earlier)
     if found or wish.override or not wish.adds_name:
         return found
     return _too_many(txn, wish, there, earlier)
@@ -256,13 +260,15 @@ def _similar_in_request(
 
 
 def _too_many(
-    txn: Transaction, wish: Wish, there: Record | None, earlier: Earlier
+    txn: Transaction, wish: Wish, there: Record | None, earlier: Earlier | None
 ) -> Outcome | None:
     """The conflict if the namespace or owner has reached its limit. Takes a place either way."""
     name, owner, namespace = wish.name, wish.owner, namespace_of(wish.name)
-    more, more_of_owner = earlier.counts[namespace], earlier.owner_counts[namespace, owner]
-    earlier.counts[namespace] += 1
-    earlier.owner_counts[namespace, owner] += 1
+    more = more_of_owner = 0
+    if earlier:
+        more, more_of_owner = earlier.counts[namespace], earlier.owner_counts[namespace, owner]
+        earlier.counts[namespace] += 1
+        earlier.owner_counts[namespace, owner] += 1
     if is_full(txn, name, more - (there is not None)):  # a vacated name is counted already
         return Outcome(Verdict.NAMESPACE_FULL, txn.revision)
     if owner_limit_reached(txn, name, owner, more_of_owner):

@@ -18,7 +18,7 @@ table is also listed under the time of its log entry, where `retention` finds it
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from hashlib import blake2b
 
 from msgspec.structs import astuple, replace
@@ -32,14 +32,17 @@ from namestore.core.commands import (
     Claim,
     Command,
     Erase,
+    OtherClaim,
     PutNamespace,
     Register,
     Rename,
     Wanted,
+    claim_request_id,
+    with_parts,
 )
 from namestore.core.keys import ScopedId, scoped_id
 from namestore.core.transaction import Transaction
-from namestore.core.values import Outcome, Record, Value, Verdict, decoder, encode
+from namestore.core.values import Decision, Outcome, Record, Value, Verdict, decoder, encode
 
 # These verdicts concern a single attempt, not the request.
 _NOT_REMEMBERED = (Verdict.POLICY_CHANGED, Verdict.REQUEST_ID_REUSED, Verdict.POLICY_BUSY)
@@ -72,8 +75,8 @@ _SHARED = tuple(field for field in Record.__struct_fields__ if field in Wanted._
 def id_of(command: Command) -> ScopedId:
     """The id of a command that has one request id.
 
-    A rename belongs to the namespace of its new name, whose record remembers it. Claims and the
-    node's own commands belong to none.
+    A rename belongs to the namespace of its new name, whose record remembers it. The node's own
+    commands belong to none.
     """
     name = ""
     if isinstance(command, Change):
@@ -81,6 +84,13 @@ def id_of(command: Command) -> ScopedId:
     elif isinstance(command, PutNamespace | Erase):
         name = command.namespace
     return scoped_id(command.request_id, name)  # type: ignore[attr-defined]
+
+
+def ids_of(command: Command) -> list[ScopedId]:
+    """The id under which each outcome of a command is remembered. Not for a register."""
+    if isinstance(command, Claim):
+        return [scoped_id(claim_request_id(each.claim_id), "") for each in command.parts]
+    return [id_of(command)]
 
 
 def asked_by(wanted: Wanted) -> bytes:
@@ -108,20 +118,23 @@ def asked_by_command(command: Command) -> bytes:
             to_name = command.to_written or command.to_name
             command = replace(command, to_name=to_name, to_written="", judgements=())
     elif isinstance(command, Claim):
-        command = replace(
-            command,
-            candidates=tuple(Candidate(each.written or each.name) for each in command.candidates),
-            old_name=command.old_written or command.old_name,
-            old_written="",
-            policy_version=0,
-            by="",
-            reach=ALL_RIGHTS,
-        )
+        parts = [_as_written(each) for each in command.parts]
+        command = replace(with_parts(parts), by="", reach=ALL_RIGHTS)
     elif isinstance(command, PutNamespace):
         command = replace(command, by="")
     elif isinstance(command, Erase):
         command = replace(command, rows=(), by="")
     return _fingerprint(command)
+
+
+def _as_written(claim: Claim | OtherClaim) -> Claim | OtherClaim:
+    return replace(
+        claim,
+        candidates=tuple(Candidate(each.written or each.name) for each in claim.candidates),
+        old_name=claim.old_written or claim.old_name,
+        old_written="",
+        policy_version=0,
+    )
 
 
 def _fingerprint(asked: Command | Wanted) -> bytes:
@@ -172,6 +185,15 @@ def answer_to_command(txn: Transaction, request: ScopedId, asked: bytes) -> Outc
     # Once the rename itself is forgotten, the holding that it created is remembered as granted.
     renamed = known.outcome.verdict is Verdict.GRANTED
     return replace(known.outcome, verdict=Verdict.RENAMED) if renamed else known.outcome
+
+
+def answers_to(txn: Transaction, requests: Sequence[ScopedId], asked: bytes) -> Decision | None:
+    """Like `answer_to_command`, for all `ids_of` a command. None may have had another use."""
+    known = [answer for request in requests if (answer := answer_to_command(txn, request, asked))]
+    if not known:
+        return None
+    reused = Outcome(Verdict.REQUEST_ID_REUSED, txn.revision)
+    return (reused,) * len(requests) if len(known) < len(requests) or reused in known else (*known,)
 
 
 def answer_to_register(txn: Transaction, wanted: Wanted, holder: Record | None) -> Outcome | None:

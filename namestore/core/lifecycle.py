@@ -206,10 +206,11 @@ def change(
     """
     new = replace(new, mod_revision=txn.revision + 1, asked=asked_for(old))
     if new.keys != old.keys or old.pending:  # a pending name may not be the first of its keys
-        _unindex_keys(txn, old.name, old.keys)
+        _unindex_keys(txn, old.name, tuple(key for key in old.keys if key not in new.keys))
         _index_keys(txn, new.name, new.keys)
-    _leave_indexes(txn, old)
-    enter_indexes(txn, (new,))
+    if _in_indexes(new) != _in_indexes(old):
+        _leave_indexes(txn, old)
+        enter_indexes(txn, (new,))
     data = encode(new)
     txn.put(keys.name_key(new.name), data)
     _keep_holding(txn, old, kind, txn.add_event(kind, data, by=by, override=override), by)
@@ -514,7 +515,9 @@ def _names_at(txn: Transaction, place: bytes) -> list[str]:
 
 
 def _put_names_at(txn: Transaction, place: bytes, names: list[str]) -> None:
-    txn.put(place, _BETWEEN_NAMES.join(names).encode() if names else None)
+    data = _BETWEEN_NAMES.join(names).encode() if names else None
+    if data != txn.get(place):
+        txn.put(place, data)
 
 
 def _index_keys(txn: Transaction, name: str, added: tuple[UniqueKey, ...]) -> None:
@@ -592,6 +595,11 @@ def enter_indexes(txn: Transaction, records: Sequence[Record]) -> None:
         if record.expire_time_ms:
             place = keys.expiry_key(record.expire_time_ms, record.name)
             txn.put(place, keys.number(record.create_revision))
+
+
+def _in_indexes(record: Record) -> tuple[object, ...]:
+    """The fields that can change within a holding, and that `enter_indexes` reads."""
+    return record.owner, record.counts_for_owner, record.indexed_by_owner, record.expire_time_ms
 
 
 def _leave_indexes(txn: Transaction, record: Record) -> None:

@@ -15,6 +15,8 @@ BATCH_REQUESTS_MAX = 1000
 SMALL_CALL_NAMES_MAX = 32
 PAGE_SIZE_MAX = 1000
 CANDIDATES_MAX = 100
+# The claims in one request. Together, they can have as many candidates as a batch has names.
+CLAIMS_MAX = 100
 # The form of a claim's id, and of the name of a database.
 CLAIM_LABEL = re.compile(r"[A-Za-z0-9._-]{1,64}")
 

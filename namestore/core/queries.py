@@ -13,14 +13,17 @@ from dataclasses import dataclass
 from itertools import compress, islice, takewhile
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from namestore.core import keys
-from namestore.core.claims import spellings
-from namestore.core.commands import Command, Expire, ExpireItem, IndexNames, Register, rows
+from namestore.core.claims import claim_all, spellings
+from namestore.core.commands import Claim, Command, Expire, ExpireItem, IndexNames, Register, rows
+from namestore.core.conflicts import CONFLICTS
 from namestore.core.idempotency import (
-    answer_to_command,
     answer_to_register,
+    answers_to,
     asked_by_command,
-    id_of,
+    ids_of,
 )
 from namestore.core.keys import StateReader
 from namestore.core.lifecycle import holder, names_with
@@ -40,6 +43,7 @@ from namestore.core.values import (
     Record,
     StateMeta,
     UniqueKey,
+    Verdict,
     decode_chunk,
     decode_events,
     decode_held_back,
@@ -435,7 +439,18 @@ def decided_before(view: View, command: Command) -> list[Outcome | None]:
         ]
     if isinstance(command, (Expire, IndexNames)):
         return [None]
-    return [answer_to_command(txn, id_of(command), asked_by_command(command))]
+    requests = ids_of(command)
+    return [*(answers_to(txn, requests, asked_by_command(command)) or [None] * len(requests))]
+
+
+def refusals_of(view: View, claims: Sequence[Claim]) -> list[Outcome]:
+    """The outcomes of claims that are not proposed, because a policy refuses another one."""
+    txn = Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)
+    not_tried = Outcome(Verdict.NOT_TRIED, view.meta.revision)
+    return [
+        replace(found, revision=view.meta.revision) if found.verdict in CONFLICTS else not_tried
+        for found in claim_all(txn, claims)
+    ]
 
 
 def _left_of(view: View, name: str) -> HeldBack | None:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from namestore.core import keys, retention
 from namestore.core.backup import restore
-from namestore.core.claims import claim, oldest_claim_ms, settle
+from namestore.core.claims import claim_all, oldest_claim_ms, settle
 from namestore.core.closing import close, is_refused, reopen, skip_revisions
 from namestore.core.commands import (
     AbandonPolicy,
@@ -41,13 +41,15 @@ from namestore.core.commands import (
     Update,
     decode_command,
     names_count,
+    single_claims,
 )
 from namestore.core.erasure import erase
 from namestore.core.idempotency import (
     SCAN_MIN,
-    answer_to_command,
+    answers_to,
     asked_by_command,
     id_of,
+    ids_of,
     remember,
 )
 from namestore.core.keys import StateReader
@@ -183,15 +185,23 @@ def _decide(txn: Transaction, command: Command) -> Decision:
         case Erase():
             return erase(txn, command)
         case Change() | Claim() | PutNamespace() | AbandonPolicy() | KeepEvents():
-            request, asked = id_of(command), asked_by_command(command)
-            known = answer_to_command(txn, request, asked)
-            if known is not None:
-                return (known,)
-            outcome = _decide_anew(txn, command)
-            remember(txn, request, asked, outcome)
-            return (outcome,)
+            return _decide_once(txn, command)
         case _:
             raise InvariantViolation(f"{type(command).__name__} cannot be decided")
+
+
+def _decide_once(txn: Transaction, command: Command) -> Decision:
+    """Decides a command and remembers its outcomes, unless they are remembered already."""
+    requests, asked = ids_of(command), asked_by_command(command)
+    if known := answers_to(txn, requests, asked):
+        return known
+    if isinstance(command, Claim):
+        decision = claim_all(txn, single_claims(command))
+    else:
+        decision = (_decide_anew(txn, command),)
+    for request, outcome in zip(requests, decision, strict=True):
+        remember(txn, request, asked, outcome)
+    return decision
 
 
 def _set_time(txn: Transaction, command: SetTime) -> Outcome:
@@ -211,8 +221,6 @@ def _decide_anew(txn: Transaction, command: Command) -> Outcome:
             return update(txn, command)
         case Rename():
             return rename(txn, command)
-        case Claim():
-            return claim(txn, command)
         case PutNamespace():
             return put_namespace(txn, command)
         case AbandonPolicy():

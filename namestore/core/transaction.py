@@ -8,8 +8,10 @@ Invariant: every revision has an event, except those that `closing` skips.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import islice
+from types import EllipsisType
 from typing import TypeVar
 
 from namestore.core import keys
@@ -95,6 +97,8 @@ class Transaction:
         self._overrides: list[int] = []
         self._erased: dict[int, int] = {}
         self._namespaces: dict[str, NamespaceState] = {}
+        # In a savepoint: each key that it has changed, with its value in `changes` before.
+        self._before: dict[bytes, bytes | EllipsisType | None] | None = None
 
     @property
     def restored_revision(self) -> int:
@@ -213,11 +217,15 @@ class Transaction:
 
     def put(self, key: bytes, value: bytes | None) -> None:
         """Sets the value of a key; None deletes it."""
+        if self._before is not None:
+            self._before.setdefault(key, self.changes.get(key, ...))
         self._known[key] = self.changes[key] = value
 
     def put_many(self, changed: Iterable[bytes], values: Iterable[bytes]) -> None:
         """Sets the values of many keys."""
         added = dict(zip(changed, values, strict=True))
+        if self._before is not None:
+            self._before = {key: self.changes.get(key, ...) for key in added} | self._before
         self._known.update(added)
         self.changes.update(added)
 
@@ -274,6 +282,32 @@ class Transaction:
         self._kinds += bytes((EventKind.REGISTERED,)) * len(records)
         self._records += records
         self.revision += len(records)
+
+    @contextmanager
+    def savepoint(self) -> Iterator[Callable[[], None]]:
+        """Yields a function that undoes all changes of the block. Savepoints cannot be nested."""
+        numbers = vars(self).copy()
+        events, requests = len(self._records), len(self.remembered)
+
+        def roll_back() -> None:
+            for key, value in (self._before or {}).items():
+                if value is ...:
+                    del self.changes[key], self._known[key]
+                else:
+                    self._known[key] = self.changes[key] = value
+            vars(self).update(numbers)
+            self._namespaces.clear()
+            del self._kinds[events:], self._records[events:], self.remembered[requests:]
+            self._overrides = [place for place in self._overrides if place < events]
+            self._names = _part(self._names, 0, events)
+            self._callers = _part(self._callers, 0, events)
+            self._erased = _part(self._erased, 0, events)
+
+        self._before = {}
+        try:
+            yield roll_back
+        finally:
+            self._before = None
 
     def write_events(self) -> int:
         """Stores the events in chunks and returns their number. Call it once, at the end."""

@@ -471,9 +471,11 @@ class Outcome(Value, frozen=True):
         until_ms: HELD_BACK: the log time at which the hold-back ends. Otherwise 0.
         in_way: CONFUSABLE, EXCLUDED, HELD_BACK: the conflicting name, if it is neither the
             requested one nor that of `record`: another name of the same request, or one that is
-            held back. POLICY_ABANDONED: the name that could not be indexed. Otherwise empty.
-        held_for: HELD_BACK with `in_way`: the last owner of that name, so that an erasure finds a
-            remembered outcome. Callers never see it.
+            held back. TAKEN without `record`: the name, which another claim of the same request
+            takes. SETTLED: the claim's old name, if other claims keep it pending. POLICY_ABANDONED:
+            the name that could not be indexed. Otherwise empty.
+        held_for: For a refusal with `in_way`: the owner of that name, or its last one, so that an
+            erasure finds a remembered outcome. Callers never see it.
     """
 
     verdict: Verdict

@@ -32,6 +32,7 @@ from namestore.core.commands import (
     encode_command,
     names_count,
     picked,
+    single_claims,
 )
 from namestore.core.state_machine import Applied, apply_entry
 from namestore.core.values import Cause, StateMeta
@@ -237,8 +238,12 @@ class State:
 
 def _split(command: Command) -> list[Command]:
     """Returns a command for each name of a command. Only used to guess keys."""
-    if isinstance(command, Claim) and command.candidates:
-        return [structs.replace(command, candidates=(each,)) for each in command.candidates]
+    if isinstance(command, Claim):
+        return [
+            structs.replace(claim, candidates=claim.candidates[place : place + 1], follows=())
+            for claim in single_claims(command)
+            for place in range(len(claim.candidates) or 1)
+        ]
     places = range(names_count(command))
     if len(places) == 1:
         return [command]

@@ -8,7 +8,8 @@ of the statement's comment, and `trusted` the rules that trust its role. An answ
     {"refused": {"code", "hint", "rule", "row", "reason"}}   the statement must fail
     {"unavailable": text}   any of the changes may be granted
 
-Invariant: a change in `again` has no claim, and the changes of one row keep their order.
+Invariants: a change in `again` has no claim, and the changes of one name keep their order. The
+columns of a new row are granted together or not at all.
 """
 
 from __future__ import annotations
@@ -24,13 +25,13 @@ from typing import Any
 
 from namestore.aio import NameStore
 from namestore.claims._rows import Answer as Refusing
-from namestore.claims._rows import as_answer, label_of
+from namestore.claims._rows import as_answer, label_of, without_malformed
 from namestore.claims._triggers import Wishes, fingerprint, packed
-from namestore.client.values import NotGranted, batches
-from namestore.core.limits import BATCH_REQUESTS_MAX
+from namestore.client.values import NewClaim, NotGranted, batches
+from namestore.core.limits import BATCH_REQUESTS_MAX, CLAIMS_MAX, OWNER_BYTES_MAX
 from namestore.errors import (
     ChangeUnderWay,
-    InvalidName,
+    ClaimsRefused,
     InvalidRequest,
     NamestoreError,
     NameTaken,
@@ -71,6 +72,7 @@ class Change:
         probed: The claims that were in its way, and that the triggers were asked to probe.
         follows: Those of them that are in the table.
         revision: Of the pending record that refused it last. None: none has.
+        is_alone: True once it must be claimed without its neighbours.
     """
 
     id: str
@@ -82,21 +84,48 @@ class Change:
     probed: list[str] = field(default_factory=list)
     follows: list[str] = field(default_factory=list)
     revision: int | None = None
+    is_alone: bool = False
 
     @property
     def row(self) -> list[str]:
         """The values to show in an error."""
         return self.new or self.old or []
 
+    @property
+    def names(self) -> list[str]:
+        """The name that it gives up and the name that it takes, as far as it has them."""
+        return [*filter(None, map(self.name, (self.old, self.new)))]
+
     def name(self, row: list[str] | None) -> str | None:
         """Returns the name in `old` or `new`."""
         return f"{self.namespace}:{label_in(row)}" if row else None
+
+
+def _by_row(changes: Sequence[Change]) -> list[list[Change]]:
+    """Groups the changes that share a call: neighbours that belong to different columns.
+
+    They can belong to two rows. That does no harm, because a statement fails as a whole.
+    """
+    rows: list[list[Change]] = []
+    for change in changes:
+        last = rows[-1] if rows else []
+        fits = 0 < len(last) < CLAIMS_MAX and all(each.rule != change.rule for each in last)
+        if fits and not (change.is_alone or last[0].is_alone):
+            last.append(change)
+        else:
+            rows.append([change])
+    return rows
 
 
 class _Refused(Exception):
     def __init__(self, change: Change, code: str, hint: str, why: Refusing | None = None) -> None:
         refused = {"code": code, "hint": hint, "rule": change.rule, "row": change.row}
         self.answer = {"refused": refused | {"reason": "" if why is None else packed(why)}}
+
+
+def _invalid(change: Change, error: InvalidRequest) -> _Refused:
+    found = as_answer(error)
+    return _Refused(change, _CHECK_VIOLATION, str(found.message), found)
 
 
 class Call:
@@ -166,81 +195,95 @@ class Call:
         self._start_until = time.monotonic() + _STARTING_SECONDS
         last: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
-            for change in self._changes:
-                change.follows += [each for each in change.probed if self._kept.get(each)]
-                names = [*filter(None, map(change.name, (change.old, change.new)))]
+            for row in _by_row(self._changes):
+                names = [name for change in row for name in change.names]
                 earlier = [last[name] for name in names if name in last]
-                task = group.create_task(self._claim_after(earlier, change, names))
+                task = group.create_task(self._claim_after(earlier, row))
                 last |= dict.fromkeys(names, task)
 
-    async def _claim_after(
-        self, earlier: list[asyncio.Task[None]], change: Change, names: list[str]
-    ) -> None:
+    async def _claim_after(self, earlier: list[asyncio.Task[None]], row: list[Change]) -> None:
         """Waits for the earlier changes of its names. If one of its row failed, it must wait."""
+        for change in row:
+            change.follows += [each for each in change.probed if self._kept.get(each)]
         if earlier:
             await asyncio.wait(earlier)
-        holdings = {(change.rule, change.row[0], name) for name in names}
+        holdings = {(each.rule, each.row[0], name) for each in row for name in each.names}
         async with self._room:
-            is_first = change is self._changes[0]
+            is_first = row[0] is self._changes[0]
             is_in_time = is_first or time.monotonic() < self._start_until
-            if is_in_time and holdings.isdisjoint(self._behind):
-                await self._claim(change, names)
-        if change.id in self.claim_ids:
+            if not holdings.isdisjoint(self._behind):
+                self._separate(row)
+            elif is_in_time:
+                await self._claim(row)
+        if row[0].id in self.claim_ids:
             self._may_help_to_repeat = True
-            for name in names:
-                self._granted[name].append(change.id)
+            for change in row:
+                for name in change.names:
+                    self._granted[name].append(change.id)
         else:
             self._behind |= holdings
 
-    async def _claim(self, change: Change, names: list[str]) -> None:
-        if not change.row[0]:
-            raise _Refused(change, _NOT_NULL_VIOLATION, "A row with a name needs an owner.")
-        follows = [*change.follows, *(each for name in names for each in self._granted[name])]
-        self.claim_ids.add(change.id)  # first, because the outcome may stay unknown
+    def _separate(self, row: list[Change]) -> None:
+        """Lets changes try again one by one, because another change may need the name of one."""
+        if len(row) > 1 and any(each.old for each in row):
+            self._may_help_to_repeat = True
+            for change in row:
+                change.is_alone = True
+
+    async def _claim(self, row: list[Change]) -> None:
+        claims = [*map(self._claim_for, row)]
+        follows = [claim_id for each in row for claim_id in each.follows]
+        follows += [it for each in row for name in each.names for it in self._granted[name]]
+        claim_ids = {each.id for each in row}
+        self.claim_ids |= claim_ids  # first, because the outcome may stay unknown
         try:
-            await self._send(change, change.name(change.old), follows[-BATCH_REQUESTS_MAX:])
-        except NameTaken as error:
-            self.claim_ids.remove(change.id)
-            why = error.result
-            self._refusals[change.id] = _Refused(change, _UNIQUE_VIOLATION, why.message, why)
-            await self._look_behind(change, error.result)
-        except ChangeUnderWay as error:
-            raise _Refused(change, _OBJECT_IN_USE, sentence(error.message)) from None
+            await self._send(claims, follows[-BATCH_REQUESTS_MAX:])
+        except ClaimsRefused as refused:
+            self.claim_ids -= claim_ids
+            self._separate(row)
+            for place, error in refused.errors.items():
+                await self._note_refusal(row[place], error)
         except InvalidRequest as error:
-            found = as_answer(error)
-            raise _Refused(change, _CHECK_VIOLATION, str(found.message), found) from None
+            raise _invalid(row[0], error) from None
+        except ChangeUnderWay as error:
+            raise _Refused(row[0], _OBJECT_IN_USE, sentence(error.message)) from None
         except PermissionDenied as error:
             if not self._words:  # the agent lacks a right that it always needs
                 raise
             hint = f"The agent lacks a right: {error.message}."
-            raise _Refused(change, _INSUFFICIENT_PRIVILEGE, hint) from None
+            raise _Refused(row[0], _INSUFFICIENT_PRIVILEGE, hint) from None
         except BaseException:
             self.is_unsure = True
             raise
 
-    async def _send(self, change: Change, old: str | None, follows: list[str]) -> None:
-        new = change.name(change.new)
-        if not (old or new):
-            return
-        owner, wishes = change.prefix + change.row[0], self._wishes
-        is_copy = new and not change.old and fingerprint(owner, new) in wishes.copies
+    def _claim_for(self, change: Change) -> NewClaim:
+        owner, new = change.prefix + change.row[0], change.name(change.new)
+        if not change.row[0]:
+            raise _Refused(change, _NOT_NULL_VIOLATION, "A row with a name needs an owner.")
+        if len(owner.encode()) > OWNER_BYTES_MAX:
+            if not new:  # the registry cannot have a name for this owner
+                return NewClaim(change.id)
+            too_long = f"owner must have at most {OWNER_BYTES_MAX} bytes of UTF-8"
+            raise _invalid(change, InvalidRequest(too_long))
+        if new and not change.old and fingerprint(owner, new) in self._wishes.copies:
+            return NewClaim(change.id, owner, [new], new, self._wishes.source)
+        return NewClaim(change.id, owner, [new] if new else [], change.name(change.old))
+
+    async def _send(self, claims: list[NewClaim], follows: list[str]) -> None:
+        database, options = self._settings.database, self._wishes.options._asdict()
         try:
-            await self._claims.claim(
-                change.id,
-                self._settings.database,
-                owner,
-                names=[new] if new else [],
-                old_name=new if is_copy else old,
-                follows=follows,
-                from_database=wishes.source if is_copy else "",
-                **wishes.options._asdict(),
-            )
-        except InvalidRequest as error:
-            # The registry cannot have an invalid name, or a name for an invalid owner.
-            is_name = isinstance(error, InvalidName)
-            if not old or error.metadata.get("field") != ("old_name" if is_name else "owner"):
+            await self._claims.claim_all(database, claims, follows=follows, **options)
+        except ClaimsRefused as refused:
+            if not (valid := without_malformed(claims, refused)):
                 raise
-            await self._send(change, None, follows)
+            await self._send(valid, follows)
+
+    async def _note_refusal(self, change: Change, error: NameTaken | InvalidRequest) -> None:
+        if isinstance(error, InvalidRequest):
+            raise _invalid(change, error)
+        why = error.result
+        self._refusals[change.id] = _Refused(change, _UNIQUE_VIOLATION, why.message, why)
+        await self._look_behind(change, why)
 
     async def _look_behind(self, change: Change, refused: NotGranted) -> None:
         """Finds the claims of this database that may have caused a refusal."""

@@ -69,6 +69,8 @@ class Method:
         count = 0
         for field in self.lists:
             count += len(getattr(request, field))
+        for other in getattr(request, "others", ()):
+            count += len(other.names)
         return count or 1
 
 

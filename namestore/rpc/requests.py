@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from namestore.core.commands import (
     PAYLOAD_BYTES_MAX,
@@ -31,6 +31,7 @@ from namestore.core.commands import (
     Confirm,
     Erase,
     Mode,
+    OtherClaim,
     PutNamespace,
     Register,
     Release,
@@ -45,6 +46,7 @@ from namestore.core.limits import (
     BATCH_REQUESTS_MAX,
     CANDIDATES_MAX,
     CLAIM_LABEL,
+    CLAIMS_MAX,
     OWNER_BYTES_MAX,
     PAGE_SIZE_MAX,
     REQUEST_ID_BYTES_MAX,
@@ -371,38 +373,63 @@ def asked_policy(message: namespaces_pb2.Policy) -> Policy:
 # -- claims -------------------------------------------------------------------------------------
 
 
+def claim_parts(request: pb.ClaimRequest) -> list[pb.ClaimRequest | pb.OtherClaim]:
+    """Returns the first claim of a request, which is the request itself, and the others."""
+    return [request, *request.others]
+
+
 def claim_command(request: pb.ClaimRequest) -> Claim:
     """Converts a Claim request to a command. Raises the errors of `register_command`."""
-    check_known(request)
-    if not request.names and not request.old_name:
-        raise InvalidRequest("a claim needs names, old_name or both", field="names")
-    for field, most in (("names", CANDIDATES_MAX), ("follows", BATCH_REQUESTS_MAX)):
+    for field, most in (("others", CLAIMS_MAX - 1), ("follows", BATCH_REQUESTS_MAX)):
         if len(getattr(request, field)) > most:
             raise InvalidRequest(f"{field} must have at most {most} entries", field=field)
-    names = [checked_name(name, f"names[{place}]") for place, name in enumerate(request.names)]
-    old_name = request.old_name and checked_name(request.old_name, "old_name")
-    if len({namespace_of(name) for name in (*names, old_name) if name}) > 1:
-        raise InvalidRequest("all names of a claim must be in one namespace", field="names")
-    source = request.from_database and _checked_label(request.from_database, "from_database")
-    if source and (names != [old_name] or source == request.database):
+    if sum(len(each.names) for each in claim_parts(request)) > BATCH_REQUESTS_MAX:
         raise InvalidRequest(
-            "a move needs another database in from_database, and only old_name in names",
-            field="from_database",
+            f"all claims together can have at most {BATCH_REQUESTS_MAX} names", field="names"
         )
+    first, *others = parts = [
+        _claim_part(each, request.database, f"others[{place}]." if place >= 0 else "")
+        for place, each in enumerate(claim_parts(request), -1)
+    ]
+    if len({each.claim_id for each in parts}) < len(parts):
+        raise InvalidRequest("each claim needs its own claim_id", field="others")
     return Claim(
-        _checked_label(request.claim_id, "claim_id"),
-        _checked_label(request.database, "database"),
-        checked_owner(request.owner, "owner"),
-        tuple(
-            Candidate(name, "" if name == written else written)
-            for name, written in zip(names, request.names, strict=True)
-        ),
-        old_name,
-        tuple(_checked_label(claim_id, "follows") for claim_id in request.follows),
-        from_database=source,
+        **asdict(first),
+        database=_checked_label(request.database, "database"),
+        follows=tuple(_checked_label(claim_id, "follows") for claim_id in request.follows),
         override=request.override,
         skip_hold_back=request.skip_hold_back,
         skip_redirect=request.skip_redirect,
+        others=tuple(others),
+    )
+
+
+def _claim_part(claim: pb.ClaimRequest | pb.OtherClaim, database: str, path: str) -> OtherClaim:
+    check_known(claim)
+    field = f"{path}names"
+    if not claim.names and not claim.old_name:
+        raise InvalidRequest("a claim needs names, old_name or both", field=field)
+    if len(claim.names) > CANDIDATES_MAX:
+        raise InvalidRequest(f"{field} must have at most {CANDIDATES_MAX} entries", field=field)
+    names = [checked_name(name, f"{field}[{place}]") for place, name in enumerate(claim.names)]
+    old_name = claim.old_name and checked_name(claim.old_name, f"{path}old_name")
+    if len({namespace_of(name) for name in (*names, old_name) if name}) > 1:
+        raise InvalidRequest("all names of a claim must be in one namespace", field=field)
+    source = claim.from_database and _checked_label(claim.from_database, f"{path}from_database")
+    if source and (names != [old_name] or source == database):
+        raise InvalidRequest(
+            "a move needs another database in from_database, and only old_name in names",
+            field=f"{path}from_database",
+        )
+    return OtherClaim(
+        _checked_label(claim.claim_id, f"{path}claim_id"),
+        checked_owner(claim.owner, f"{path}owner"),
+        tuple(
+            Candidate(name, "" if name == written else written)
+            for name, written in zip(names, claim.names, strict=True)
+        ),
+        old_name,
+        from_database=source,
     )
 
 

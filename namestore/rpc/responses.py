@@ -349,8 +349,8 @@ def rename_response(result: Result) -> pb.RenameResponse:
     return response
 
 
-def claim_response(result: Result) -> pb.ClaimResponse:
-    """Returns the response to a claim, whose new names may be refused.
+def claim_response(results: Sequence[Result]) -> pb.ClaimResponse:
+    """Returns the response to the claims of a request, whose new names may be refused.
 
     Raises:
         ChangeUnderWay: The old name has too many claims that are not settled.
@@ -359,14 +359,18 @@ def claim_response(result: Result) -> pb.ClaimResponse:
         NamestoreError: The request was not decided.
     """
     response = pb.ClaimResponse()
-    if not _fill_refusal(response, result):
-        if _decided(result).verdict is Verdict.REQUEST_ID_REUSED:
+    for place, result in enumerate(results):
+        answer = response.others.add() if place else response
+        if _fill_refusal(answer, result):
+            continue
+        outcome = _decided(result)
+        if outcome.verdict is Verdict.REQUEST_ID_REUSED:
             raise RequestIdReused(
                 "claim_id was used for a different request; every claim needs a new id",
                 field="claim_id",
             )
-        response.claimed = True
-        _fill_outcome(response, _changed(result, Verdict.CLAIMED))
+        answer.claimed = outcome.verdict is not Verdict.NOT_TRIED
+        _fill_outcome(answer, _changed(outcome, Verdict.CLAIMED) if answer.claimed else outcome)
     return response
 
 
@@ -392,6 +396,8 @@ def settle_response(command: Settle, results: Sequence[Result]) -> pb.SettleResp
             )
         if outcome.verdict is Verdict.SETTLED:
             response.settled.append(claim_id)
+        if outcome.in_way:
+            response.pending.append(outcome.in_way)
         response.revision = outcome.revision
     return response
 

@@ -1238,6 +1238,7 @@ class ClaimRequest(_message.Message):
     OVERRIDE_FIELD_NUMBER: _builtins.int
     SKIP_HOLD_BACK_FIELD_NUMBER: _builtins.int
     SKIP_REDIRECT_FIELD_NUMBER: _builtins.int
+    OTHERS_FIELD_NUMBER: _builtins.int
     claim_id: _builtins.str
     """A new random id, such as a UUID: 1 to 64 of A-Z, a-z, 0-9, ".", "_" and "-". Insert it into the
     table of claims before this call.
@@ -1278,6 +1279,12 @@ class ClaimRequest(_message.Message):
         up a name, this claim can take it before they are settled.
         """
 
+    @_builtins.property
+    def others(self) -> _containers.RepeatedCompositeFieldContainer[Global___OtherClaim]:
+        """Up to 9 claims for the row's other columns, with the same `database`, `follows` and options. All
+        claims are granted, or none. They are decided in order, and each follows those before it.
+        """
+
     def __init__(
         self,
         *,
@@ -1291,17 +1298,54 @@ class ClaimRequest(_message.Message):
         override: _builtins.bool = ...,
         skip_hold_back: _builtins.bool = ...,
         skip_redirect: _builtins.bool = ...,
+        others: _abc.Iterable[Global___OtherClaim] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim_id", b"claim_id", "database", b"database", "follows", b"follows", "from_database", b"from_database", "names", b"names", "old_name", b"old_name", "override", b"override", "owner", b"owner", "skip_hold_back", b"skip_hold_back", "skip_redirect", b"skip_redirect"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim_id", b"claim_id", "database", b"database", "follows", b"follows", "from_database", b"from_database", "names", b"names", "old_name", b"old_name", "others", b"others", "override", b"override", "owner", b"owner", "skip_hold_back", b"skip_hold_back", "skip_redirect", b"skip_redirect"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ClaimRequest: _TypeAlias = ClaimRequest  # noqa: Y015
 
 @_typing.final
+class OtherClaim(_message.Message):
+    """The fields are those of ClaimRequest. Each claim has its own id and its own namespace."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLAIM_ID_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    OLD_NAME_FIELD_NUMBER: _builtins.int
+    FROM_DATABASE_FIELD_NUMBER: _builtins.int
+    claim_id: _builtins.str
+    owner: _builtins.str
+    old_name: _builtins.str
+    from_database: _builtins.str
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        claim_id: _builtins.str = ...,
+        owner: _builtins.str = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+        old_name: _builtins.str = ...,
+        from_database: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim_id", b"claim_id", "from_database", b"from_database", "names", b"names", "old_name", b"old_name", "owner", b"owner"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OtherClaim: _TypeAlias = OtherClaim  # noqa: Y015
+
+@_typing.final
 class ClaimResponse(_message.Message):
+    """The answer to one claim."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     CLAIMED_FIELD_NUMBER: _builtins.int
@@ -1313,9 +1357,11 @@ class ClaimResponse(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     POLICY_REASON_FIELD_NUMBER: _builtins.int
     POLICY_DETAILS_FIELD_NUMBER: _builtins.int
+    OTHERS_FIELD_NUMBER: _builtins.int
     claimed: _builtins.bool
+    """The same for all claims of a request."""
     refusal: Global___Refusal.ValueType
-    """Unset when claimed."""
+    """Unset when claimed, and if only other claims of the request are refused."""
     revision: _builtins.int
     """The other fields: see RegisterResponse."""
     in_way: _builtins.str
@@ -1331,6 +1377,10 @@ class ClaimResponse(_message.Message):
     def until(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
     def policy_details(self) -> Global___PolicyDetails: ...
+    @_builtins.property
+    def others(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClaimResponse]:
+        """The answers to the request's `others`, in their order."""
+
     def __init__(
         self,
         *,
@@ -1343,10 +1393,11 @@ class ClaimResponse(_message.Message):
         message: _builtins.str = ...,
         policy_reason: _builtins.str = ...,
         policy_details: Global___PolicyDetails | None = ...,
+        others: _abc.Iterable[Global___ClaimResponse] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy_details", b"policy_details", "record", b"record", "until", b"until"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claimed", b"claimed", "in_way", b"in_way", "message", b"message", "policy_details", b"policy_details", "policy_reason", b"policy_reason", "record", b"record", "refusal", b"refusal", "revision", b"revision", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claimed", b"claimed", "in_way", b"in_way", "message", b"message", "others", b"others", "policy_details", b"policy_details", "policy_reason", b"policy_reason", "record", b"record", "refusal", b"refusal", "revision", b"revision", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1387,20 +1438,28 @@ class SettleResponse(_message.Message):
 
     SETTLED_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    PENDING_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     @_builtins.property
     def settled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The ids of the claims that this call ended."""
+
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The old names of the committed ones, if other claims keep them pending. That may be the claim of
+        the row's sign-up. To free such a name now, list its claims, and settle them as a sweep does.
+        """
 
     def __init__(
         self,
         *,
         settled: _abc.Iterable[_builtins.str] | None = ...,
         revision: _builtins.int = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision", "settled", b"settled"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending", b"pending", "revision", b"revision", "settled", b"settled"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

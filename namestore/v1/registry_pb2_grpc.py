@@ -200,12 +200,12 @@ class NameRegistryServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Claim(self, request, context):
-        """Changes the name of a row in the caller's database: a sign-up, a rename or a deletion. Call it
+        """Changes the names of a row in the caller's database: a sign-up, a rename or a deletion. Call it
         inside the transaction that writes the row, and call Settle after its end; docs/claims.md has
         the protocol. Until then, the new and the old name are pending: they are held and never expire,
-        and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. If no new name is
-        available, `claimed` is false and nothing changes. Retries with the same `claim_id` get the
-        first answer.
+        and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. A request has a claim for
+        each column of the row. If one of them finds no available name, `claimed` is false and nothing
+        changes. Retries with the same `claim_id` get the first answer.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -74,12 +74,12 @@ class NameRegistryStub:
     `renamed` is false. Errors concern `from_name`: NAME_NOT_FOUND, NOT_OWNER, STALE_FENCE.
     """
     Claim: _grpc.UnaryUnaryMultiCallable[_registry_pb2.ClaimRequest, _registry_pb2.ClaimResponse]
-    """Changes the name of a row in the caller's database: a sign-up, a rename or a deletion. Call it
+    """Changes the names of a row in the caller's database: a sign-up, a rename or a deletion. Call it
     inside the transaction that writes the row, and call Settle after its end; docs/claims.md has
     the protocol. Until then, the new and the old name are pending: they are held and never expire,
-    and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. If no new name is
-    available, `claimed` is false and nothing changes. Retries with the same `claim_id` get the
-    first answer.
+    and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. A request has a claim for
+    each column of the row. If one of them finds no available name, `claimed` is false and nothing
+    changes. Retries with the same `claim_id` get the first answer.
     """
     Settle: _grpc.UnaryUnaryMultiCallable[_registry_pb2.SettleRequest, _registry_pb2.SettleResponse]
     """Ends claims. If a claim has committed, its new name is confirmed and its old name is released,
@@ -173,12 +173,12 @@ class NameRegistryAsyncStub(NameRegistryStub):
     `renamed` is false. Errors concern `from_name`: NAME_NOT_FOUND, NOT_OWNER, STALE_FENCE.
     """
     Claim: _aio.UnaryUnaryMultiCallable[_registry_pb2.ClaimRequest, _registry_pb2.ClaimResponse]  # type: ignore[assignment]
-    """Changes the name of a row in the caller's database: a sign-up, a rename or a deletion. Call it
+    """Changes the names of a row in the caller's database: a sign-up, a rename or a deletion. Call it
     inside the transaction that writes the row, and call Settle after its end; docs/claims.md has
     the protocol. Until then, the new and the old name are pending: they are held and never expire,
-    and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. If no new name is
-    available, `claimed` is false and nothing changes. Retries with the same `claim_id` get the
-    first answer.
+    and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. A request has a claim for
+    each column of the row. If one of them finds no available name, `claimed` is false and nothing
+    changes. Retries with the same `claim_id` get the first answer.
     """
     Settle: _aio.UnaryUnaryMultiCallable[_registry_pb2.SettleRequest, _registry_pb2.SettleResponse]  # type: ignore[assignment]
     """Ends claims. If a claim has committed, its new name is confirmed and its old name is released,
@@ -329,12 +329,12 @@ class NameRegistryServicer(metaclass=_abc_1.ABCMeta):
         request: _registry_pb2.ClaimRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_registry_pb2.ClaimResponse, _abc.Awaitable[_registry_pb2.ClaimResponse]]:
-        """Changes the name of a row in the caller's database: a sign-up, a rename or a deletion. Call it
+        """Changes the names of a row in the caller's database: a sign-up, a rename or a deletion. Call it
         inside the transaction that writes the row, and call Settle after its end; docs/claims.md has
         the protocol. Until then, the new and the old name are pending: they are held and never expire,
-        and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. If no new name is
-        available, `claimed` is false and nothing changes. Retries with the same `claim_id` get the
-        first answer.
+        and Release, Update, Confirm and Rename fail with CHANGE_UNDER_WAY. A request has a claim for
+        each column of the row. If one of them finds no available name, `claimed` is false and nothing
+        changes. Retries with the same `claim_id` get the first answer.
         """
 
     @_abc_1.abstractmethod

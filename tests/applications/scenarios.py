@@ -12,6 +12,7 @@ import logging
 import multiprocessing
 import os
 import signal
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
@@ -26,6 +27,7 @@ import pytest
 from namestore import NameStore, claims
 from namestore.client import sync_client
 from namestore.client.async_client import ClaimCalls
+from namestore.client.backlog import Backlog
 from namestore.errors import OutcomeUnknown, RegistryUnavailable
 from tests.applications.databases import Databases
 
@@ -81,9 +83,11 @@ class Scenario(NamedTuple):
     def commits(self) -> bool:
         if self.fault in ("pause", "lose the answer to settle", "lose settle"):
             return True
-        return self.step in STEPS[STEPS.index("after commit") :]
+        return self.step in (*STEPS[STEPS.index("after commit") :], _ANSWERED)
 
 
+# Only a sign-up has this moment: its caller has the answer, and its settle is yet to be sent.
+_ANSWERED = "after the answer"
 # The moment after one step is the moment before the next.
 STEPS = (
     "before insert",
@@ -111,7 +115,7 @@ SCENARIOS = [
     pytest.param(Scenario(change, *fault), marks=() if fault in _TELLING else pytest.mark.full)
     for change in ("sign-up", "rename", "delete", *_MOVES)
     for fault in _FAULTS
-]
+] + [Scenario("sign-up", fault, _ANSWERED) for fault in ("kill", "pause")]
 
 
 def is_left_to_the_other_framework(item: Any) -> bool:
@@ -120,7 +124,8 @@ def is_left_to_the_other_framework(item: Any) -> bool:
     So each scenario runs on every vendor, and with both frameworks. Both run all telling ones.
     """
     given = item.callspec.params if hasattr(item, "callspec") else {}
-    if not isinstance(scenario := given.get("scenario"), Scenario) or scenario[1:] in _TELLING:
+    scenario = given.get("scenario")
+    if not isinstance(scenario, Scenario) or scenario[1:] in _TELLING or scenario.step == _ANSWERED:
         return False
     place = _FAULTS.index(scenario[1:]) + (given["instances"] in ("postgresql", "mysql"))
     return place % 2 == ("django" in item.path.name)
@@ -367,7 +372,7 @@ def _write(start: Any, steps: list[Step], killed_at: int | None) -> None:
 
     for owner, attributes in (
         (claims.Table, ("insert", "delete_one", "committed", "delete")),
-        (sync_client.ClaimCalls, ("claim", "settle")),
+        (sync_client.ClaimCalls, ("claim_all", "settle", "settle_soon")),
     ):
         for attribute in attributes:
             setattr(owner, attribute, around(getattr(owner, attribute)))
@@ -375,10 +380,24 @@ def _write(start: Any, steps: list[Step], killed_at: int | None) -> None:
     application.write(steps, reach)
 
 
+def _hold_backlog(scenario: Scenario, answered: threading.Event, reach: Any) -> None:
+    """Lets the background thread wait for the answer of a sign-up, if its fault strikes then."""
+    work = Backlog._work
+
+    def later(*args: Any) -> None:
+        assert answered.wait(TIMEOUT_SECONDS)
+        reach(_ANSWERED)
+        work(*args)
+
+    if scenario.step == _ANSWERED:
+        Backlog._work = later
+
+
 def _work(start: Any, scenario: Scenario, user: UUID, goal: _Goal, pipe: Connection) -> None:
     """Makes one change, with the scenario's fault."""
     _start(*start)
     late: list[Any] = []
+    answered = threading.Event()
     # One for each transaction.
     faults = [None, scenario.fault] if scenario.change == _MOVES[1] else [scenario.fault]
 
@@ -409,13 +428,13 @@ def _work(start: Any, scenario: Scenario, user: UUID, goal: _Goal, pipe: Connect
 
         setattr(owner, attribute, watched)
 
-    def disturb(call: str) -> None:
-        original = getattr(ClaimCalls, call)
+    def disturb(call: str, method: str) -> None:
+        original = getattr(ClaimCalls, method)
 
         async def disturbed(self: Any, *args: Any, **options: Any) -> Any:
             if fault() in (f"delay {call}", f"lose {call}"):
                 late.append((args, options))
-                setattr(ClaimCalls, call, original)
+                setattr(ClaimCalls, method, original)
                 raise OutcomeUnknown("no answer")
             result = await original(self, *args, **options)
             if fault() == f"lose the answer to {call}":
@@ -423,16 +442,18 @@ def _work(start: Any, scenario: Scenario, user: UUID, goal: _Goal, pipe: Connect
             reach(f"after {call}")
             return result
 
-        setattr(ClaimCalls, call, disturbed)
+        setattr(ClaimCalls, method, disturbed)
 
     watch(claims.Table, "insert", "before insert", "after insert")
     watch(claims.Claims, "finish", "after commit", "after delete")
-    disturb("claim")
-    disturb("settle")
+    _hold_backlog(scenario, answered, reach)
+    disturb("claim", "claim_all")
+    disturb("settle", "settle")
     with suppress(_RollBack, RegistryUnavailable):
         change: Any = _application.move if isinstance(goal, Settings) else _application.save
         change(user, goal, lambda: reach("after write"))
+    answered.set()
     if scenario.fault == "delay claim":
         pause()
         ((args, options),) = late
-        NameStore(start[1].endpoints, timeout=TIMEOUT_SECONDS).claims.claim(*args, **options)
+        NameStore(start[1].endpoints, timeout=TIMEOUT_SECONDS).claims.claim_all(*args, **options)

@@ -20,6 +20,7 @@ from namestore.errors import ConfigError, InvalidRequest, NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications.sqlalchemy_fixtures import attached_fixtures
+from tests.support.late_settles import late_settles
 
 
 class Base(DeclarativeBase):
@@ -294,3 +295,25 @@ def test_a_condition_that_could_change_without_a_flush_is_refused(
     else:
         with pytest.raises(ConfigError, match=advice):
             define()
+
+
+def test_a_sign_up_waits_for_one_call_and_a_deletion_before_its_settle_frees_the_names(
+    session: Session, names: MemoryStore
+) -> None:
+    with late_settles(names) as late:
+        session.add(person := Person(username="alice", alias="ally"))
+        session.commit()
+        assert late.waited_for() == ["Claim"]
+        session.add(Person(username="ally", alias="Alice"))
+        with pytest.raises(NameRefused) as caught:
+            session.commit()
+        assert {each.field for each in (caught.value, *caught.value.others)} == {
+            "username",
+            "alias",
+        }
+        session.rollback()
+        late.waited_for()
+        session.delete(person)
+        session.commit()
+        assert late.waited_for().count("Claim") == 1
+        assert not list(names.list())

@@ -10,10 +10,19 @@ from uuid import uuid4
 
 import pytest
 
-from namestore import NameRecord, NameStore, Refusal, embedded
+from namestore import NameRecord, NameStore, NewClaim, Refusal, embedded
 from namestore.core.claims import MARKS_MAX
-from namestore.errors import ChangeUnderWay, InvalidName, InvalidRequest, NameTaken, NotOwner
+from namestore.errors import (
+    ChangeUnderWay,
+    ClaimsRefused,
+    InvalidName,
+    InvalidRequest,
+    NameTaken,
+    NotOwner,
+    RequestIdReused,
+)
 from namestore.policy import HoldBack, Policy, Profile, policy_from
+from namestore.server.service import pending
 from namestore.testing import MemoryStore
 from tests.support.served_node import registry
 
@@ -25,6 +34,11 @@ USERNAMES = Policy(
     redirect_after_rename=True,
     names_per_owner_max=2,
 )
+
+
+@pytest.fixture(autouse=True)
+def _no_settle_is_on_its_way(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pending, "_PATIENCE_S_MAX", 0.05)
 
 
 @pytest.fixture
@@ -517,3 +531,71 @@ def test_a_rename_without_a_redirect_leaves_no_link_and_passes_no_limit(names: N
     (old,), (new,) = (names.history(each).holdings for each in ("user:ann", "user:gone"))
     assert not any((old.renamed_to, new.renamed_from))
     assert names.check("user:ann", "bob").refusal is Refusal.HELD_BACK
+
+
+# -- all names of a row -----------------------------------------------------------------------------
+
+
+def row(owner: str, *wanted: str) -> list[NewClaim]:
+    return [NewClaim(uuid4().hex, owner, [name]) for name in wanted]
+
+
+def refusals(names: NameStore, claims: list[NewClaim]) -> dict[int, str]:
+    with pytest.raises(ClaimsRefused) as caught:
+        names.claims.claim_all("eu", claims)
+    errors = caught.value.errors
+    return {place: each.metadata.get("refusal", "invalid") for place, each in errors.items()}
+
+
+def test_the_claims_of_a_row_are_granted_together_and_a_retry_gets_the_same_answer(
+    names: NameStore,
+) -> None:
+    claims = row("bob", "user:Bob", "email:b@example.org")
+    records = names.claims.claim_all("eu", claims)
+    assert [each.display_name for each in records] == ["user:Bob", "email:b@example.org"]
+    names.claims.settle("eu", committed=[each.claim_id for each in claims])
+    assert names.claims.claim_all("eu", claims) == records
+    assert held(names) == {"email:b@example.org": "bob", "user:ann": "ann", "user:Bob": "bob"}
+    for other in (claims[:1], [*row("bob", "email:c"), claims[1]]):
+        with pytest.raises(RequestIdReused):
+            names.claims.claim_all("eu", other)
+
+
+@pytest.mark.parametrize(
+    ("wanted", "expected"),
+    (
+        (("email:a", "user:ann", "user:bob"), {1: "TAKEN"}),
+        (("user:ANN", "email:a", "user:arin", "user:ann"), {0: "TAKEN", 3: "TAKEN"}),
+        (("user:admin", "email:a", "user:ann"), {0: "RESERVED_WORD", 2: "TAKEN"}),
+        (("user:bill", "user:Bill", "user:bi11"), {1: "TAKEN", 2: "CONFUSABLE"}),
+        (("user:bob", "user:cid", "user:dan"), {2: "OWNER_LIMIT"}),
+        (("user:bob", "email:a\n"), {1: "invalid"}),
+    ),
+)
+def test_a_refused_row_changes_nothing_and_learns_every_reason(
+    names: NameStore, wanted: tuple[str, ...], expected: dict[int, str]
+) -> None:
+    claims, revision = row("bob", *wanted), names.resolve("user:ann").revision
+    assert refusals(names, claims) == refusals(names, claims) == expected
+    assert (held(names), names.resolve("user:ann").revision) == ({"user:ann": "ann"}, revision)
+
+
+def test_a_claim_takes_the_name_that_an_earlier_one_of_its_row_gives_up(names: NameStore) -> None:
+    give_up, take = NewClaim("1", "ann", old_name="user:ann"), NewClaim("2", "ann", ["user:Ann"])
+    assert refusals(names, [*row("ann", "user:Ann"), NewClaim("0", "ann", (), "user:ann")])
+    names.claims.claim_all("eu", [give_up, take])
+    assert names.claims.settle("eu", committed=["1"]).pending == ("user:ann",)
+    assert names.claims.settle("eu", committed=["2"]).pending == ()
+    assert held(names) == {"user:Ann": "ann"}
+
+
+def test_a_row_has_limits_and_each_claim_its_own_id(names: NameStore) -> None:
+    many = [f"post:{number}" for number in range(101)]
+    for claims, message in (
+        (row("bob", *many), "at most 99"),
+        ([NewClaim(str(number), "bob", many[:100]) for number in range(11)], "at most 1000"),
+        (row("bob", "post:a") * 2, "its own claim_id"),
+    ):
+        with pytest.raises(InvalidRequest, match=message):
+            names.claims.claim_all("eu", claims)
+    assert len(names.claims.claim_all("eu", row("bob", *many[:100]))) == 100

@@ -169,7 +169,7 @@ class _Run(Tenant):
         """Leads the worker to the step of the fault."""
         change, key, other = self.scenario.change, self._key, self._other
         old, new = self.names("old"), self.names("new")
-        if change == "refused sign-up":  # the username is granted, and then the address is refused
+        if change == "refused sign-up":  # the username is free, but the address is taken
             self.adopt(self.new_key(), {"email": new["email"]})
         elif change == "first rename":
             self.adopt(key, old)

@@ -27,6 +27,7 @@ from namestore.documents import (
 )
 from namestore.reconcile import Kind
 from namestore.testing import MemoryStore
+from tests.support.late_settles import late_settles
 
 pytestmark = pytest.mark.slow
 
@@ -687,3 +688,26 @@ def test_kinds_with_their_own_database_names_can_share_a_collection_and_a_namesp
     for kind in (users, teams):
         kind.reconcile(fix=True, release=True)
     assert site.held() == {"user:alice": "1", "user:crew": "2"}
+
+
+def test_a_sign_up_waits_for_one_call_and_a_deletion_before_its_settle_frees_the_names(
+    site: Site,
+) -> None:
+    site.users.create({"_id": "0"})  # the first call binds the collection
+    with late_settles(site.names) as late:
+        site.users.create({"_id": "1", "username": "ann", "email": "a@example.org"})
+        assert late.waited_for() == ["Claim"]
+        assert site.open().find(username="ann")["_id"] == "1"
+        site.open().delete("1")
+        assert site.held() == {}
+
+
+def test_a_refused_document_takes_no_name_and_its_error_has_every_field(site: Site) -> None:
+    names = {"username": "ann", "email": "a@example.org"}
+    site.users.create({"_id": "1", **names})
+    with pytest.raises(errors.NameRefused) as caught:
+        site.users.create({"_id": "2", **names})
+    assert [each.field for each in (caught.value, *caught.value.others)] == [*names]
+    with pytest.raises(errors.NameRefused):
+        site.users.create({"_id": "2", **names, "username": "bob"})
+    assert not site.names.history("user:bob").holdings

@@ -108,7 +108,10 @@ async function run({ job, database, call, names, stepwise }, key) {
 
   const unknown = new OutcomeUnknown("no answer", { idempotencyKey: "" });
   const reset = Object.assign(new Error("no answer"), { name: "ConnectionError" });
-  const claims = stepping(client.claims, ["claim", "settle", "list"], unknown);
+  const claims = stepping(client.claims, ["settle", "list"], unknown);
+  claims.claimAll = (...args) => step("claim", () => client.claims.claimAll(...args), unknown);
+  // The test chooses its moment: the fault "delay" sends it after the sign-up's answer.
+  claims.settleSoon = (label, committed) => claims.settle(label, { committed });
   const steps = ["origin", "read", "insert", "update", "delete"];
   let users;
   if (!stepwise) users = usersOf(database);

@@ -28,6 +28,7 @@ from namestore.core.commands import (
     KeepEvents,
     Mode,
     Open,
+    OtherClaim,
     PutNamespace,
     Reach,
     Register,
@@ -105,11 +106,13 @@ def life() -> RegistryDriver:
     assert due is not None
     registry.apply(due, register([Wanted("post:y", b"y1", "eve", ttl_ms=9000)]))
     renamed = Candidate("user:d", "user:D", (Judgement(version, ((1, "d"),)),))
+    taken = (Candidate("post:y"),)
     deletion = Claim("c2", "eu", "ann", old_name="user:d", follows=("c1",), policy_version=version)
     registry.apply(
         Claim("c1", "eu", "ann", (renamed,), "user:c", policy_version=version, by="page"),
         replace(deletion, reach=Reach(databases=("eu:",)), skip_hold_back=True, skip_redirect=True),
         Claim("c3", "us", "bob", (Candidate("post:b"), Candidate("post:z")), override=True),
+        Claim("c4", "us", "bob", (Candidate("post:c"),), others=(OtherClaim("c5", "bob", taken),)),
     )
     registry.apply(Settle((("c1", True), ("c0", False)), "eu"), Settle((("c3", False),), "us"))
     registry.apply(register([replace(_judged("l0", version, "lo"), owner="cy", override=True)]))

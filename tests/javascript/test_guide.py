@@ -81,7 +81,10 @@ await client.release("user:alice", {});
 (await users.reconcile()).usernme;
 """
 # Cloudflare's tools generate this from the settings of a Worker.
-CLOUDFLARE = 'declare module "cloudflare:workers" { export const env: Record<string, string> }'
+CLOUDFLARE = """declare module "cloudflare:workers" {
+  export const env: Record<string, string>;
+  export function waitUntil(promise: Promise<unknown>): void;
+}"""
 OLDER = """
 import type { Client } from "namestore";
 import { TestRegistry } from "namestore/testing";

@@ -133,7 +133,10 @@ def test_client(nodes: dict[str, Any], authority: Authority, tmp_path: Path) -> 
         run_tests("client.test.mjs", NODES=json.dumps(nodes | more, default=str))
 
 
-def test_a_node_and_the_registry_in_memory_pass_the_same_tests(nodes: dict[str, Any]) -> None:
+def test_a_node_and_the_registry_in_memory_pass_the_same_tests(
+    nodes: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("namestore.server.service.pending._PATIENCE_S_MAX", 0.01)  # none settles
     run_tests("contract.test.mjs", NODES=json.dumps(nodes))
 
 

@@ -54,11 +54,16 @@ def asked(request: Wanted | Command) -> object:
         case Change():
             return _as_written(request)
         case Claim():
-            names = tuple(each.written or each.name for each in request.candidates)
-            old_name = request.old_written or request.old_name
-            databases = request.database, request.from_database
+            claims = tuple(
+                (
+                    *(part.claim_id, part.owner, part.from_database),
+                    tuple(each.written or each.name for each in part.candidates),
+                    part.old_written or part.old_name,
+                )
+                for part in request.parts
+            )
             options = request.override, request.skip_hold_back, request.skip_redirect
-            return "claim", databases, request.owner, names, old_name, request.follows, options
+            return "claim", request.database, claims, request.follows, options
         case PutNamespace():
             return replace(request, by="")
         case Erase():

@@ -10,6 +10,8 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import Any, NamedTuple
 
+from msgspec.structs import asdict, replace
+
 from namestore.core.commands import (
     PERMANENT,
     AbandonPolicy,
@@ -157,6 +159,15 @@ class Pending(NamedTuple):
     reserved_until_ms: int = 0
 
 
+def _copied(value: Any, depth: int) -> Any:
+    """Copies the containers of a model. The rest never changes."""
+    if isinstance(value, Pending):
+        return value._replace(marks=[*value.marks])
+    if isinstance(value, dict) and depth:
+        return {key: _copied(each, depth - 1) for key, each in value.items()}
+    return value.copy() if isinstance(value, list | set) else value
+
+
 def _scoped(request_id: bytes, name: str) -> bytes:
     """Each namespace has its own request ids."""
     return request_id + b":" + name.partition(":")[0].encode()
@@ -205,7 +216,7 @@ class RegistryModel:
         self.claimed_after: dict[str, int] = {}
         # The new names of renames that have not committed.
         self.uncounted: set[str] = set()
-        self.time_ms = 1
+        self.time_ms = self.last_entry_ms = 1
 
     def space(self, name: str) -> Space:
         return self.spaces.get(name.partition(":")[0], Space())
@@ -217,7 +228,7 @@ class RegistryModel:
 
     def end_entry(self) -> None:
         """Ends an entry. One that closed the registry skips revisions. Its time may be set."""
-        self.revision = max(self.revision, self.resumed_at)
+        self.revision, self.last_entry_ms = max(self.revision, self.resumed_at), self.time_ms
         if self.sets_time:
             self.set_back_ms += max(0, self.time_ms - self.time_set_ms)
             self.time_ms, self.sets_time = self.time_set_ms, False
@@ -238,9 +249,9 @@ class RegistryModel:
         ]
 
     def forget_all_but(self, remembered: set[bytes]) -> None:
-        """Forgets what the registry forgot, if it was time."""
+        """Forgets what the registry forgot in the last entry, if it was time."""
         for request_id in self.memory.keys() - remembered:
-            age_ms = self.time_ms - self.memory.pop(request_id).time_ms
+            age_ms = self.last_entry_ms - self.memory.pop(request_id).time_ms
             assert age_ms > DAY_MS, f"{request_id!r} was forgotten after {age_ms} ms"
 
     def standing(self, name: str) -> Holding | None:
@@ -262,7 +273,8 @@ class RegistryModel:
         if isinstance(command, Repair):
             command = command.command
         elif self.is_closed and isinstance(command, Register | Change | Claim):
-            return [self._say("CLOSED")] * len(getattr(command, "names", [command]))
+            count = len(getattr(command, "names", getattr(command, "parts", [command])))
+            return [self._say("CLOSED")] * count
         self.by = getattr(command, "by", "")
         match command:
             case Close():
@@ -281,18 +293,18 @@ class RegistryModel:
                 return [self._index(command)]
             case Settle():
                 return self._settle_all(command)
+            case Claim():
+                return self._claim_together(command)
             case Register() if command.mode is not Mode.INDEPENDENT:
                 return self._register_together(list(rows(command)), command.mode)
             case Register():
                 return [self._register(wanted) for wanted in rows(command)]
             case Rename():
                 return [self._decide(command, _scoped(command.request_id, command.to_name))]
-            case Release() | Confirm() | Update():
-                return [self._decide(command, _scoped(command.request_id, command.name))]
-            case PutNamespace():
-                return [self._decide(command, _scoped(command.request_id, command.namespace))]
             case _:
-                return [self._decide(command, _scoped(command.request_id, ""))]  # type: ignore[attr-defined]
+                scope = getattr(command, "name", getattr(command, "namespace", ""))
+                scope = "" if isinstance(command, AbandonPolicy) else scope
+                return [self._decide(command, _scoped(command.request_id, scope))]  # type: ignore[attr-defined]
 
     def _set_time(self, command: SetTime) -> Answer:
         if command.previous_ms == self.time_set_ms != command.time_ms:
@@ -324,8 +336,6 @@ class RegistryModel:
         match command:
             case Rename():
                 return self._rename(command)
-            case Claim():
-                return self._claim(command)
             case PutNamespace():
                 return self._put(command)
             case AbandonPolicy(_, namespace, version):
@@ -576,6 +586,39 @@ class RegistryModel:
 
     # -- claims ----------------------------------------------------------------------------------
 
+    def _claim_together(self, command: Claim) -> list[Answer]:
+        claims = [replace(command, others=())]
+        for other in command.others:
+            follows = (*command.follows, *(each.claim_id for each in claims))
+            claims.append(replace(claims[0], follows=follows, **asdict(other)))
+        ids = [_scoped(each.request_id, "") for each in claims]
+        known = [self.memory[each] for each in ids if each in self.memory]
+        if [each.asked for each in known] == [asked(command)] * len(ids):
+            return [each.answer for each in known]
+        if known:
+            return [self._say("REQUEST_ID_REUSED")] * len(ids)
+        before = _copied(vars(self), 3) if command.others else {}
+        answers = [self._claim(each) for each in claims]
+        verdicts = [each.verdict for each in answers]
+        if "CLAIMED" in verdicts and len(set(verdicts)) > 1:
+            vars(self).update(before)
+            answers = [self._without_undone(each) for each in answers]
+        for verdict in verdicts:
+            if verdict in ("POLICY_CHANGED", "REQUEST_ID_REUSED"):
+                return [self._say(verdict)] * len(ids)
+        return [
+            self._remember(request_id, asked(command), answer._replace(revision=self.revision))
+            for request_id, answer in zip(ids, answers, strict=True)
+        ]
+
+    def _without_undone(self, answer: Answer) -> Answer:
+        if answer.verdict == "CLAIMED":
+            return self._say("NOT_TRIED")
+        in_way = answer.holding
+        if in_way is None or self.standing(in_way.name):
+            return answer._replace(holding=in_way and self.held[in_way.name])
+        return answer._replace(holding=None, in_way=in_way.name, held_for=in_way.owner)
+
     def _claim(self, command: Claim) -> Answer:
         allowed = [each for each in command.candidates if each.is_allowed]
         if command.policy_version != self.space(command.any_name).version or not all(
@@ -737,7 +780,14 @@ class RegistryModel:
             needed = (name, command.reach.taken), (old_name, command.reach.changed)
             if not all(each.startswith(prefixes) for each, prefixes in needed if each):
                 return [self._say("OUT_OF_REACH")] * len(command.items)
-        return [self._settle(command.database, *item) for item in command.items]
+        old = [self.claims.get(each, ("",))[-1] if kept else "" for each, kept in command.items]
+        answers = [self._settle(command.database, *item) for item in command.items]
+        return [
+            each._replace(in_way=name)
+            if each.verdict == "SETTLED" and name in self.pending
+            else each
+            for each, name in zip(answers, old, strict=True)
+        ]
 
     def _settle(self, database: str, claim_id: str, committed: bool) -> Answer:
         if claim_id not in self.claims:

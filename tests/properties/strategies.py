@@ -22,6 +22,7 @@ from namestore.core.commands import (
     Judgement,
     KeepEvents,
     Mode,
+    OtherClaim,
     PutNamespace,
     Reach,
     Release,
@@ -255,6 +256,20 @@ def _copy(target: Target, databases: tuple[str, str]) -> Make:
     return make
 
 
+def _together(makes: list[Make]) -> Make:
+    """The claims for the columns of one row."""
+
+    def make(request_id: bytes, model: RegistryModel) -> Command:
+        first, *others = (
+            each(request_id + b"+" * place, model) for place, each in enumerate(makes)
+        )
+        fields = OtherClaim.__struct_fields__
+        parts = (OtherClaim(*(getattr(each, field) for field in fields)) for each in others)
+        return replace(first, others=tuple(parts))
+
+    return make
+
+
 def _with(make: Make, **fields: Any) -> Make:
     """The same command with other fields, such as the rights of its caller."""
     return lambda request_id, model: replace(make(request_id, model), **fields)
@@ -363,6 +378,7 @@ _claims = st.one_of(
     st.builds(_claim, _targets, st.lists(_names, max_size=2), _owners, _mostly, _databases),
     st.builds(_copy, _targets, st.sampled_from((("us", "eu"), ("us", "")))),
 )
+_rows = st.lists(_claims, min_size=2, max_size=3).map(_together)
 _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_register, _one, _mostly, st.just(Mode.INDEPENDENT)),
     st.builds(_register, _one, _mostly, st.just(Mode.INDEPENDENT)),
@@ -397,6 +413,8 @@ _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_with, _changes | _claims, reach=_reaches),
     st.builds(_with, _claims, override=_mostly, skip_hold_back=_rarely, skip_redirect=_rarely),
     st.builds(_with, _claims, skip_hold_back=st.booleans(), skip_redirect=st.booleans()),
+    _rows,
+    st.builds(_with, _rows, override=_rarely, skip_hold_back=st.booleans()),
     st.builds(_excepted, _targets, st.none() | _names),
     _spaces.map(_abandon),
     _mostly.map(_expire),

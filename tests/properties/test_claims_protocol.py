@@ -3,7 +3,8 @@
 Transactions in the databases "eu" and "us" sign up, rename, delete and move rows. They also take
 rows out of their condition and back, move names between columns, and use options. Each can stop at
 any step and roll back, wholly or to a savepoint. A call to the registry can arrive after its caller
-gave up. Any number of sweepers run, and their calls can be delayed without limit.
+gave up. Any number of sweepers run, and their calls can be delayed without limit. So can
+the settle of a sign-up. The claims for the columns of a row can share one call.
 
 The protocol keeps its promises in all states, and breaks one as soon as any rule is dropped.
 """
@@ -37,6 +38,7 @@ class Rule(Enum):
     A_NAME_LEAVES_ITS_COLUMN_BEFORE_IT_ENTERS_ANOTHER = auto()
     AN_OVERRIDE_NEVER_PASSES_A_ROW = auto()
     KEEP_THE_OPTIONS_WITH_THE_CLAIM = auto()
+    GRANT_ALL_CLAIMS_OF_A_CALL_OR_NONE = auto()
 
 
 # A row outside its condition has its value in upper case. These changes write only the condition.
@@ -48,7 +50,8 @@ class Change(NamedTuple):
     """Gives a row a name, or deletes it (""). A row is its database and its owner, as in "eu1".
 
     A move is two transactions: one inserts a `copy_of` a row, and one deletes it as `moved_to`.
-    "eu1'" is the second column of "eu1". The registry cannot tell the two apart.
+    "eu1'" is the second column of "eu1". The registry cannot tell the two apart. A change
+    `with_next` shares its call and its savepoint with the next one.
     """
 
     row: str
@@ -56,6 +59,7 @@ class Change(NamedTuple):
     copy_of: str = ""
     moved_to: str = ""
     option: str = ""
+    with_next: bool = False
 
 
 class Scenario(NamedTuple):
@@ -67,7 +71,14 @@ class Scenario(NamedTuple):
 
 
 MOVE = [Change("eu1", "", moved_to="us1")], [Change("us1", "a", copy_of="eu1")]
+TWO_NAMES = [Change("eu1", "a", with_next=True), Change("eu1'", "b")]
+RIVALS = Scenario({}, [TWO_NAMES, [Change("us3", "b", with_next=True), Change("us3'", "a")]])
 SCENARIOS = {
+    "two sign-ups with the same two names": RIVALS,
+    "sign-up with two names, deletion before its settle, and sign-up": Scenario(
+        {},
+        [TWO_NAMES, [Change("eu1", "", with_next=True), Change("eu1'", "")], [Change("us3", "b")]],
+    ),
     "three sign-ups": Scenario(
         {}, [[Change("eu1", "a")], [Change("eu2", "a")], [Change("us3", "a")]]
     ),
@@ -117,14 +128,24 @@ SCENARIOS = {
         holds_back=True,
     ),
     "a name changes its column, and sign-up": Scenario(
-        {"eu1": "a", "eu1'": "b"}, [[Change("eu1'", ""), Change("eu1", "b")], [Change("us3", "b")]]
+        {"eu1": "a", "eu1'": "b"},
+        [[Change("eu1'", "", with_next=True), Change("eu1", "b")], [Change("us3", "b")]],
     ),
+    "two columns want one name": Scenario({"eu1'": "b"}, [[Change("eu1", "b")]]),
     "two columns swap their names": Scenario(
-        {"eu1": "a", "eu1'": "b"}, [[Change("eu1", ""), Change("eu1'", "a"), Change("eu1", "b")]]
+        {"eu1": "a", "eu1'": "b"},
+        [
+            [
+                Change("eu1", "", with_next=True),
+                Change("eu1'", "a", with_next=True),
+                Change("eu1", "b"),
+            ]
+        ],
     ),
 }
 
 Id = tuple[int, int]  # of a claim: the transaction, and the position of its change
+Call = tuple[tuple[Id, str, str], ...]  # claims, each with its old and its new name
 
 
 class Left(NamedTuple):
@@ -162,6 +183,7 @@ class Transaction(NamedTuple):
     writes: tuple[tuple[str, str], ...] = ()
     locks: frozenset[str] = frozenset()
     ends: tuple[tuple[str, Left], ...] = ()
+    call: Call = ()  # the claims that are written, and share the call of the present change
 
 
 class State(NamedTuple):
@@ -170,7 +192,7 @@ class State(NamedTuple):
     rows: frozenset[tuple[str, str]]  # with their names
     transactions: tuple[Transaction | None, ...]  # None: ended
     ids: frozenset[Id] = frozenset()  # committed in the table of claims
-    late_claims: frozenset[tuple[Id, str, str]] = frozenset()  # with the old and the new name
+    late_claims: frozenset[Call] = frozenset()
     late_settles: frozenset[tuple[Id, bool]] = frozenset()  # with "committed"
     lost_a_lock: bool = False  # that of an original, while its copy was not committed
     ends: frozenset[tuple[str, Left]] = (
@@ -201,11 +223,20 @@ class Model:
 
     # -- the registry ----------------------------------------------------------------------------
 
+    def claim_all(self, s: State, call: Call, follows: frozenset[Id]) -> tuple[State, bool]:
+        """The rpc Claim. False: refused."""
+        marked = s
+        for claim, old, new in call:
+            if (granted := self.claim(marked, claim, old, new, follows)) is None:
+                return s if Rule.GRANT_ALL_CLAIMS_OF_A_CALL_OR_NONE in self.rules else marked, False
+            marked, follows = granted, follows | {claim}
+        return marked, True
+
     def claim(
         self, s: State, claim: Id, old: str, new: str, follows: frozenset[Id]
     ) -> State | None:
-        """The rpc Claim. None: refused."""
-        row, _, copy_of, _, option = self.change(claim)
+        """One claim of a call. None: refused."""
+        row, _, copy_of, _, option, _ = self.change(claim)
         row = row[:3]
         if Rule.CLAIM_A_COPY_WITH_THE_DATABASE_OF_ITS_ORIGINAL not in self.rules:
             copy_of = ""
@@ -282,7 +313,7 @@ class Model:
         if change.copy_of:
             if not old and (mover := s.transactions[claim[0] - 1]) and mover.old == new:
                 yield s, t._replace(old=new, new=new, step=1)
-        elif old != new:
+        elif old != new or t.call:
             yield s, t._replace(old=old, new=new, step=1)
         else:  # it needs no claim
             yield s, next_change(t) if stored == written(stored, change) else t._replace(step=3)
@@ -303,12 +334,19 @@ class Model:
     def call_claim(
         self, s: State, t: Transaction, claim: Id
     ) -> Iterator[tuple[State, Transaction]]:
+        call = (*t.call, (claim, t.old, t.new))
+        if self.change(claim).with_next:  # no other transaction sees that it writes first
+            yield s, t._replace(step=t.step + 1, call=call)
+            return
         follows = frozenset(unsettled(s))
         if Rule.FOLLOW_ONLY_VISIBLE_CLAIMS in self.rules:
             follows = t.ids | {id_ for id_ in s.ids if self.database(id_) == self.database(claim)}
-        if granted := self.claim(s, claim, t.old, t.new, follows):
-            yield granted, t._replace(step=t.step + 1)
-        gave_up = s._replace(late_claims=s.late_claims | {(claim, t.old, t.new)})
+        answered, is_granted = self.claim_all(s, call, follows)
+        if is_granted:
+            yield answered, t._replace(step=t.step + 1)
+        elif answered != s:
+            yield answered, self.rolled_back_to_savepoint(t, claim)
+        gave_up = s._replace(late_claims=s.late_claims | {call})
         yield gave_up, self.rolled_back_to_savepoint(t, claim)
 
     def write(self, s: State, t: Transaction, claim: Id) -> Iterator[tuple[State, Transaction]]:
@@ -322,13 +360,14 @@ class Model:
                 done = done._replace(
                     ends=(*t.ends, (t.old, self.left(claim, t.new, change.option)))
                 )
-            yield s, next_change(done)
-        yield s, self.rolled_back_to_savepoint(t, claim)
+            yield s, next_change(done if change.with_next else done._replace(call=()))
+        if not change.with_next:
+            yield s, self.rolled_back_to_savepoint(t, claim)
 
     def rolled_back_to_savepoint(self, t: Transaction, claim: Id) -> Transaction:
         if Rule.KEEP_THE_ID_AND_THE_ROW_IN_ONE_SAVEPOINT in self.rules:
-            t = t._replace(ids=t.ids - {claim})
-        return next_change(t)
+            t = t._replace(ids=t.ids - {claim, *(each[0] for each in t.call)})
+        return next_change(t._replace(writes=t.writes[: len(t.writes) - len(t.call)], call=()))
 
     def transaction(self, s: State, index: int, t: Transaction) -> Iterator[State]:
         def having(s: State, t: Transaction | None) -> State:
@@ -378,7 +417,7 @@ class Model:
         yield from self.sweep(s)
         for late in s.late_claims:
             arrived = s._replace(late_claims=s.late_claims - {late})
-            yield self.claim(arrived, *late, frozenset()) or arrived
+            yield self.claim_all(arrived, late, frozenset())[0]
         for call in s.late_settles:
             yield self.settle(s._replace(late_settles=s.late_settles - {call}), *call)
         if Rule.PENDING_NAMES_NEVER_EXPIRE not in self.rules:
@@ -463,6 +502,8 @@ def broken_promise(s: State, scenario: Scenario) -> str | None:
         # After a lost lock, the registry may remember an original that is gone. Reconciling helps.
         if not name.marks and name.rows != rows and not (s.lost_a_lock and name.rows > rows):
             return "a name that is not pending differs from the rows"
+    if scenario is RIVALS and len({mark.row for mark in (*s.a.marks, *s.b.marks)}) > 1:
+        return "each of two sign-ups has one of the two names"
     changes = [change for changes in scenario.transactions for change in changes]
     if scenario.rows and not s.rows and all(each.name or each.moved_to for each in changes):
         return "a move has lost its row"

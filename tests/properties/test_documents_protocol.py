@@ -1,7 +1,7 @@
 """A model of the protocol for documents (docs/documents.md), explored in every interleaving.
 
 Writers sign up, rename and delete documents, while sweepers run for ever. No process is ever forced
-to take a step, so crashes, pauses and late requests are all included. The registry has no
+to take a step, so crashes, pauses and late settles are all included. The registry has no
 hold-back, which is the harder case. A document whose sign-up has not ended can be removed at any
 time, and its key can then be used again.
 
@@ -45,7 +45,10 @@ COPY = 9  # the id of a claim from a copy of the collection
 
 
 class Wish(NamedTuple):
-    """A writer gives a document a name, removes its name (""), or deletes it (GONE)."""
+    """A writer gives a document a name, removes its name (""), or deletes it (GONE).
+
+    Two letters are the names in two fields, which one call claims.
+    """
 
     key: int
     name: str
@@ -60,6 +63,8 @@ class Scenario(NamedTuple):
 
 SCENARIOS = {
     "two sign-ups": Scenario((NEW, NEW), [Wish(0, "a"), Wish(1, "a")]),
+    "two sign-ups with the same two names": Scenario((NEW, NEW), [Wish(0, "ab"), Wish(1, "ba")]),
+    "two names, deleted before their settle": Scenario((NEW, GONE), [Wish(0, "ab"), Wish(0, GONE)]),
     "two renames": Scenario(("a", GONE), [Wish(0, "b"), Wish(0, "c")]),
     "delete and sign-up": Scenario(("a", NEW), [Wish(0, GONE), Wish(1, "a")]),
     "rename and delete": Scenario(("a", GONE), [Wish(0, "b"), Wish(0, GONE)]),
@@ -127,14 +132,15 @@ DONE = Process("done")
 def claim(s: State, claim_id: int, key: int, new: str, old: str) -> State | None:
     """The rpc Claim. None: refused."""
     names = dict(zip(NAMES, s.names, strict=True))
-    if new:
-        name = names[new]
+    for label in new:
+        name = names[label]
         if keys_after(name, [mark for mark in name.marks if mark.takes or mark.committed]):
             return None
-        names[new] = name._replace(marks=(*name.marks, Mark(claim_id, key, takes=True)))
-    if old and key in (*names[old].keys, *(mark.key for mark in names[old].marks)):
-        name = names[old]
-        names[old] = name._replace(marks=(*name.marks, Mark(claim_id, key, takes=False)))
+        names[label] = name._replace(marks=(*name.marks, Mark(claim_id, key, takes=True)))
+    for label in old:
+        name = names[label]
+        if key in (*name.keys, *(mark.key for mark in name.marks)):
+            names[label] = name._replace(marks=(*name.marks, Mark(claim_id, key, takes=False)))
     return s._replace(names=tuple(names.values()))
 
 
@@ -203,7 +209,6 @@ class Model:
         elif p.step == "read again" and exists:
             yield s, Process("write", key, document)
         elif p.step == "write":
-            yield settle(s, who, False), DONE  # the claim for another field is refused
             is_blind = self.dropped is Rule.WRITE_ONLY_IF_THE_STAMP_IS_UNCHANGED
             creates = document == NEW and self.dropped is Rule.CREATE_THE_DOCUMENT_BEFORE_CLAIMING
             if creates or (exists and (is_blind or document.stamp == p.seen.stamp)):
@@ -280,7 +285,7 @@ class Model:
 
     def broken_promise(self, s: State) -> str | None:
         holders = [
-            {key for key, each in enumerate(s.documents) if getattr(each, "name", "") == label}
+            {key for key, each in enumerate(s.documents) if label in getattr(each, "name", "")}
             for label in NAMES
         ]
         if any(len(keys) > 1 for keys in holders):

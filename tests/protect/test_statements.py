@@ -268,6 +268,21 @@ def test_columns_and_tables_share_a_namespace(names: NameStore, eu: Site) -> Non
     assert held(names, users) == {"b": str(owner), "a": f"{eu.name}.{teams}.1"}
 
 
+def test_the_columns_of_a_row_are_granted_together_or_not_at_all(
+    names: NameStore, eu: Site
+) -> None:
+    t = new_table(eu, columns="(id serial PRIMARY KEY, name text, email text)")
+    eu.protect(f"{t}.email", "--namespace", f"{t}e")
+    names.register(f"{t}e:taken")
+    assert refusal(eu.app, f"INSERT INTO {t} (name, email) VALUES ('a', 'taken')").column_name == (
+        "email"
+    )
+    assert not names.history(f"{t}:a").holdings
+    eu.run(f"INSERT INTO {t} (name, email) VALUES ('a', 'b'), ('c', NULL), (NULL, 'd')")
+    assert eu.fails(f"UPDATE {t} SET name = 'e', email = 'taken' WHERE name = 'a'") == TAKEN
+    assert (held(names, t).keys(), held(names, f"{t}e").keys()) == ({*"ac"}, {*"bd", "taken"})
+
+
 def test_renamed_tables_and_columns_stay_protected(names: NameStore, eu: Site) -> None:
     t = new_table(eu, options=("--where", "seen IS NULL"))
     eu.run(f"INSERT INTO {t} (name) VALUES ('a')")

@@ -303,6 +303,9 @@ class Wishes:
             case pb.RegisterManyResponse():
                 for one in member_results(request, answer):
                     self.learn(None, one)
+            case pb.ClaimResponse():
+                for one in answer.others:
+                    self._know(one.record)
             case pb.SettleResponse():
                 ended = {*request.committed, *request.rolled_back}
                 self._claims = [each for each in self._claims if each not in ended]
@@ -424,25 +427,27 @@ class Wishes:
         )
 
     def _claim(self) -> Wish:
+        """Returns the claims for the columns of a row. They are settled at any later time."""
+        rng = self._rng
+        database, other = rng.sample(["eu", "us"], 2)
+        first, *others = [self._column(database, other) for _ in range(rng.choice([1, 1, 2, 3]))]
+        request = pb.ClaimRequest(**first, others=others, database=database, follows=self._claims)
+        request.skip_redirect = rng.random() < 0.2
+        self._claims += [each["claim_id"] for each in (first, *others)]
+        return Wish(methods.METHODS[pb.ClaimRequest], request)
+
+    def _column(self, database: str, other: str) -> dict[str, Any]:
         """Returns a sign-up, a rename, a deletion or the copy of a row that moves."""
         rng = self._rng
         old_name, owner, _ = self._held()
+        claim = {"claim_id": database + self._identity().hex(), "owner": owner}
+        if rng.random() < 0.2:
+            return {**claim, "names": [old_name], "old_name": old_name, "from_database": other}
         namespace = old_name.partition(":")[0]
         labels = rng.sample(_LABELS[: self._lives.labels], rng.choice([0, 1, 1, 1]))
-        database, other = rng.sample(["eu", "us"], 2)
-        request = pb.ClaimRequest(
-            claim_id=database + self._identity().hex(),
-            database=database,
-            owner=owner,
-            names=[f"{namespace}:{label}" for label in (*labels, *["l1"] * (rng.random() < 0.3))],
-            old_name=old_name if not labels or rng.random() < 0.5 else "",
-            follows=self._claims,
-        )
-        if rng.random() < 0.2:
-            request.names[:], request.old_name, request.from_database = [old_name], old_name, other
-        request.skip_redirect = rng.random() < 0.2
-        self._claims.append(request.claim_id)
-        return Wish(methods.METHODS[pb.ClaimRequest], request)
+        names = [f"{namespace}:{label}" for label in (*labels, *["l1"] * (rng.random() < 0.3))]
+        gives_up = not labels or rng.random() < 0.5
+        return {**claim, "names": names, "old_name": old_name if gives_up else ""}
 
     def _settle(self) -> Wish:
         """Settles this caller's claims of one database, of which the first few have committed."""
@@ -600,6 +605,8 @@ def _write_large(request: Any) -> None:
     if isinstance(request, pb.RegisterManyRequest):
         for one in request.requests:
             one.name = _large(one.name)
+    for other in getattr(request, "others", ()):
+        other.names[:], other.old_name = map(_large, other.names), _large(other.old_name)
 
 
 def _large(name: str) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from types import SimpleNamespace
 from typing import Any, ClassVar
 
@@ -37,6 +37,7 @@ from namestore.core import commands as core
 from namestore.core import policy_rollout as rollout
 from namestore.core.keys import name_key
 from namestore.core.policy import KeyKind
+from namestore.core.transaction import Transaction
 from namestore.core.values import (
     ENDS_HOLDING,
     EventKind,
@@ -451,6 +452,12 @@ class RollbackIgnored(Planted):
     """A claim that rolled back is settled as committed."""
 
     replaced = ((state_machine, "settle", _all_committed),)
+
+
+class RefusedRowKeepsAName(Planted):
+    """If one claim of a row is refused, the others stay granted."""
+
+    replaced = ((Transaction, "savepoint", lambda txn: nullcontext(lambda: None)),)
 
 
 class SettlesBeyondItsRights(Planted):

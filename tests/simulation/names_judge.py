@@ -187,6 +187,7 @@ class Judge:
             expected = pb.SettleResponse(
                 settled=[item[0] for item, answer in pairs if answer.verdict == "SETTLED"],
                 revision=decided.answers[-1].revision,
+                pending=[answer.in_way for answer in decided.answers if answer.in_way],
             )
             is_denied = decided.answers[0].verdict == "OUT_OF_REACH"
             is_same = isinstance(heard, PermissionDenied) if is_denied else heard == expected
@@ -198,6 +199,8 @@ class Judge:
     def _is_erased(self, each: Asked) -> bool:
         """Whether an erasure may have changed the remembered answer before it was repeated."""
         members = [one.request_id for one in getattr(each.request, "requests", ())]
+        if isinstance(each.request, pb.ClaimRequest):
+            members = [claim_request_id(one.claim_id) for one in _claims(each.request)]
         indexes = map(self._ledger.erased_answers.get, members or each.request_ids)
         return any(index and self._committed_at[index] <= each.returned for index in indexes)
 
@@ -223,6 +226,8 @@ class Judge:
     def _problem_of_refusal(self, each: Asked) -> str:
         """Checks a name that a policy refused: a policy of that revision must forbid it."""
         request, heard = each.request, each.heard
+        if isinstance(request, pb.ClaimRequest):
+            return self._problem_of_unfit_claims(request, heard)
         many = isinstance(request, pb.RegisterManyRequest)
         results = heard.results if many else [heard]  # type: ignore[union-attr]
         requests = request.requests if many else [request]
@@ -245,12 +250,22 @@ class Judge:
             return "it is not in the log"
         return differs(request, result, list(decided.answers))
 
+    def _problem_of_unfit_claims(self, request: pb.ClaimRequest, heard: Any) -> str:
+        request_id = claim_request_id(request.claim_id)
+        for claim, result in zip(_claims(request), _claims(heard), strict=True):
+            if result.claimed:
+                return "one claim was granted without the others"
+            if result.refusal in _REFUSED_BEFORE_THE_LOG and (
+                problem := self._problem_of_unfit_name(claim.names[0], request_id, result)
+            ):
+                return problem
+        return ""
+
     def _problem_of_unfit(self, request: Any, result: Any) -> str:
-        if isinstance(request, pb.ClaimRequest):
-            name, request_id = request.names[0], claim_request_id(request.claim_id)
-        else:
-            name = request.to_name if isinstance(request, pb.RenameRequest) else request.name
-            request_id = request.request_id
+        name = request.to_name if isinstance(request, pb.RenameRequest) else request.name
+        return self._problem_of_unfit_name(name, request.request_id, result)
+
+    def _problem_of_unfit_name(self, name: str, request_id: bytes, result: Any) -> str:
         decided = self._ledger.decided.get(request_id)
         # Refusals by policy are not remembered. Under a later policy, a retry may be granted.
         if decided is not None and decided.answers[0].revision <= result.revision:
@@ -567,17 +582,23 @@ def revision_of(heard: Any) -> int | None:
     return revision
 
 
+def _claims(message: Any) -> list[Any]:
+    """Returns a request or an answer, and the other claims in it."""
+    return [message, *getattr(message, "others", ())]
+
+
 def never_proposed(heard: Any) -> bool:
     """Whether a policy refused a name of the request before it was proposed."""
-    results = heard.results if isinstance(heard, pb.RegisterManyResponse) else [heard]
+    results = heard.results if isinstance(heard, pb.RegisterManyResponse) else _claims(heard)
     return any(getattr(r, "refusal", None) in _REFUSED_BEFORE_THE_LOG for r in results)
 
 
 def differs(request: Any, heard: Any, answers: list[Answer]) -> str:
     """Returns how an answer to a write differs from the model, or ""."""
     if isinstance(heard, NamestoreError):
-        return _error_differs(heard, answers[0])
-    results = heard.results if isinstance(request, pb.RegisterManyRequest) else [heard]
+        failed = (each for each in answers if each.verdict in ("PENDING", "OUT_OF_REACH"))
+        return _error_differs(heard, next(failed, answers[0]))
+    results = heard.results if isinstance(request, pb.RegisterManyRequest) else _claims(heard)
     views = [_view(result) for result in results]
     expected = [_view_of(answer, result) for answer, result in zip(answers, results, strict=True)]
     return "" if views == expected else f"it was {expected}"

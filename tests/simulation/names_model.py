@@ -377,7 +377,7 @@ def _judgements(command: Command) -> list[tuple[str, str, Any]]:
         case Rename():
             return [(command.to_name, command.to_written or command.to_name, command.judgements)]
         case Claim():
-            allowed = [each for each in command.candidates if each.is_allowed]
+            allowed = [each for it in command.parts for each in it.candidates if each.is_allowed]
             return [(each.name, each.written or each.name, each.judgements) for each in allowed]
         case _:
             return []
@@ -521,10 +521,12 @@ def wishes(request: Any) -> dict[bytes, object]:
         case pb.SettleRequest():
             return {}
         case pb.ClaimRequest():
-            names, follows = tuple(request.names), tuple(request.follows)
-            databases = request.database, request.from_database
+            claims = tuple(
+                (each.claim_id, each.owner, each.from_database, tuple(each.names), each.old_name)
+                for each in (request, *request.others)
+            )
             options = request.override, request.skip_hold_back, request.skip_redirect
-            content = "claim", databases, request.owner, names, request.old_name, follows, options
+            content = "claim", request.database, claims, tuple(request.follows), options
             return {claim_request_id(request.claim_id): content}
         case pb.RegisterRequest():
             wish: object = ("register", _wanted(request))

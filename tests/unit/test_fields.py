@@ -63,7 +63,8 @@ def _other(field: Any) -> Any:
     """A value that the messages above do not have."""
     if field.message_type is not None:
         is_time = field.message_type.name in ("Duration", "Timestamp")
-        value: Any = {"seconds": 7} if is_time else {"name": "user:x"}
+        inner = {"claim_id": "d", "old_name": "user:x"} if field.name == "others" else None
+        value: Any = {"seconds": 7} if is_time else inner or {"name": "user:x"}
     elif field.enum_type is not None:
         return 1
     else:

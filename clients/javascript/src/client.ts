@@ -1,7 +1,8 @@
 /** The client: one method for each call that an application makes. */
 
 import type { CheckResult, NameRecord, OpenClaim, Policy } from "./api.js";
-import { InvalidRequest, Refused } from "./errors.js";
+import { Backlog, SETTLE_MS_MAX } from "./backlog.js";
+import { ClaimsRefused, ConfigError, InvalidRequest, Refused } from "./errors.js";
 import {
   type CallOptions,
   type ClientOptions,
@@ -71,7 +72,7 @@ export class Client {
    */
   constructor(urls: string | readonly string[] | undefined, options: ClientOptions = {}) {
     this.#transport = new Transport(urls ?? [], options);
-    this.claims = new ClaimCalls(this.#transport);
+    this.claims = new ClaimCalls(this.#transport, options);
   }
 
   /**
@@ -205,26 +206,98 @@ export interface NameOptions {
   redirect?: boolean | undefined;
 }
 
+/** The change of the name in one field of a row. */
+export interface NewClaim {
+  /** A new random id: 1 to 64 of A-Z, a-z, 0-9, ".", "_" and "-". */
+  claimId: string;
+  owner: string;
+  /** Up to 100 candidates. The row takes the first that can be granted. */
+  names?: string[] | undefined;
+  /** The name that the row gives up. */
+  oldName?: string | undefined;
+}
+
 /** `Client.claims`. docs/claims.md explains the calls. Repeating any of them is safe. */
 export class ClaimCalls {
   readonly #transport: Transport;
+  readonly #waitForSettle: boolean;
+  readonly #waitUntil: ClientOptions["waitUntil"];
+  readonly #backlogs = new Map<string, Backlog>();
 
-  constructor(transport: Transport) {
+  constructor(transport: Transport, { waitForSettle, waitUntil }: ClientOptions) {
+    if (!["boolean", "undefined"].includes(typeof waitForSettle)) {
+      throw new ConfigError("waitForSettle must be true or false", { field: "waitForSettle" });
+    }
+    if (!["function", "undefined"].includes(typeof waitUntil)) {
+      throw new ConfigError("waitUntil must be a function", { field: "waitUntil" });
+    }
+    const isWorker = Reflect.get(globalThis, "navigator")?.userAgent === "Cloudflare-Workers";
     this.#transport = transport;
+    this.#waitForSettle = waitForSettle ?? (isWorker && !waitUntil);
+    this.#waitUntil = waitUntil;
   }
 
   /**
-   * Makes the first available of `names`, and `oldName`, pending. Returns the new name's record.
+   * The short form of `claimAll`, for a row with one name.
    *
    * @throws {NameRefused} None of the names is granted.
    */
   async claim(
     claimId: string,
-    claim: { database: string; owner: string; names?: string[]; oldName?: string | undefined },
-    { override = false, skipHoldBack = false, redirect = true }: NameOptions = {},
+    { database, ...claim }: Omit<NewClaim, "claimId"> & { database: string },
+    options: NameOptions = {},
   ): Promise<NameRecord | undefined> {
-    const body = { ...claim, override, skipHoldBack, skipRedirect: !redirect };
-    return (await this.#transport.call("Claim", { id: claimId, body })).record;
+    try {
+      return (await this.claimAll(database, [{ ...claim, claimId }], options))[0];
+    } catch (error) {
+      throw error instanceof ClaimsRefused ? error.errors.get(0) : error;
+    }
+  }
+
+  /**
+   * Makes the new and the old names of a row pending, in one round trip: all of them, or none.
+   * Returns the record of each claim's new name.
+   *
+   * @param claims 1 to 100 claims. Each can take a name that an earlier one gives up.
+   * @throws {ClaimsRefused} Nothing was changed. If a name is malformed, it has only that error.
+   */
+  async claimAll(
+    database: string,
+    claims: readonly NewClaim[],
+    { override = false, skipHoldBack = false, redirect = true }: NameOptions = {},
+  ): Promise<(NameRecord | undefined)[]> {
+    const [head, ...others] = claims.map(({ names = [], oldName = "", ...more }) => {
+      return { ...more, names, oldName };
+    });
+    if (!head) throw new InvalidRequest("claims is empty; give at least one", { field: "claims" });
+    const { claimId, ...first } = head;
+    const body = { ...first, database, others, override, skipHoldBack, skipRedirect: !redirect };
+    try {
+      const answer = await this.#transport.call("Claim", { id: claimId, body });
+      return [answer, ...answer.others].map((each) => each.record);
+    } catch (error) {
+      throw error instanceof InvalidRequest && error.reason === "INVALID_NAME"
+        ? malformed(error)
+        : error;
+    }
+  }
+
+  /**
+   * Settles claims as committed in the background. Use it for claims that give up no name.
+   *
+   * One call settles all that are due. If it fails or takes five seconds, or if 10,000 claims are
+   * due, `console.warn` says so, and they are left to the sweep. With `waitForSettle`, it is `settle`.
+   */
+  async settleSoon(database: string, committed: string[]): Promise<void> {
+    if (this.#waitForSettle) return void (await this.settle(database, { committed }));
+    const timeoutMs = Math.min(this.#transport.timeoutMs, SETTLE_MS_MAX);
+    const own = new Backlog((ids) =>
+      this.#transport.call("Settle", { body: { database, committed: ids } }, { timeoutMs }),
+    );
+    // Such a platform ends the work of each request separately, so requests must not share a call.
+    if (this.#waitUntil) return this.#waitUntil.call(undefined, own.add(committed));
+    if (!this.#backlogs.has(database)) this.#backlogs.set(database, own);
+    void this.#backlogs.get(database)?.add(committed);
   }
 
   /** Ends 1 to 1000 claims, and returns the ids of those that were still open. */
@@ -250,6 +323,16 @@ export class ClaimCalls {
     } while (token);
     return claims;
   }
+}
+
+/** Finds the claim that has a malformed name. Its error looks like that of a first claim. */
+function malformed({ message, reason, field = "" }: InvalidRequest): ClaimsRefused {
+  const [path = "", other = -1] = /^others\[(\d+)\]\./.exec(field) ?? [];
+  const error = new InvalidRequest(message.replace(path, ""), {
+    reason,
+    field: field.slice(path.length),
+  });
+  return new ClaimsRefused(new Map([[Number(other) + 1, error]]));
 }
 
 /** Returns a name. Without a colon, such as "..", it could change the path of the request. */

@@ -5,6 +5,7 @@
  *     ├── InvalidRequest           not applied; change the request
  *     ├── Refused                  not applied; the state does not allow it
  *     │   ├── NameRefused          the name is taken, or otherwise not granted
+ *     │   ├── ClaimsRefused        the claims of a row are not granted
  *     │   ├── DocumentMissing      the key has no document
  *     │   ├── DocumentExists       the key has a document already
  *     │   └── DocumentBusy         the document keeps changing
@@ -64,6 +65,7 @@ export class NameRefused extends Refused {
   declare readonly field: string;
   /** Why, such as `TAKEN` or `CONFUSABLE`. A newer node may send other values. */
   readonly refusal: Refusal;
+  readonly #others: NameRefused[] = [];
   readonly #record: NameRecord | undefined;
 
   constructor(
@@ -75,9 +77,24 @@ export class NameRefused extends Refused {
     this.#record = details.record;
   }
 
+  /** The errors for the document's further fields that were refused in the same call. */
+  get others(): NameRefused[] {
+    return this.#others;
+  }
+
   /** The record that prevents the name, if there is one. Do not show it to your user. */
   get record(): NameRecord | undefined {
     return this.#record;
+  }
+}
+
+/** None of the claims of a row was granted, because at least one of them was refused. */
+export class ClaimsRefused extends Refused {
+  override name = "ClaimsRefused";
+
+  /** @param errors The reason for each refused claim, by its position. It is never empty. */
+  constructor(readonly errors: ReadonlyMap<number, NameRefused | InvalidRequest>) {
+    super([...errors.values()].map((each) => each.message).join(" "));
   }
 }
 
@@ -168,7 +185,15 @@ export class OutcomeUnknown extends NamestoreError {
 
 /** Returns the error for a node's problem. */
 export function errorOf(problem: Problem): NamestoreError {
-  const { reason, field, refusal, record, detail } = problem;
+  const { reason, field, refusal, record, detail, answers } = problem;
+  if (answers) {
+    const errors = new Map<number, NameRefused>();
+    for (const [place, { refusal, message, record }] of answers.entries()) {
+      if (refusal)
+        errors.set(place, new NameRefused(message, { reason: refusal, refusal, record }));
+    }
+    return new ClaimsRefused(errors);
+  }
   if (refusal) return new NameRefused(problem.message ?? detail, { reason, refusal, record });
   return new (kindOf(problem))(detail, { reason, field });
 }

@@ -7,6 +7,7 @@ export {
   type ClaimCalls,
   Client,
   type NameOptions,
+  type NewClaim,
   type OwnerOptions,
   type RegisterOptions,
   type ReleaseOptions,
@@ -15,6 +16,7 @@ export {
 export { UniqueNames, type UniqueNamesOptions } from "./documents.js";
 export {
   AccessDenied,
+  ClaimsRefused,
   ConfigError,
   DocumentBusy,
   DocumentExists,

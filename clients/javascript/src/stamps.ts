@@ -6,11 +6,13 @@
  */
 
 import type { NameRecord } from "./api.js";
+import { SETTLE_IDS_MAX } from "./backlog.js";
 import { Binding } from "./binding.js";
 import type { Client, NameOptions } from "./client.js";
 import { type Collection, isAbandoned, type Snapshot, wrongCollection } from "./collection.js";
 import {
   AccessDenied,
+  ClaimsRefused,
   DocumentBusy,
   DocumentMissing,
   DocumentsSkipped,
@@ -27,7 +29,6 @@ import { type Document, type Key, STAMP, type Store } from "./store.js";
 
 export const GRACE_MS = 10_000;
 const ATTEMPTS = 10;
-const SETTLE_IDS_MAX = 1000;
 // Far more than any name has.
 const LABEL_CHARS_MAX = 4096;
 
@@ -133,7 +134,14 @@ export class Stamps {
         throw error;
       }
       if (worked) {
-        await orSweep(this.#settle("committed", idsOf(claims)));
+        // Only a change that gives up a name waits, so that the name is free.
+        const ids = idsOf(claims);
+        const waits = !ids.length || changes.some(({ old }) => old !== null);
+        await orSweep(
+          waits
+            ? this.#settle("committed", ids)
+            : this.client.claims.settleSoon(this.database, ids),
+        );
         return { ...document.values, ...values };
       }
 
@@ -239,57 +247,60 @@ export class Stamps {
     changes: readonly Change[],
     options: NameOptions,
   ): Promise<{ claims: Claim[]; names: Names } | undefined> {
-    const claims: Claim[] = [];
-    const names: Names = {};
+    const wanted = [];
+    for (const change of changes) {
+      wanted.push({ ...change, claimId: await this.collection.newId() });
+    }
     try {
-      for (const change of changes) {
-        const claimId = await this.collection.newId();
-        const name = await this.#claim(claimId, document.owner, change, options);
-        claims.push({ claimId, name });
-        names[change.field.path] = name || null;
+      const records = await this.#claim(document.owner, wanted, options);
+      const claims: Claim[] = [];
+      const names: Names = {};
+      for (const { claimId, field } of wanted) {
+        const record = records.get(claimId);
+        names[field.path] = record ? field.labelOf(record.displayName) : null;
+        claims.push({ claimId, name: record?.name ?? "" });
       }
       return { claims, names };
     } catch (error) {
-      await orSweep(this.#settle("rolledBack", idsOf(claims))); // safe, because no write was sent
-      if (error instanceof NameRefused && (await this.#clear(document, error))) return undefined;
+      for (const each of error instanceof NameRefused ? [error, ...error.others] : []) {
+        if (await this.#clear(document, each)) return undefined;
+      }
       throw error;
     }
   }
 
-  /** Returns the name that was granted, as the field gets it. Empty: the field has none. */
+  /** Returns the records of the new names, by the ids of their claims. */
   async #claim(
-    claimId: string,
     owner: string,
-    change: Change,
+    changes: readonly (Change & { claimId: string })[],
     options: NameOptions,
-  ): Promise<string> {
-    const { old, candidates } = change;
-    const field = change.field.path;
-    if (old === null && !candidates.length) return "";
+  ): Promise<Map<string, NameRecord | undefined>> {
+    const sent = changes.filter(({ old, candidates }) => old !== null || candidates.length);
+    if (!sent.length) return new Map();
     try {
-      if (!isSendable(old ?? "")) throw invalidName("old_name");
-      if (!candidates.every(isSendable)) throw invalidName("names");
-      const claim = {
-        database: this.database,
-        owner,
-        names: candidates,
-        oldName: old ?? undefined,
-      };
-      const record = await this.client.claims.claim(claimId, claim, options);
-      return record && candidates.length ? change.field.labelOf(record.displayName) : "";
-    } catch (cause) {
-      if (cause instanceof NameRefused) {
-        const { reason, refusal, record } = cause;
-        throw new NameRefused(cause.message, { reason, refusal, record, field });
+      for (const [place, { old, candidates }] of sent.entries()) {
+        if (!isSendable(old ?? "")) throw unsendable(place, "old_name");
+        if (!candidates.every(isSendable)) throw unsendable(place, "names");
       }
-      if (!(cause instanceof InvalidRequest && cause.reason === "INVALID_NAME")) throw cause;
-      // The registry never had it.
-      if (cause.field === "old_name") {
-        return this.#claim(claimId, owner, { ...change, old: null }, options);
+      const claims = sent.map(({ claimId, candidates: names, old }) => {
+        return { claimId, owner, names, oldName: old ?? undefined };
+      });
+      const records = await this.client.claims.claimAll(this.database, claims, options);
+      return new Map(sent.map(({ claimId }, place) => [claimId, records[place]]));
+    } catch (error) {
+      if (!(error instanceof ClaimsRefused)) throw error;
+      const refusals: NameRefused[] = [];
+      for (const [place, { field }] of sent.entries()) {
+        const cause = error.errors.get(place);
+        if (cause?.field === "old_name") {
+          // It is malformed, so the registry never had it.
+          const valid = sent.map((each, at) => (at === place ? { ...each, old: null } : each));
+          return this.#claim(owner, valid, options);
+        }
+        if (cause) refusals.push(refusalOf(field.path, cause));
       }
-      const finding = cause.message.replace(`${cause.field}: `, "");
-      const message = `${finding.charAt(0).toUpperCase()}${finding.slice(1)}.`;
-      throw new NameRefused(message, { refusal: "INVALID_BY_POLICY", field, cause });
+      refusals[0]?.others.push(...refusals.slice(1));
+      throw refusals[0];
     }
   }
 
@@ -391,9 +402,21 @@ function isSendable(label: string): boolean {
   return label.length <= LABEL_CHARS_MAX && !/\p{Surrogate}/u.test(label);
 }
 
-function invalidName(field: string): InvalidRequest {
+function unsendable(place: number, field: string): ClaimsRefused {
   const message = "the name is too long, or not valid Unicode";
-  return new InvalidRequest(message, { reason: "INVALID_NAME", field });
+  const error = new InvalidRequest(message, { reason: "INVALID_NAME", field });
+  return new ClaimsRefused(new Map([[place, error]]));
+}
+
+/** Returns the error of a claim as that of a document's field. */
+function refusalOf(field: string, cause: NameRefused | InvalidRequest): NameRefused {
+  if (cause instanceof NameRefused) {
+    const { reason, refusal, record } = cause;
+    return new NameRefused(cause.message, { reason, refusal, record, field });
+  }
+  const finding = cause.message.replace(`${cause.field}: `, "");
+  const message = `${finding.charAt(0).toUpperCase()}${finding.slice(1)}.`;
+  return new NameRefused(message, { refusal: "INVALID_BY_POLICY", field, cause });
 }
 
 /** Waits for work whose failure changes no result, because the next sweep does it. */

@@ -27,7 +27,10 @@ export class TestRegistry extends Client {
    */
   constructor(policies: Record<string, TestPolicy> = {}) {
     const state = new State(checkedPolicies(policies));
-    super("http://in-memory.invalid", { fetch: async (url, init) => answer(state, url, init) });
+    super("http://in-memory.invalid", {
+      fetch: async (url, init) => answer(state, url, init),
+      waitForSettle: true,
+    });
     this.#state = state;
   }
 

@@ -25,6 +25,14 @@ export interface ClientOptions {
   timeoutMs?: number | undefined;
   /** Sends the requests. For a private authority or a certificate, see `namestore/node`. */
   fetch?: Fetch | undefined;
+  /**
+   * True: a sign-up waits until its names are settled, which takes a second round trip. Set it on a
+   * platform that freezes a process after its answer, such as AWS Lambda. Default: false, except in
+   * Cloudflare Workers without `waitUntil`.
+   */
+  waitForSettle?: boolean | undefined;
+  /** Keeps a request alive for its settle, such as `waitUntil` of `cloudflare:workers`. */
+  waitUntil?: ((settling: Promise<void>) => void) | undefined;
 }
 
 export interface CallOptions {
@@ -47,13 +55,13 @@ const BACKOFF_MS_MAX = 1000;
 export class Transport {
   readonly #endpoints: Endpoints;
   readonly #token: ClientOptions["token"];
-  readonly #timeoutMs: number;
+  readonly timeoutMs: number;
   readonly #fetch: Fetch;
 
   constructor(urls: string | readonly string[], options: ClientOptions) {
-    checkKeys(options, ["token", "timeoutMs", "fetch"], ConfigError);
+    checkKeys(options, ["token", "timeoutMs", "fetch", "waitForSettle", "waitUntil"], ConfigError);
     this.#token = options.token;
-    this.#timeoutMs = checkedMs(options.timeoutMs ?? 5000, "timeoutMs", ConfigError);
+    this.timeoutMs = checkedMs(options.timeoutMs ?? 5000, "timeoutMs", ConfigError);
     this.#fetch = options.fetch ?? ((url, init) => fetch(url, init));
     const status = new Request("Status");
     this.#endpoints = new Endpoints(urls, (url, ms) => this.#send(status, url, {}, ms));
@@ -70,7 +78,7 @@ export class Transport {
   ): Promise<Answer<Name>> {
     const request = new Request(name, given);
     const { writes } = routeOf(name);
-    const { idempotencyKey = crypto.randomUUID(), timeoutMs = this.#timeoutMs } = options;
+    const { idempotencyKey = crypto.randomUUID(), timeoutMs = this.timeoutMs } = options;
     if (typeof idempotencyKey !== "string" || !/^[!-~]{1,255}$/.test(idempotencyKey)) {
       const message = "idempotencyKey must have 1 to 255 ASCII characters without spaces";
       throw new InvalidRequest(message, { field: "idempotencyKey" });

@@ -80,11 +80,34 @@ for (const [kind, names] of Object.entries({ node, memory })) {
       await thrown(post({ slug: "a-b" }), "NameRefused");
     });
 
-    test("a pending name is refused at once", async () => {
+    test("a pending name cannot be released", async () => {
       const name = unique("room:");
       await names.claims.claim("c1", { database: "eu", owner, names: [name] });
       await thrown(names.release(name, { owner }), "Refused", { reason: "CHANGE_UNDER_WAY" });
       assert.deepEqual(await names.claims.settle("eu", { rolledBack: ["c1", "c2"] }), ["c1"]);
+    });
+
+    test("the claims of a row are granted together, or each refusal is named", async () => {
+      const [a, b, c] = [unique("room:"), unique("room:"), unique("room:")];
+      const claim = (...all) =>
+        names.claims.claimAll(
+          "eu",
+          all.map((more) => ({ claimId: unique(), owner, ...more })),
+        );
+      const refused = async (...wanted) => {
+        const error = await claim(...wanted.map((name) => ({ names: [name] }))).catch((it) => it);
+        return [...error.errors].flatMap(([place, each]) => [place, each.reason]);
+      };
+      await names.register(b, { owner });
+      assert.deepEqual(await refused(a, b, "person:x"), [1, "TAKEN", 2, "INVALID_BY_POLICY"]);
+      assert.deepEqual(await refused(a, b), [1, "TAKEN"]);
+      assert.deepEqual(await refused(a, "room:\n"), [1, "INVALID_NAME"]);
+      assert.equal(await names.lookup(a), null);
+      const records = await claim({ names: [c], oldName: b }, { names: [b] }, { oldName: a });
+      assert.deepEqual(
+        records.map((each) => each?.name),
+        [c, b, undefined],
+      );
     });
 
     test("a write that is repeated with its key is applied once", async () => {

@@ -7,7 +7,8 @@ import { Client, slug, UniqueNames } from "namestore";
 import { thrown, unique } from "./support.mjs";
 
 const { url, closed } = JSON.parse(process.env.NODES);
-const client = new Client(url, { timeoutMs: 60_000 });
+// So that the tests can look at the registry at once. The last ones try the default.
+const client = new Client(url, { timeoutMs: 60_000, waitForSettle: true });
 const warnings = [];
 console.warn = (text) => warnings.push(text);
 
@@ -734,3 +735,58 @@ if (process.env.MONGODB_URL) {
     assert.deepEqual(await held(), {});
   });
 }
+
+/** Returns a client whose first settle waits for `letGo`, and its calls; a settle as its number of ids. */
+function withLateSettle(options) {
+  let letGo;
+  const [gate, calls] = [new Promise((resolve) => (letGo = resolve)), []];
+  async function recording(target, init) {
+    const isSettle = target.includes(":settle");
+    calls.push(isSettle ? JSON.parse(init.body).committed.length : target.split("/")[4]);
+    if (isSettle) await gate;
+    return fetch(target, init);
+  }
+  return {
+    late: new Client(url, { timeoutMs: 60_000, fetch: recording, ...options }),
+    calls,
+    letGo,
+  };
+}
+
+test("a sign-up waits for one call, and the settles that are due share one", async () => {
+  const { changed, held, users: others } = await site();
+  const { late, calls, letGo } = withLateSettle();
+  const users = changed({ client: late });
+  await users.create({ [id]: "0" }); // the first call binds the collection
+  calls.length = 0;
+  for (const each of "abc") await users.create({ [id]: each, name: each, email: each });
+  assert.deepEqual(calls, ["claims", 2, "claims", "claims"]); // the settle of two has no answer
+  assert.equal((await others.find({ name: "a" }))[id], "a");
+  await others.delete("a");
+  assert.deepEqual(await held(), { b: "b?", c: "c?" });
+  letGo();
+  while ((await held()).c !== "c");
+  assert.deepEqual(calls.slice(4), [4]);
+});
+
+test("waitUntil gets the settle of each sign-up, and its failure is only reported", async () => {
+  const { changed, held } = await site();
+  const settling = [];
+  const { late, letGo } = withLateSettle({ waitUntil: (each) => settling.push(each) });
+  for (const each of "ab") await changed({ client: late }).create({ [id]: each, name: each });
+  assert.deepEqual([settling.length, await held()], [2, { a: "a?", b: "b?" }]);
+  letGo();
+  await Promise.all(settling);
+  assert.deepEqual(await held(), { a: "a", b: "b" });
+  const down = new Client(closed, { timeoutMs: 1, waitUntil: (each) => settling.push(each) });
+  await down.claims.settleSoon("eu", ["1", "2"]);
+  await settling[2];
+  assert.match(warnings.pop(), /next sweep \(claims: 2\)/);
+});
+
+test("a refused document has the errors of all its fields", async () => {
+  const { users } = await site();
+  await users.create({ [id]: "1", name: "a", email: "a" });
+  const error = await users.create({ [id]: "2", name: "a", email: "a" }).catch((error) => error);
+  assert.deepEqual([error.field, error.others.map((each) => each.field)], ["name", ["email"]]);
+});

@@ -28,6 +28,7 @@ const TAKEN = "This name is already taken.";
 let beforeClaim;
 const client = new Client(NAMESTORE_URLS, {
   timeoutMs: 60_000,
+  waitForSettle: true, // so that the tests can look at the registry at once
   async fetch(url, init) {
     if (beforeClaim && init.method === "PUT" && url.includes("/claims/")) {
       const work = beforeClaim;
@@ -458,4 +459,12 @@ test("calls wait for the connection, and go on after it has been opened again", 
   await refusedAt(Member.create({ username: "Alice" }), "username");
   await Member.updateOne({}, { username: "alina" });
   assert.equal((await Member.names().find({ username: "ALINA" })).username, "alina");
+});
+
+test("a refused sign-up has an error at each refused path", async () => {
+  const Both = await modelOf(schemaOf({ a: String, b: String }, { a: "user", b: "post" }));
+  const names = { a: name(), b: name() };
+  await Both.create(names);
+  const error = await Both.create(names).catch((error) => error);
+  assert.deepEqual(Object.keys(error.errors), ["a", "b"]);
 });

@@ -29,6 +29,7 @@ from namestore.claims import (
     Claims,
     Source,
     Swept,
+    Wanted,
     check_database,
     check_schema,
     check_table,
@@ -44,7 +45,7 @@ from namestore.core.names import NAMESPACE
 from namestore.errors import NamestoreError, PermissionDenied
 from namestore.policy import Policy, policy_from
 
-_CLIENT_KEYS = ("ENDPOINTS", "TIMEOUT", "TLS", "CERTIFICATE", "TOKEN")
+_CLIENT_KEYS = ("ENDPOINTS", "TIMEOUT", "TLS", "CERTIFICATE", "TOKEN", "WAIT_FOR_SETTLE")
 _KEYS = ("DATABASE", "POLICIES", "PROTECTED", "SCHEMA", *_CLIENT_KEYS)
 
 
@@ -317,17 +318,19 @@ class Database:
         """See `claims.Connection`."""
         return transaction.atomic(self._connection.alias)
 
-    def change(self, source: Source, owner: str, old: str | None, new: Sequence[str]) -> str | None:
-        """Claims names inside `atomic`, and settles them after the commit. See `Claims.change`."""
-        check_table(self, source.table_name, source.schema_name or None)
+    def change_all(self, changes: Sequence[tuple[Source, Wanted]]) -> list[str | None]:
+        """Claims names inside `atomic`, and settles them after the commit; see `Claims`."""
+        for table, schema in {(each.table_name, each.schema_name) for each, _ in changes}:
+            check_table(self, table, schema or None)
         self._claims.drop_undone(self, self._claim_ids)
         self._drop_claims_of_earlier_tests()
-        claim_id, name = self._claims.change(self, owner, old=old, new=new)
-        self._claim_ids.append(claim_id)
+        granted = self._claims.change_all(self, [wanted for _, wanted in changes])
+        self._claim_ids += [each.claim_id for each in granted]
         self._connection.on_commit(self.finish)
-        if new:
-            note_source(self, source)
-        return name
+        for source, wanted in changes:
+            if wanted.new:
+                note_source(self, source)
+        return [each.name for each in granted]
 
     def is_protected(self, field: triggers.Described) -> bool:
         """See `claims._triggers.is_protected`."""

@@ -25,7 +25,7 @@ class InvalidRequest(errors.InvalidRequest, db.NotSupportedError):
     """The operation would bypass the registry, or lose rows."""
 
 
-def validation_error(error: NameRefused | RegistryUnavailable) -> ValidationError:
+def validation_error(error: errors.NameRefused | RegistryUnavailable) -> ValidationError:
     """Returns the error that validating the field would have raised for the same cause."""
     if isinstance(error, RegistryUnavailable):
         return ValidationError(error.for_users, "unavailable")

@@ -26,7 +26,7 @@ __all__ = ["exception_handler"]
 def exception_handler(error: Exception, context: Mapping[str, Any]) -> Any:
     """The `EXCEPTION_HANDLER` for errors that `save()` raises after the data was valid.
 
-    `NameRefused` becomes the status 400 with the error at the field, and `RegistryUnavailable` the
+    `NameRefused` becomes the status 400 with the error at each field, and `RegistryUnavailable` the
     status 503. The framework's own handler answers these and all other errors, and rolls back the
     request's transaction.
     """
@@ -37,9 +37,12 @@ def exception_handler(error: Exception, context: Mapping[str, Any]) -> Any:
     ]
     cause = error.__context__ if is_hidden else error
     if isinstance(cause, NameRefused):
-        refusal = validation_error(cause)
-        key = _key_of(cause.field, context["view"])
-        error = exceptions.ValidationError({key: refusal.messages}, refusal.code)
+        details = {}
+        for each in (cause, *cause.others):
+            refusal = validation_error(each)
+            detail = exceptions.ErrorDetail(refusal.message, refusal.code)
+            details[_key_of(each.field, context["view"])] = [detail]
+        error = exceptions.ValidationError(details)
     elif isinstance(cause, RegistryUnavailable):
         unavailable = exceptions.APIException(cause.for_users, "unavailable")
         unavailable.status_code = HTTPStatus.SERVICE_UNAVAILABLE

@@ -221,6 +221,7 @@ class NameErrorsAdminMixin:
 
 
 def _add_error(form: BaseForm, error: NameRefused | RegistryUnavailable) -> None:
-    """Adds the error to its field, or to the whole form if that lacks the field."""
-    field = error.metadata["field"]
-    form.add_error(field if field in form.fields else None, validation_error(error))
+    """Adds the error of each field to it, or to the whole form if that lacks the field."""
+    for each in (error, *getattr(error, "others", ())):
+        field = each.metadata["field"]
+        form.add_error(field if field in form.fields else None, validation_error(each))

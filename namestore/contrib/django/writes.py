@@ -17,7 +17,7 @@ from django.db import connections
 from django.db.models import Field, ForeignObjectRel, Model
 from django.db.models.signals import post_delete, pre_delete
 
-from namestore.claims import lock_sqlite
+from namestore.claims import Wanted, lock_sqlite
 from namestore.claims._columns import claim_columns
 from namestore.contrib.django.connections import Database
 from namestore.contrib.django.errors import InvalidRequest
@@ -142,11 +142,13 @@ def _watch_deletions(model: type[Model], fields: Fields) -> None:
         if not is_deletion(using):
             return
         _announcements(using).discard((model._meta.concrete_model, instance.pk))
-        for field in fields():
-            if held.get(field.name) and field.stored(instance, using) is None:
-                if field.is_protected(using):
-                    continue
-                field.release(Database(using), *held[field.name])
+        renamings = [
+            field.renaming(Wanted(*held[field.name]), using)
+            for field in fields()
+            if held.get(field.name) and field.stored(instance, using) is None
+        ]
+        if renamings:
+            claim_columns(Database(using), renamings)
 
     # With a receiver, Django also loads the rows of cascades and of `QuerySet.delete`.
     pre_delete.connect(before, sender=model, weak=False, dispatch_uid=_HELD)
@@ -190,16 +192,20 @@ def _wrap_save(model: type[Model], fields: Fields) -> None:
                     pairs = zip(changing, rows, strict=True)
                     update_fields |= {f.name for f, old in pairs if f.awaits_slug(self, old)}
                 plans = [
-                    field.plan(database, self, old, using, update_fields, generates=not raw)
+                    field.plan(self, old, using, update_fields, generates=not raw)
                     for field, old in zip(changing, rows, strict=True)
                 ]
-                granted = claim_columns([renaming for _, renaming in plans])
+                names = claim_columns(database, [renaming for _, renaming in plans])
+                claimed = {
+                    field: field.granted(self, row, name, update_fields)
+                    for field, (row, _), name in zip(changing, plans, names, strict=True)
+                }
                 # If another transaction creates the row meanwhile, do not overwrite its name.
                 inserts = rows[0] is None and not (force_update or update_fields)
                 with _setting(_claimed, model):
                     updated = write(raw, cls, inserts, force_update, using, update_fields)
-                for field, (row, _), label in zip(changing, plans, granted, strict=True):
-                    field.check_written(self, row._replace(label=label or row.label), using)
+                for field, row in claimed.items():
+                    field.check_written(self, row, using)
                 return updated
         except Exception:
             for field, value in before.items():  # a generated slug was not the author's choice

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from inspect import getmembers
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 from sqlalchemy import event, orm
@@ -19,6 +18,7 @@ from namestore.claims import (
     TABLE,
     Claims,
     Source,
+    Wanted,
     check_table,
     forget_copies,
     leaving_to_sweep,
@@ -91,11 +91,11 @@ def _prepare(mapper: Any, columns: Any) -> None:
         if fields_of(mapper) == [own]:  # these claim all names of a row together
             event.listen(mapper, "before_insert", _before_insert)
             event.listen(mapper, "before_update", _before_update)
+            event.listen(mapper, "after_delete", _after_delete)
         watch_assignments(own)
         event.listen(mapper, "after_insert", partial(_after_write, own))
         event.listen(mapper, "after_update", partial(_after_write, own))
         event.listen(mapper, "before_delete", partial(_before_delete, own))
-        event.listen(mapper, "after_delete", partial(_after_delete, own))
         if not event.contains(base := mapper.base_mapper, "before_insert", _allow_writes):
             for moment in ("before_insert", "before_delete"):  # also of classes that share a table
                 event.listen(base, moment, _allow_writes, propagate=True)
@@ -150,7 +150,7 @@ def _before_insert(mapper: Any, connection: sa.Connection, target: Any) -> None:
         stored = begin(own, connection, target, replaced if is_replacing else None)
         values = {column: getattr(target, key) for column, key in own.guarded.items()}
         plans[own] = _plan(own, connection, target, stored, values)
-    _claim_row(mapper, target, plans)
+    _claim_row(mapper, connection, target, plans)
 
 
 def _before_update(mapper: Any, connection: sa.Connection, target: Any) -> None:
@@ -165,14 +165,31 @@ def _before_update(mapper: Any, connection: sa.Connection, target: Any) -> None:
         if changed and (stored := begin(own, connection, target, target)) is not None:
             kept = zip([*own.columns, *own.facts], [*stored.values, *stored.facts], strict=True)
             plans[own] = _plan(own, connection, target, stored, dict(kept) | changed)
-    _claim_row(mapper, target, plans)
+    _claim_row(mapper, connection, target, plans)
 
 
-def _claim_row(mapper: Any, target: Any, plans: dict[Field, tuple[Row, Renaming]]) -> None:
+class _Plan(NamedTuple):
+    """What a flush does to one column.
+
+    Attributes:
+        row: The values that the row must have afterwards. A granted value replaces the first.
+        renaming: The claim that this needs, if any.
+        values: The column's value for each candidate.
+    """
+
+    row: Row
+    renaming: Renaming | None
+    values: dict[str, str]
+
+
+def _claim_row(
+    mapper: Any, connection: sa.Connection, target: Any, plans: dict[Field, _Plan]
+) -> None:
     """Claims the names of a row, and notes the values that it must have after the flush."""
     claimed = {}
-    granted = claim_columns([renaming for _, renaming in plans.values()])
-    for (own, (row, _)), value in zip(plans.items(), granted, strict=True):
+    granted = claim_columns(Writer(connection, target), [plan.renaming for plan in plans.values()])
+    for (own, (row, _, values)), name in zip(plans.items(), granted, strict=True):
+        value = None if name is None else values[name]
         if value is not None and value != row.values[0]:
             setattr(target, own.keys[0], value)
         claimed[own] = row._replace(values=[value or row.values[0], *row.values[1:]])
@@ -200,15 +217,16 @@ def _before_delete(own: Field, _mapper: Any, connection: sa.Connection, target: 
     sa.inspect(target).info[own] = begin(own, connection, target, target)
 
 
-def _after_delete(own: Field, _mapper: Any, connection: sa.Connection, target: Any) -> None:
-    """Gives up the name if the row is gone. A trigger can keep it."""
-    state, column = sa.inspect(target), own.columns[0]
-    held = own.holding(state.info.pop(own))
-    first = fields_in(column.table)[column]  # its query joins no table of a subclass
-    if held and first.stored(connection, state.identity) is None:
-        require_options_of_deletions(target)
-        if not is_protected(own, connection):
-            claim(own, connection, target, *held, [])
+def _after_delete(mapper: Any, connection: sa.Connection, target: Any) -> None:
+    """Gives up the names if the row is gone. A trigger can keep it."""
+    state, renamings = sa.inspect(target), []
+    for own in fields_of(mapper):
+        held, column = own.holding(state.info.pop(own)), own.columns[0]
+        first = fields_in(column.table)[column]  # its query joins no table of a subclass
+        if held and first.stored(connection, state.identity) is None:
+            require_options_of_deletions(target)
+            renamings.append(renaming(own, connection, Wanted(*held)))
+    claim_columns(Writer(connection, target), renamings)
 
 
 def begin(own: Field, connection: sa.Connection, target: Any, row: Any) -> Row | None:
@@ -233,13 +251,8 @@ def begin(own: Field, connection: sa.Connection, target: Any, row: Any) -> Row |
 
 def _plan(
     own: Field, connection: sa.Connection, target: Any, stored: Row | None, values: dict[Any, Any]
-) -> tuple[Row, Renaming]:
-    """Compares the `values` of a field's `guarded` columns with the locked row.
-
-    Returns:
-        The values that the row must have after the flush, and the claim that this needs. If that
-        grants a value, it replaces the row's.
-    """
+) -> _Plan:
+    """Compares the `values` of a field's `guarded` columns with the locked row."""
     given = [values[each] for each in own.columns]
     value, owner, *scope = own.as_stored(given)
     if owner is None or any(isinstance(each, sa.ClauseElement) for each in given):
@@ -264,51 +277,53 @@ def _plan(
     if not is_inside and value is None and not own.columns[0].nullable:
         setattr(target, own.keys[0], value := "")  # a slug is generated when its row enters
     new = {own.name(each, scope): each for each in labels if is_inside}
-
-    def claim_one(old: str | None, names: Sequence[str]) -> str | None:
-        prefix = label_of("", scope)
-        if is_protected(own, connection):
-            claims: Claims = connection.get_execution_options()[KEY]
-            with _translated_errors(own, prefix):
-                granted = claims.choose(spelled(owner), old=old, new=names)
-        else:
-            granted = claim(own, connection, target, spelled(owner), old, names, prefix)
-        return None if granted is None else new[granted]
-
-    names: Any = (None, ()) if is_same and is_inside else (old, list(new))
     row = Row([value, owner, *scope], facts, is_inside)
-    return row, Renaming(own.options.namespace, names[0], names[1], claim_one)
+    if (is_same and is_inside) or not (old or new):
+        return _Plan(row, None, new)
+    wanted = Wanted(spelled(owner), old, list(new))
+    return _Plan(row, renaming(own, connection, wanted, label_of("", scope)), new)
 
 
-def claim(
-    own: Field,
-    connection: sa.Connection,
-    target: Any,
-    owner: str,
-    old: str | None,
-    new: Sequence[str],
-    scope: str = "",
-) -> str | None:
-    claims: Claims = connection.get_execution_options()[KEY]
-    table = own.columns[0].table
-    schema = connection.schema_for_object(table)
-    check_table(Connection(connection), table.name, schema)
-    with _translated_errors(own, scope):
-        change = claims.change(Connection(connection), owner, old=old, new=new)
-    work: Work = sa.inspect(target).session.info[KEY]
-    work.claim_ids.setdefault(connection, []).append(change.claim_id)
-    if new:
-        note_source(Connection(connection), own.source(schema))
-    return change.name
-
-
-def _translated_errors(own: Field, scope: str) -> AbstractContextManager[None]:
-    return translated_errors(
+def renaming(own: Field, connection: sa.Connection, wanted: Wanted, scope: str = "") -> Renaming:
+    """Returns a change of a column's name, for `claim_columns`. Messages omit its `scope`."""
+    translation = partial(
+        translated_errors,
         NameRefused,
         RegistryUnavailable,
         own.keys[0],
         lambda answer: str(answer.message).replace(scope, ""),
     )
+    source = own.source(connection.schema_for_object(own.columns[0].table))
+    return Renaming(source, wanted, is_protected(own, connection), translation)
+
+
+class Writer:
+    """The transaction that writes a row. It is a `claims._columns.Writer`."""
+
+    def __init__(self, connection: sa.Connection, target: Any) -> None:
+        self._connection, self._target = connection, target
+
+    @property
+    def _claims(self) -> Claims:
+        claims: Claims = self._connection.get_execution_options()[KEY]
+        return claims
+
+    def change_all(self, changes: Sequence[tuple[Source, Wanted]]) -> list[str | None]:
+        """Claims names, and notes the claims for the end of the session's transaction."""
+        connection = Connection(self._connection)
+        for table, schema in {(each.table_name, each.schema_name) for each, _ in changes}:
+            check_table(connection, table, schema or None)
+        granted = self._claims.change_all(connection, [wanted for _, wanted in changes])
+        work: Work = sa.inspect(self._target).session.info[KEY]
+        work.claim_ids.setdefault(self._connection, []).extend(each.claim_id for each in granted)
+        for source, wanted in changes:
+            if wanted.new:
+                note_source(connection, source)
+        return [each.name for each in granted]
+
+    def choose(self, owner: str, old: str | None, new: Sequence[str]) -> str | None:
+        """See `Claims.choose`."""
+        return self._claims.choose(owner, old=old, new=new)
 
 
 @event.listens_for(orm.Session, "after_transaction_end")

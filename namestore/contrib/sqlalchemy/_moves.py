@@ -10,9 +10,10 @@ from typing import Any, Generic, TypeVar
 import sqlalchemy as sa
 from sqlalchemy import orm
 
+from namestore.claims import Wanted, lock_sqlite
 from namestore.claims import _moves as moves
-from namestore.claims import lock_sqlite
 from namestore.claims._catalogue import TableName
+from namestore.claims._columns import claim_columns
 from namestore.claims._dependents import Deletion, Key
 from namestore.client.values import several
 from namestore.contrib.sqlalchemy._columns import (
@@ -24,7 +25,7 @@ from namestore.contrib.sqlalchemy._columns import (
 )
 from namestore.contrib.sqlalchemy._connection import KEY, Connection
 from namestore.contrib.sqlalchemy._errors import InvalidRequest
-from namestore.contrib.sqlalchemy._flushes import begin, claim
+from namestore.contrib.sqlalchemy._flushes import Writer, begin, renaming
 
 T = TypeVar("T")
 Copy = Callable[[T, orm.Session], object]
@@ -156,7 +157,8 @@ class _Place(Generic[T]):
     def claim(self, row: T, owner: str, name: str, old: str | None) -> None:
         connection = self.session.connection()
         begin(self._own, connection, row, None)
-        claim(self._own, connection, row, owner, old, [name])
+        change = renaming(self._own, connection, Wanted(owner, old, [name]))
+        claim_columns(Writer(connection, row), [change._replace(is_protected=False)])
 
     def delete(self, row: T) -> None:
         self.session.delete(row)

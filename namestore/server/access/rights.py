@@ -35,7 +35,13 @@ from namestore.errors import (
 )
 from namestore.rpc.errors import call_error
 from namestore.rpc.methods import METHODS
-from namestore.rpc.requests import checked_name, checked_prefix, freshness_fields, list_page
+from namestore.rpc.requests import (
+    checked_name,
+    checked_prefix,
+    claim_parts,
+    freshness_fields,
+    list_page,
+)
 from namestore.server.service.node import Node
 from namestore.server.service.pacing import normalizing
 from namestore.v1 import namespaces_pb2
@@ -205,6 +211,11 @@ def _databases(field: str) -> Callable[[Any], Sequence[str]]:
     return lambda request: [f"{each}:" for each in (getattr(request, field),) if each]
 
 
+def _of_claims(names: Callable[[Any], Iterable[str]]) -> Callable[[Any], Sequence[str]]:
+    """Returns a function that collects something from all claims of a request."""
+    return lambda request: [name for claim in claim_parts(request) for name in names(claim)]
+
+
 def _namespace(request: Any) -> Sequence[str]:
     return (f"{request.namespace}:" if request.namespace else "",)
 
@@ -281,10 +292,14 @@ _SET_DATABASE = Rule(("claim",), _databases("database"), spans_owners=True)
 _SET_MOVE = Rule(("claim",), _databases("moving_from"), spans_owners=True)
 # It closes the name, as the flag `reconciling` does.
 _HAND_OVER = Rule(("list",), _reconciled_hand_over, are_names=True, spans_owners=True)
-_MOVE = Rule(("claim",), _databases("from_database"))
-_GIVE_UP = Rule(("change",), lambda request: [*filter(None, [request.old_name])], are_names=True)
+_MOVE = Rule(("claim",), _of_claims(_databases("from_database")))
+_CANDIDATES = _of_claims(lambda claim: claim.names)
+_GIVE_UP = Rule(("change",), _of_claims(lambda each: filter(None, [each.old_name])), are_names=True)
 _OVERRIDE_NAMES = Rule(
     ("override",), lambda request: request.names if request.override else (), are_names=True
+)
+_OVERRIDE_CANDIDATES = Rule(
+    ("override",), lambda request: _CANDIDATES(request) if request.override else (), are_names=True
 )
 _SKIP_HOLD_BACK = Rule(
     ("override",),
@@ -345,11 +360,11 @@ RULES = {
     ),
     "claim": Rule(
         _REGISTER,
-        lambda request: request.names,
+        _CANDIDATES,
         are_names=True,
         spans_owners=True,
         needs_reach=True,
-        also=(_CLAIM, _MOVE, _GIVE_UP, _OVERRIDE_NAMES, _SKIP_HOLD_BACK),
+        also=(_CLAIM, _MOVE, _GIVE_UP, _OVERRIDE_CANDIDATES, _SKIP_HOLD_BACK),
     ),
     "settle": Rule(("claim",), _database, spans_owners=True, needs_reach=True),
     "list_claims": _CLAIM,
@@ -535,7 +550,8 @@ class GuardedNode:
         """Raises `AccessDenied` unless the caller may make this request."""
         rule, caller = _LIST_OWN if self._lists_own(call, request) else RULES[call], self._caller
         names = rule.names(request)
-        if len(names) > BATCH_REQUESTS_MAX:  # before any work is done for them
+        # Before any work is done for them.
+        if max(len(names), len(getattr(request, "others", ()))) > BATCH_REQUESTS_MAX:
             raise InvalidRequest(f"a call can have at most {BATCH_REQUESTS_MAX} names")
         if caller.owner is not None:
             if rule.spans_owners or any(
@@ -636,10 +652,13 @@ class GuardedNode:
             return
         if self._caller.rights.reads_all:
             return
-        # A claim can take a record that another caller has written, and whose row is gone.
-        has_payload = isinstance(answer, pb.ClaimResponse) and answer.record.payload
-        if has_payload and not self.rights.allow(("read", "change"), answer.record.name):
-            answer.record.ClearField("payload")
+        if isinstance(answer, pb.ClaimResponse):
+            for other in answer.others:
+                self._redact(other)
+            # A claim can take a record that another caller has written, and whose row is gone.
+            record = answer.record
+            if record.payload and not self.rights.allow(("read", "change"), record.name):
+                record.ClearField("payload")
         for holding in getattr(answer, "holdings", ()):
             for field in ("renamed_from", "renamed_to"):
                 if not self._caller.rights.allow(("read",), getattr(holding, field)):
@@ -741,8 +760,11 @@ def _own_id(owner: str, request_id: bytes) -> bytes:
 
 def _writes_in(call: str, request: Any, names: int) -> int:
     """Returns how much a request with this many names counts against the caller's rate limit."""
-    if call == "claim" or getattr(request, "mode", None) == pb.RegisterManyRequest.FIRST:
-        return max(1, ceil(names / _CANDIDATES_PER_WRITE))  # a claim may only give up a name
+    if call == "claim":  # a claim may only give up a name
+        counts = (len(each.names) or 1 for each in claim_parts(request))
+        return sum(ceil(count / _CANDIDATES_PER_WRITE) for count in counts)
+    if getattr(request, "mode", None) == pb.RegisterManyRequest.FIRST:
+        return max(1, ceil(names / _CANDIDATES_PER_WRITE))
     return 1 if call == "rename" else names
 
 

@@ -230,8 +230,8 @@ def _refused(message: Any, answer: Any) -> dict[str, Any] | None:
             return problems.of_refusal(message.name, answer)
         case pb.RenameResponse() if answer.refusal:
             return problems.of_refusal(message.to_name, answer)
-        case pb.ClaimResponse() if answer.refusal:
-            return problems.of_refusal(message.names[0], answer)
+        case pb.ClaimResponse() if not answer.claimed:
+            return problems.of_claims(message, answer)
         case pb.LookupResponse() if not answer.found:
             return problems.problem(
                 HTTPStatus.NOT_FOUND,

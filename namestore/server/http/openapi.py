@@ -93,6 +93,7 @@ LIMITS: dict[str, _Schema] = {
     "request_id": _bytes(limits.REQUEST_ID_BYTES_MAX),
     **dict.fromkeys(("create_revision", "mod_revision"), _FENCE),
     "requests": _BATCH,
+    "others": {"maxItems": limits.CLAIMS_MAX - 1},
     "names": {"maxItems": limits.CANDIDATES_MAX, "items": _NAME},
     "RegisterManyRequest.names": {**_BATCH, "items": _NAME},
     "CheckRequest.names": {**_BATCH, "minItems": 1},  # an invalid name gets an answer
@@ -116,7 +117,7 @@ LIMITS: dict[str, _Schema] = {
 # default. A record can lack `create_time`: without the right `read`, a caller sees only its name.
 REQUIRED = {
     *("RegisterRequest.name", "RenameRequest.to_name", "CheckRequest.names", "EraseRequest.owner"),
-    *("ClaimRequest.database", "SettleRequest.database"),
+    *("ClaimRequest.database", "OtherClaim.claim_id", "SettleRequest.database"),
     *("Event.revision", "Event.kind", "Event.time", "Holding.from_time", "OpenClaim.create_time"),
     *("PutNamespaceResponse.namespace", "PolicyConflict.kind"),
     *("StatusResponse.uptime", "RaftStatus.role"),
@@ -189,6 +190,7 @@ def _problem(schemas: dict[str, _Schema]) -> _Schema:
         for field in fields
         if field.type != FieldDescriptor.TYPE_BOOL  # such as `registered`, which is false
     }
+    of_refusals["answers"] = of_refusals.pop("others")  # with that to the first claim
     return {
         "type": "object",
         "description": "An error or a refusal (RFC 9457). docs/errors.md explains the reasons.",
@@ -349,6 +351,7 @@ def _reference(message: Any, schemas: dict[str, _Schema], describe: _Describe) -
     if describe is _request and not name.endswith("Request"):
         name += "Request"
     if name not in schemas:
+        schemas[name] = {}  # a message can contain messages of its own type
         schemas[name] = describe(message, schemas)
     return {"$ref": f"#/components/schemas/{name}"}
 

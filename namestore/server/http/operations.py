@@ -189,8 +189,9 @@ OPERATIONS = (
         "PUT",
         "/v1/claims/{claim_id}",
         "Claim",
-        "Makes the new and the old name of a row pending, inside its transaction.",
+        "Makes the new and the old names of a row pending, inside its transaction.",
         body="*",
+        body_bytes_max=LONG_BODY_BYTES_MAX,
     ),
     Operation(
         "POST",

@@ -22,8 +22,9 @@ from namestore import errors
 from namestore.core.names import shown
 from namestore.core.policy import details_in
 from namestore.rpc.errors import Code
+from namestore.rpc.requests import claim_parts
 from namestore.rpc.responses import Refusable
-from namestore.server.http.mapping import camel, fields_of
+from namestore.server.http.mapping import camel, fields_of, members_of
 from namestore.v1 import registry_pb2 as pb
 
 MEDIA_TYPE = "application/problem+json"
@@ -157,3 +158,14 @@ def of_refusal(name: str, answer: Refusable) -> dict[str, Any]:
     detail = f"{shown(name)} was refused. {answer.message}"
     # Repeating the request would only return the same answer.
     return problem(HTTPStatus.CONFLICT, detail, reason, NEVER, fields_of(answer))
+
+
+def of_claims(request: pb.ClaimRequest, answer: pb.ClaimResponse) -> dict[str, Any]:
+    """Returns the problem for the first claim that was refused, with the answers to all claims."""
+    answers = answer, *answer.others
+    claim, refused = next(
+        pair for pair in zip(claim_parts(request), answers, strict=True) if pair[1].refusal
+    )
+    members = of_refusal(claim.names[0], refused)
+    members.pop("others", None)
+    return members | {"answers": [members_of(each) | {"others": []} for each in answers]}

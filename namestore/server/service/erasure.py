@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from itertools import islice
 
@@ -32,6 +32,7 @@ from namestore.errors import (
 from namestore.rpc.requests import erase_command
 from namestore.rpc.responses import erased_step
 from namestore.server.service.export import Exports
+from namestore.server.service.pending import patience_s
 from namestore.server.service.policy_rollout import Proposer
 from namestore.server.service.write_path import engine_timeout
 from namestore.storage.interfaces import StateView
@@ -43,7 +44,7 @@ _ROWS_AT_ONCE = 2000
 # more only if the owner gets new names meanwhile.
 _SEARCHES_MAX = 10
 _STEP_S_MAX = 5.0
-_PURGED_POLL_S = 0.1
+_PURGED_POLL_S = _SETTLED_POLL_S = 0.1
 
 
 class Erasures:
@@ -82,7 +83,7 @@ class Erasures:
             try:
                 async with asyncio.timeout(engine_timeout(timeout)):
                     async with self._turn:
-                        response = await erasure.run()
+                        response = await erasure.run_patiently()
                     if command.purge:
                         await self._purged()
                     return response
@@ -127,6 +128,15 @@ class _Erasure:
         self._deadline = clock() + timeout
         self._released = 0
         self.has_begun = False
+
+    async def run_patiently(self) -> pb.EraseResponse:
+        """Like `run`, but it waits a moment for the settle of the owner's sign-up."""
+        until = self._clock() + patience_s(self._deadline - self._clock())
+        while self._clock() < until:
+            with suppress(ChangeUnderWay):
+                return await self.run()
+            await asyncio.sleep(_SETTLED_POLL_S)
+        return await self.run()
 
     async def run(self) -> pb.EraseResponse:
         """Searches and erases until nothing is left."""

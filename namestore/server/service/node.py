@@ -28,6 +28,7 @@ from namestore.core import queries
 from namestore.core.commands import (
     ALL_RIGHTS,
     SET_TIME_MS_MAX,
+    Change,
     Close,
     Open,
     Reach,
@@ -36,7 +37,7 @@ from namestore.core.commands import (
     encode_command,
     sent_by,
 )
-from namestore.core.limits import BATCH_REQUESTS_MAX, CANDIDATES_MAX
+from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.values import Cause, Decision, Verdict
 from namestore.errors import (
     DiskDamaged,
@@ -50,6 +51,7 @@ from namestore.errors import (
 from namestore.rpc import requests, responses
 from namestore.rpc.columns import without
 from namestore.rpc.errors import STATUS_OF_ERROR, Code
+from namestore.rpc.responses import Result
 from namestore.server.service import background, read_path
 from namestore.server.service.admission import Admission, shutting_down
 from namestore.server.service.call_metrics import CallMetrics
@@ -58,6 +60,7 @@ from namestore.server.service.erasure import Erasures
 from namestore.server.service.export import Exports
 from namestore.server.service.membership import MembershipChanges
 from namestore.server.service.pacing import normalizing
+from namestore.server.service.pending import wait_for_settle
 from namestore.server.service.policy_check import canonical_name, canonical_prefix, rulebook
 from namestore.server.service.policy_rollout import Namespaces
 from namestore.server.service.preview import Previews
@@ -217,7 +220,7 @@ class Node:
         """Releases a name."""
         with self.calls("Release"):
             command = sent_by(requests.release_command(request), by, reach)
-            result = await self._writes(request.repair).write_one(command, timeout)
+            result = await self._change(command, timeout, repair=request.repair)
             return responses.release_response(result)
 
     async def update(
@@ -226,7 +229,7 @@ class Node:
         """Changes the payload or the owner of a name, or both."""
         with self.calls("Update"):
             command = sent_by(requests.update_command(request), by, reach)
-            result = await self._writes(request.repair).write_one(command, timeout)
+            result = await self._change(command, timeout, repair=request.repair)
             return responses.update_response(result)
 
     async def confirm(
@@ -235,7 +238,7 @@ class Node:
         """Makes a reservation permanent."""
         with self.calls("Confirm"):
             command = sent_by(requests.confirm_command(request), by, reach)
-            result = await self._writes(request.repair).write_one(command, timeout)
+            result = await self._change(command, timeout, repair=request.repair)
             return responses.confirm_response(result)
 
     async def rename(
@@ -244,21 +247,27 @@ class Node:
         """Registers a new name and releases the old one, atomically."""
         with self.calls("Rename"):
             command = sent_by(requests.rename_command(request), by, reach)
-            result = await self.writes.write_one(command, timeout)
-            return responses.rename_response(result)
+            return responses.rename_response(await self._change(command, timeout))
+
+    async def _change(self, command: Change, timeout: float, *, repair: bool = False) -> Result:
+        deadline = self._clock() + timeout
+        await wait_for_settle(self.reads, command.name, timeout, self._clock)
+        return await self._writes(repair).write_one(command, deadline - self._clock())
 
     async def claim(
         self, request: pb.ClaimRequest, timeout: float, by: str = "", reach: Reach = ALL_RIGHTS
     ) -> pb.ClaimResponse:
-        """Makes the new and the old name of a row pending."""
+        """Makes the new and the old names of a row pending."""
         with self.calls("Claim"):
-            written = *request.names[:CANDIDATES_MAX], request.old_name
+            parts = requests.claim_parts(request)
+            written = (name for each in parts for name in (*each.names, each.old_name))
             asked = await normalizing(written, requests.claim_command, request)
             command = sent_by(asked, by, reach)
-            response = responses.claim_response(await self.writes.write_one(command, timeout))
-            if request.names:
-                result = pb.RegisterResponse(registered=response.claimed, refusal=response.refusal)
-                self.metrics.decided(request.names[0], result)
+            response = responses.claim_response(await self.writes.write(command, timeout))
+            for each, answer in zip(parts, (response, *response.others), strict=True):
+                if each.names:
+                    result = pb.RegisterResponse(registered=answer.claimed, refusal=answer.refusal)
+                    self.metrics.decided(each.names[0], result)
             return response
 
     async def settle(

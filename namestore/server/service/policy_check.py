@@ -29,14 +29,17 @@ from namestore.core.commands import (
     Judgement,
     Keys,
     Mode,
+    OtherClaim,
     Register,
     Rename,
     rows,
+    single_claims,
+    with_parts,
 )
 from namestore.core.keys import count_by_namespace, namespace_of
 from namestore.core.names import shown
 from namestore.core.policy import PolicyDetails, PolicyReason
-from namestore.core.queries import lookup, namespace_state
+from namestore.core.queries import lookup, namespace_state, refusals_of
 from namestore.core.values import NamespaceState, Outcome, Verdict, decode_policy
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.policy.judge import Judge, Refusal
@@ -288,8 +291,9 @@ def names_in(commands: Iterable[Command]) -> list[str]:
             if isinstance(command, Rename):
                 names.append(command.to_name)
         elif isinstance(command, Claim):
-            names += (each.name for each in command.candidates)
-            names += filter(None, (command.old_name,))
+            for part in command.parts:
+                names += (each.name for each in part.candidates)
+                names += filter(None, (part.old_name,))
     return names
 
 
@@ -302,8 +306,9 @@ def written_names(commands: Iterable[Command]) -> list[str]:
         elif isinstance(command, Rename):
             names += command.name, command.to_written or command.to_name
         elif isinstance(command, Claim):
-            names += (each.written or each.name for each in command.candidates)
-            names += filter(None, (command.old_name,))
+            for part in command.parts:
+                names += (each.written or each.name for each in part.candidates)
+                names += filter(None, (part.old_name,))
         else:
             names += names_in((command,))
     return names
@@ -332,7 +337,7 @@ def check(book: Rulebook, command: Command, revision: int) -> Checked:
     if isinstance(command, Register):
         return _check_register(book, command, revision)
     if isinstance(command, Claim):
-        return _check_claim(book, command, revision)
+        return _check_claims(book, command, revision)
     if not isinstance(command, Change):
         return Checked(command, {})
     name = canonical_name(book, command.name)
@@ -357,14 +362,28 @@ def check(book: Rulebook, command: Command, revision: int) -> Checked:
     )
 
 
-def _check_claim(book: Rulebook, command: Claim, revision: int) -> Checked:
-    rules = book.get(namespace_of(command.any_name))
+def _check_claims(book: Rulebook, command: Claim, revision: int) -> Checked:
+    parts = list(command.parts)
+    refused: dict[int, Result] = {}
+    for place, part in enumerate(parts):
+        checked = _check_claim(book, part, command.override)
+        if isinstance(checked, Refusal):
+            refused[place] = RefusedByPolicy(checked, revision)
+        else:
+            parts[place] = checked
+    return Checked(with_parts(parts), refused)
+
+
+def _check_claim(
+    book: Rulebook, command: Claim | OtherClaim, override: bool
+) -> Claim | OtherClaim | Refusal:
+    rules = book.get(namespace_of(command.old_name or command.candidates[0].name))
     if rules is None:
-        return Checked(command, {})
+        return command
     old_name = command.old_name and canonical_name(book, command.old_name)
     candidates, refusals = [], []
     for candidate in command.candidates:
-        judge = partial(_judge, book, candidate.name, candidate.written, override=command.override)
+        judge = partial(_judge, book, candidate.name, candidate.written, override=override)
         judged = judge()
         # Unlike a rename, a claim is also granted if its old name does not exist. The name can end
         # after this check, so the state machine looks again.
@@ -381,15 +400,21 @@ def _check_claim(book: Rulebook, command: Claim, revision: int) -> Checked:
         else:
             candidates.append(Candidate(*judged, must_be_held=must_be_held))
     if refusals and len(refusals) == len(candidates):
-        return Checked(command, {0: RefusedByPolicy(refusals[0], revision)})
-    checked = replace(
+        return refusals[0]
+    return replace(
         command,
         candidates=tuple(candidates),
         old_name=old_name,
         old_written="" if old_name == command.old_name else command.old_name,
         policy_version=rules.version,
     )
-    return Checked(checked, {})
+
+
+def all_refusals(view: StateView, command: Claim, refused: Mapping[int, Result]) -> list[Result]:
+    """Returns a result for each claim of a command, of which the policies have refused some."""
+    rest = [each for place, each in enumerate(single_claims(command)) if place not in refused]
+    found = iter(refusals_of(view, rest))
+    return [refused.get(place) or next(found) for place in range(len(command.parts))]
 
 
 def _check_register(book: Rulebook, command: Register, revision: int) -> Checked:

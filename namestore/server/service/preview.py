@@ -15,16 +15,16 @@ from functools import partial
 from typing import cast
 from uuid import uuid4
 
-from namestore.core.commands import Register
+from namestore.core.commands import Register, rows
 from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.policy import PolicyReason, details_in
-from namestore.core.register import register
+from namestore.core.register import refusal_of
 from namestore.core.transaction import Transaction
 from namestore.errors import InvalidName, InvalidRequest, Overloaded
 from namestore.policy.check import Finding, check
 from namestore.rpc.refusals import sentence
 from namestore.rpc.requests import asked_policy, check_names, freshness, register_command
-from namestore.rpc.responses import Result, register_response
+from namestore.rpc.responses import register_response
 from namestore.server.service import policy_check
 from namestore.server.service.read_path import ReadPath
 from namestore.storage.interfaces import StateView
@@ -137,26 +137,21 @@ def _check(
                 policy_details=pb.PolicyDetails(**asdict(details)) if details else None,
             )
             continue
-        answer = register_response(_decide(view, book, command, time_ms))
+        checked, refused = policy_check.check(book, command, view.meta.revision)
+        (wanted,) = rows(cast("Register", checked))
+        txn = Transaction(view, view.meta, view.meta.applied_index + 1, time_ms)
+        refusal = refused.get(0) or refusal_of(txn, wanted)
+        if refusal is None:
+            response.results.add(name=wanted.name, available=True)
+            continue
+        answer = register_response(refusal)
         response.results.add(
             name=policy_check.canonical_name(book, command.names[0]),
-            available=answer.registered,
             refusal=answer.refusal,
-            in_way="" if answer.registered else answer.in_way or answer.record.name,
+            in_way=answer.in_way or answer.record.name,
             until=answer.until if answer.HasField("until") else None,
             message=answer.message,
             policy_reason=answer.policy_reason,
             policy_details=answer.policy_details if answer.HasField("policy_details") else None,
         )
     return response
-
-
-def _decide(
-    view: StateView, book: policy_check.Rulebook, command: Register, time_ms: int
-) -> Result:
-    """Decides a command with one name like the write path and the state machine would now."""
-    checked, refused = policy_check.check(book, command, view.meta.revision)
-    if refused:
-        return refused[0]
-    txn = Transaction(view, view.meta, view.meta.applied_index + 1, time_ms)
-    return register(txn, cast("Register", checked))[0]

@@ -30,6 +30,7 @@ from namestore._engine import Engine, Step
 from namestore._logs import get_logger
 from namestore.core.closing import needs_open_registry
 from namestore.core.commands import (
+    Claim,
     Command,
     Confirm,
     Mode,
@@ -509,6 +510,8 @@ def _check(view: StateView, *, parts: Sequence[_Part], is_current: bool) -> _Che
             # The same request may have been decided before the policy existed.
             asked = policy_check.spelled(book, _picked(part.command, affected))
             known = dict(zip(affected, decided_before(view, asked), strict=True))
+            if isinstance(checked, Claim):
+                refused = dict(enumerate(policy_check.all_refusals(view, checked, refused)))
             answered = known if any(known.values()) else refused
             not_tried = Outcome(Verdict.NOT_TRIED, view.meta.revision)
             results = [known[number] or refused.get(number, not_tried) for number in answered]

@@ -5,8 +5,21 @@ from __future__ import annotations
 import pytest
 
 from namestore.core import queries
-from namestore.core.commands import PERMANENT, Change, Confirm, Release, Rename, Update
+from namestore.core.commands import (
+    PERMANENT,
+    Candidate,
+    Change,
+    Claim,
+    Confirm,
+    Entry,
+    Release,
+    Rename,
+    Settle,
+    Update,
+    encode_command,
+)
 from namestore.core.policy import HoldBack, Policy
+from namestore.core.state_machine import apply_entry
 from namestore.core.values import Verdict
 from tests.support.lives import Life
 
@@ -163,3 +176,14 @@ def test_a_redirect_never_leads_to_a_later_holder() -> None:
     assert queries.redirected(life.registry.view(), "user:a") is None
     assert life.rename("user:c", "user:d", "eve") == "RENAMED"
     assert queries.redirected(life.registry.view(), "user:a") is None
+
+
+def test_a_settle_writes_nothing_that_stays_the_same() -> None:
+    life = Life(Policy(look_alikes=True, index_owners=True, names_per_owner_max=2))
+    registry, candidate = life.registry, Candidate("user:a", "", life.judged("user:a"))
+    life.decide(Claim("1", "eu", "ann", (candidate,), policy_version=1))
+    entry = Entry(registry.clock_ms, [encode_command(Settle((("1", True),), "eu"))])
+    meta = registry.meta
+    applied = apply_entry(registry.state, meta, meta.applied_index + 1, meta.applied_term, entry)
+    assert applied.decisions[0][0].verdict is Verdict.SETTLED
+    assert all(registry.state.content.get(key) != new for key, new in applied.changes.items())

@@ -222,6 +222,36 @@ async def test_a_claim_needs_the_rights_for_its_database_and_names(missing: str)
         await GuardedNode(node, Caller("app", rights)).list_claims(pb.ListClaimsRequest(), 5)
 
 
+@pytest.mark.parametrize(
+    ("other", "options"),
+    (
+        ({"names": ["post:a"]}, {}),
+        ({"old_name": "post:a"}, {}),
+        ({"names": ["user:b"], "old_name": "user:b", "from_database": "us"}, {}),
+        ({"names": ["user:b"]}, {"override": True}),
+        ({"old_name": "user:b"}, {"skip_hold_back": True}),
+    ),
+)
+async def test_each_claim_of_a_row_needs_its_rights(other: Any, options: Any) -> None:
+    node: Any = Reached()
+    rights = Rights({"claim:eu:", "register:user:", "change:user:", "register:a:", "override:a:"})
+    request = pb.ClaimRequest(database="eu", names=["a:a"], **options)
+    with pytest.raises(NameNotFound):
+        await GuardedNode(node, Caller("app", rights)).claim(request, 5)
+    request.others.add(**other)
+    with pytest.raises(PermissionDenied):
+        await GuardedNode(node, Caller("app", rights)).claim(request, 5)
+
+
+async def test_the_answer_to_each_claim_hides_the_holder(node: Node) -> None:
+    await node.register(pb.RegisterRequest(name="user:b", owner="secret"), 5)
+    other = {"claim_id": "2", "names": ["user:b"]}
+    request = pb.ClaimRequest(claim_id="1", database="eu", names=["user:a"], others=[other])
+    guarded = GuardedNode(node, Caller("app", Rights({"claim:eu:", "register:user:"})))
+    (answer,) = (await guarded.claim(request, 5)).others
+    assert (answer.refusal, answer.record) == (pb.TAKEN, pb.NameRecord(name="user:b"))
+
+
 _SPACE = namespaces_pb2.Namespace(name="user")
 _EXCEPTIONS = (
     ("register", pb.RegisterRequest(name="user:a", override=True)),

@@ -191,9 +191,12 @@ export class Writer {
     } catch (reason) {
       if (!(reason instanceof NameRefused && reason.field)) throw reason;
       const { ValidationError, ValidatorError } = this.#model.base.Error;
-      const { field: path, message, refusal: type } = reason;
       const error = new ValidationError();
-      error.addError(path, new ValidatorError({ path, message, type, reason, value: asked(path) }));
+      for (const each of [reason, ...reason.others]) {
+        const { field: path, message, refusal: type } = each;
+        const details = { path, message, type, reason: each, value: asked(path) };
+        error.addError(path, new ValidatorError(details));
+      }
       throw error;
     }
   }

@@ -2,6 +2,7 @@
 
 import { type Call, type NameRecord, type Problem, ROUTES, routeOf } from "../api.js";
 import type { FetchInit } from "../attempt.js";
+import type { NewClaim } from "../client.js";
 import { slugCandidates } from "../slugs.js";
 import type { Spelled } from "./policies.js";
 import type { State } from "./state.js";
@@ -21,6 +22,7 @@ interface Given {
   oldName?: string;
   database?: string;
   override?: boolean;
+  others?: NewClaim[];
   committed?: string[];
   rolledBack?: string[];
   prefix?: string;
@@ -80,12 +82,32 @@ const CALLS: Record<Exclude<Call, "Status">, (state: State, given: Given) => obj
     return { released: true };
   },
 
-  Claim(state, { id, names, oldName, owner = "", database = "", override }) {
-    const row = { owner, database };
-    const old = oldName ? wellFormed(state, oldName, "old_name").name : "";
-    const isFree = (name: string) => state.mayClaim(name, old, row);
-    const taken = names.length ? firstAllowed(state, names, "names", isFree, override) : undefined;
-    return { claimed: true, record: state.claim(id, row, taken, old) };
+  Claim(state, { id, names, oldName, owner = "", database = "", override, others = [] }) {
+    const claims = [{ claimId: id, owner, names, oldName }, ...others];
+    for (const [place, each] of claims.entries()) {
+      const path = place ? `others[${place - 1}].` : "";
+      for (const name of each.names ?? []) wellFormed(state, name, `${path}names`);
+      if (each.oldName) wellFormed(state, each.oldName, `${path}old_name`);
+    }
+    const granted: string[] = [];
+    const answers = claims.map(({ claimId, owner, names = [], oldName }) => {
+      const [row, old] = [{ owner, database }, oldName ? state.spell(oldName).name : ""];
+      const isFree = (name: string) => state.mayClaim(name, old, row, granted);
+      try {
+        const taken = names.length ? firstAllowed(state, names, "", isFree, override) : undefined;
+        granted.push(claimId);
+        return { claimed: true, record: state.claim(claimId, row, taken, old) };
+      } catch (error) {
+        return error as Failure;
+      }
+    });
+    const first = answers.find((each) => each instanceof Failure)?.problem;
+    if (!first) return { ...answers[0], others: answers.slice(1) };
+    for (const claim of granted.flatMap((each) => state.claims.get(each) ?? [])) {
+      state.settle(claim, false);
+    }
+    const all = answers.map((each) => (each instanceof Failure ? each.problem : {}));
+    throw new Failure(first.status, first.reason, first.detail, { ...first, answers: all });
   },
 
   Settle(state, { database, committed = [], rolledBack = [] }) {

@@ -82,12 +82,12 @@ export class State {
     this.#holdings.delete(name);
   }
 
-  /** Returns whether a row that gives up the canonical name `old` may claim `name`. */
-  mayClaim(name: string, old: string, { owner }: Row): boolean {
+  /** Returns whether a row may claim `name`, if it gives up `old` and these claims commit. */
+  mayClaim(name: string, old: string, { owner }: Row, follows: readonly string[]): boolean {
     const record = this.record(name);
     if (!record) return true;
     if (record.expireTime) return owner !== "" && record.owner === owner;
-    const rows = possibleRows(this.#holding(name));
+    const rows = possibleRows(this.#holding(name), follows);
     const isOwn = name === old && this.#mayGiveUp(old, owner);
     return rows.every((row) => isOwn && row.owner === owner);
   }
@@ -166,13 +166,13 @@ export class State {
 }
 
 /** Returns the rows that may have a name, however its open claims end. Oldest first. */
-function possibleRows({ record, before, marks }: Holding): Row[] {
+function possibleRows({ record, before, marks }: Holding, follows: readonly string[] = []): Row[] {
   const first = record.pending ? before : record;
   const databases = [...(record.movingFrom ? [record.movingFrom] : []), record.database];
   const wasHeld = first && !first.expireTime;
   let rows = wasHeld ? databases.map((database) => ({ owner: record.owner, database })) : [];
-  for (const { owner, database, takes, committed } of marks) {
-    if (!takes && !committed) continue;
+  for (const { claimId, owner, database, takes, committed } of marks) {
+    if (!takes && !committed && !follows.includes(claimId)) continue;
     const isSame = (row: Row) => row.owner === owner && row.database === database;
     rows = rows.filter((row) => (row.owner !== owner || row.database) && (takes || !isSame(row)));
     if (takes && !rows.some(isSame)) rows.push({ owner, database });
