@@ -1,12 +1,12 @@
-"""Draws the throughput of some workloads as an SVG, for the README.
+"""Draws bar charts as SVG, such as that of the throughput of some workloads.
 
-The workloads are fixed, and include those in which other systems are faster. The image brings its
+The workloads are fixed, and include those in which other systems are faster. An image brings its
 own background, so it is readable on any page, and follows the reader's light or dark scheme.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from html import escape
 
 from benchmarks.samples import RATE, Results, spread
@@ -43,27 +43,37 @@ text { font: 13px system-ui, Helvetica, Arial, sans-serif; fill: var(--ink) }
 
 def chart(results: Results) -> str:
     """Returns the image. It omits the workloads and systems that the run does not have."""
-    parts = [
-        _text(_MARGIN, 28, "Names per second", "title"),
-        _text(_MARGIN, 46, "Longer is better. Each workload has its own scale.", "note"),
-    ]
+    groups = {title: dict(_rates(results, workload)) for workload, title in _WORKLOADS.items()}
+    heading = "Names per second", "Longer is better. Each workload has its own scale."
+    return bars(*heading, {title: each for title, each in groups.items() if each}, _notes(results))
+
+
+def bars(
+    title: str,
+    subtitle: str,
+    groups: Mapping[str, Mapping[str, float]],
+    notes: Iterable[str],
+    *,
+    longest: float = 0,
+) -> str:
+    """Returns an image of groups of bars. Without `longest`, each group has its own scale."""
+    parts = [_text(_MARGIN, 28, title, "title"), _text(_MARGIN, 46, subtitle, "note")]
     y = 46
-    for workload, title in _WORKLOADS.items():
-        if rates := dict(_rates(results, workload)):
-            y += _ROW + 10
-            parts.append(_text(_MARGIN, y, title, "workload"))
-            for peer, rate in rates.items():
-                y += _ROW
-                parts += _bar(y, peer, rate, _BAR_MAX * rate / max(1, *rates.values()))
+    for heading, values in groups.items():
+        y += _ROW + 10
+        parts.append(_text(_MARGIN, y, heading, "workload"))
+        for label, value in values.items():
+            y += _ROW
+            parts += _bar(y, label, value, _BAR_MAX * value / max(1, longest, *values.values()))
     y += 12
-    for note in _notes(results):
+    for note in notes:
         y += 16
         parts.append(_text(_MARGIN, y, note, "note"))
     height = y + _MARGIN
     size = f'width="{_WIDTH}" height="{height}" viewBox="0 0 {_WIDTH} {height}"'
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" {size} role="img">',
-        "<title>Names per second of namestore, etcd and PostgreSQL</title>",
+        f"<title>{escape(title)}</title>",
         f"<style>{_STYLE}</style>",
         f'<rect class="paper" x="0.5" y="0.5" width="{_WIDTH - 1}" height="{height - 1}" rx="6"/>',
         *parts,
@@ -73,17 +83,17 @@ def chart(results: Results) -> str:
 
 
 def _rates(results: Results, workload: str) -> Iterator[tuple[str, float]]:
-    for peer in _PEERS:
+    for peer, label in _PEERS.items():
         if rounds := results.by_round(workload, peer, RATE):
-            yield peer, spread(list(rounds.values())).median
+            yield label, spread(list(rounds.values())).median
 
 
-def _bar(y: int, peer: str, rate: float, length: float) -> list[str]:
-    kind = "ours" if peer.startswith("namestore") else "theirs"
+def _bar(y: int, label: str, value: float, length: float) -> list[str]:
+    kind = "ours" if label.startswith("namestore") else "theirs"
     return [
-        _text(_MARGIN, y, _PEERS[peer]),
+        _text(_MARGIN, y, label),
         f'<rect class="{kind}" x="{_BARS_LEFT}" y="{y - 12}" width="{length:.1f}" height="15"/>',
-        _text(round(_BARS_LEFT + length + 6), y, f"{float(f'{rate:.3g}'):,.0f}"),
+        _text(round(_BARS_LEFT + length + 6), y, f"{float(f'{value:.3g}'):,.0f}"),
     ]
 
 

@@ -35,13 +35,18 @@ from namestore.contrib.django.fields import UniqueNameField
 _PLAIN = "unique index"
 
 
-def set_up(dsn: str, endpoints: Sequence[str]) -> None:
-    """Configures Django in this process."""
+def django_database(dsn: str) -> dict[str, str]:
+    """Returns an entry for Django's setting `DATABASES`."""
     given = dict(pair.split("=") for pair in dsn.split())
     database = {key.removeprefix("db").upper(): value for key, value in given.items()}
+    return {"ENGINE": "django.db.backends.postgresql", **database}
+
+
+def set_up(dsn: str, endpoints: Sequence[str]) -> None:
+    """Configures Django in this process."""
     settings.configure(
         INSTALLED_APPS=["namestore.contrib.django"],
-        DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", **database}},
+        DATABASES={"default": django_database(dsn)},
         NAMESTORE={"ENDPOINTS": endpoints, "DATABASE": "benchmark", "TIMEOUT": 30},
     )
     django.setup()

@@ -12,8 +12,8 @@ import subprocess
 import sys
 import time
 import uuid
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 from django.db import connection
@@ -68,6 +68,27 @@ def _medians_ms(
     return {variant: 1000 * statistics.median(found) for variant, found in durations.items()}
 
 
+@contextmanager
+def protected(
+    url: str, endpoints: str, database: str, columns: Mapping[str, str]
+) -> Iterator[None]:
+    """Protects columns, each in its namespace, and runs their agent."""
+    cli, (port,) = [*_CLI, "--endpoints", endpoints], free_ports(1)
+    words = [*cli, "agent", url, "--listen", f"{HOST}:{port}"]
+    with subprocess.Popen(words, stderr=subprocess.DEVNULL) as agent:
+        try:
+            for column, namespace in columns.items():
+                words = [*cli, "protect", url, column, "--namespace", namespace]
+                words += ["--database", database, "--owner-column", "uid"]
+                words += ["--agent", f"{HOST}:{port}"]
+                subprocess.run(words, check=True, capture_output=True)
+            while not is_taken(port) and agent.poll() is None:
+                time.sleep(0.1)
+            yield
+        finally:
+            agent.terminate()
+
+
 def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(description=__doc__.split(":")[0])
     parser.add_argument("--rounds", type=int, default=3, help="of each variant [3]")
@@ -78,15 +99,8 @@ def main(arguments: Sequence[str]) -> int:
             for variant in _TITLES:
                 editor.execute(f"ALTER TABLE {_table(variant)} ADD seen integer DEFAULT 0")
 
-        cli, (port,) = [*_CLI, "--endpoints", ",".join(endpoints)], free_ports(1)
-        words = [*cli, "agent", postgres.url(), "--listen", f"{HOST}:{port}"]
-        agent = stack.enter_context(subprocess.Popen(words, stderr=subprocess.DEVNULL))
-        stack.callback(agent.terminate)
-        words = [*cli, "protect", postgres.url(), f"{_table(_PROTECTED)}.username"]
-        words += ["--namespace", NAMESPACE, "--database", "triggers", "--owner-column", "uid"]
-        subprocess.run([*words, "--agent", f"{HOST}:{port}"], check=True, capture_output=True)
-        while not is_taken(port) and agent.poll() is None:
-            time.sleep(0.1)
+        columns = {f"{_table(_PROTECTED)}.username": NAMESPACE}
+        stack.enter_context(protected(postgres.url(), ",".join(endpoints), "triggers", columns))
 
         inserts = _medians_ms(_insert, list(_TITLES), options.rounds, 200)
         with connection.cursor() as cursor:  # the disk's noise would hide the difference

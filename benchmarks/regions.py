@@ -284,7 +284,7 @@ def snapshot(cluster: LocalCluster, regions: Regions, round_trip_s: float) -> st
 
 
 @contextmanager
-def _cluster(
+def regional_cluster(
     path: Path, *, is_local: bool = False, settings: Settings | None = None
 ) -> Iterator[tuple[LocalCluster, Regions]]:
     """Provides a cluster with the recommended policy, whose first node leads."""
@@ -315,7 +315,7 @@ def measure(path: Path, parts: Sequence[str], calls: int, with_etcd: bool) -> No
     """Measures the parts, and prints their tables."""
     if "calls" in parts:
         columns = {"floor": floors()}
-        with _cluster(path / "calls") as (_, regions):
+        with regional_cluster(path / "calls") as (_, regions):
             columns["namestore"] = asyncio.run(measure_calls(partial(_Namestore, regions), calls))
         if with_etcd:
             with Network() as network, RegionalEtcd(network).running(path / "etcd") as etcd:
@@ -324,19 +324,22 @@ def measure(path: Path, parts: Sequence[str], calls: int, with_etcd: bool) -> No
     _row("situation", "namestore")
     print("|---|---|")
     if "faults" in parts:
-        with _cluster(path / "faults") as (cluster, regions):
+        with regional_cluster(path / "faults") as (cluster, regions):
             took = asyncio.run(only_a_follower(cluster, regions))
             _row(f"a client in {FAR} reaches only its own node: its next write", took)
             write, read = asyncio.run(silent_leader(regions))
             _row(f"the leader's region falls silent: the longest write in {NEAR}", write)
             _row("the longest stale look-up elsewhere meanwhile", read)
     if "spread" in parts:
-        with _cluster(path / "spread", is_local=True) as (cluster, _):
+        with regional_cluster(path / "spread", is_local=True) as (cluster, _):
             _row(f"{_CLIENTS} clients of three equal nodes read at", asyncio.run(spread(cluster)))
     if "snapshot" in parts:
         short_log = {"raft": {"snapshot_entries": 20}}
         for ms in (220, 320):
-            with _cluster(path / str(ms), is_local=True, settings=short_log) as (cluster, regions):
+            with regional_cluster(path / str(ms), is_local=True, settings=short_log) as (
+                cluster,
+                regions,
+            ):
                 rate = snapshot(cluster, regions, ms / 1000)
                 _row(f"a snapshot at 100 Mbit/s (12.5 MB/s), round trip {ms} ms", rate)
 

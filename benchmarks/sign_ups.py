@@ -44,6 +44,8 @@ def compare(
     for workers in given.workers:
         with multiprocessing.get_context("spawn").Pool(workers, set_up, addresses) as pool:
             count += _measure(pool, workers, given, plain, sign_up_for)
+            pool.close()
+            pool.join()  # a worker that ends normally settles its last sign-ups
     return count
 
 

@@ -132,6 +132,10 @@ class Postgres:
         if self._servers is not None:
             self._servers.end_all(signal.SIGINT)  # "fast": it does not wait for sessions
 
+    def route(self, primary: str) -> str:
+        """Returns the host:port at which standbys reach the primary."""
+        return primary
+
     def url(self) -> str:
         return f"postgresql://postgres@{HOST}:{self._ports['primary']}/postgres"
 
@@ -181,6 +185,9 @@ class Postgres:
             ],
             user=self._user,
         )
+        host, _, port = self.route(f"{HOST}:{self._ports['primary']}").partition(":")
+        with (target / "postgresql.auto.conf").open("a") as config:
+            config.write(f"primary_conninfo = '{source} host={host} port={port}'\n")
         self._spawn(name)
 
     def _spawn(self, name: str) -> None:
