@@ -533,7 +533,7 @@ def test_a_rename_without_a_redirect_leaves_no_link_and_passes_no_limit(names: N
     assert names.check("user:ann", "bob").refusal is Refusal.HELD_BACK
 
 
-# -- all names of a row -----------------------------------------------------------------------------
+# -- all names of a row ----------------------------------------------------------------------------
 
 
 def row(owner: str, *wanted: str) -> list[NewClaim]:

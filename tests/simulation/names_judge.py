@@ -430,7 +430,8 @@ class Judge:
             causes.add("NAMESPACE_FULL")
         # The new name of a rename counts only once its claim has committed.
         counted = [holding for holding in own if not (is_sure and _is_claimed(holding))]
-        most = policy.names_per_owner_max
+        is_lifted = is_sure and revision in self._ledger.closed_at  # see `owner_limit_reached`
+        most = None if is_lifted else policy.names_per_owner_max
         if most is not None and most <= sum(holding.owner == owner for holding in counted):
             causes.add("OWNER_LIMIT")
         return causes

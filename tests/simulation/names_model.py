@@ -170,6 +170,7 @@ class Ledger:
         self.settles: list[Decided] = []
         self.happened: list[Happened] = []
         self.resumed: dict[int, int] = {}
+        self.closed_at: set[int] = set()  # the revisions that a closed registry has had
         self.repaired: set[bytes] = set()
         self.times: dict[int, list[int]] = {0: [1]}
         self.spaces: dict[str, list[tuple[int, Space]]] = defaultdict(list)
@@ -201,6 +202,8 @@ class Ledger:
                 else:
                     self._decide(entry.index, command, is_repair=is_repair)
         model.end_entry()
+        if model.is_closed:
+            self.closed_at.add(model.revision)
         if model.resumed_at:
             self.resumed.setdefault(model.resumed_at, entry.index)
         self._unapplied.append(entry.command[1:])
