@@ -5,7 +5,7 @@
 A sign-up has a username and an address. With namestore, each region has a node and a database of
 its own, and the leader is in the first region. The shared PostgreSQL is there too, with a
 synchronous standby in the nearest other region. It gets its best case: an open connection, and no
-BEGIN or COMMIT. The run takes about three minutes, and the machine should be idle.
+BEGIN or COMMIT. The run takes about two minutes, and the machine should be idle.
 """
 
 from __future__ import annotations
