@@ -4,8 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from namestore.core.commands import Command, Mode, Rename, Update, Wanted
-from namestore.core.idempotency import SCAN_MIN, asked_by, asked_by_command
+from namestore.core.commands import (
+    Candidate,
+    Claim,
+    Command,
+    Mode,
+    OtherClaim,
+    Rename,
+    Update,
+    Wanted,
+)
+from namestore.core.idempotency import SCAN_MIN, asked_by, asked_by_command, ids_of
+from namestore.core.keys import outcome_key
+from namestore.core.values import Verdict
 from tests.support.registry_driver import RegistryDriver, register, register_each, release
 
 
@@ -104,3 +115,13 @@ def test_a_request_keeps_its_fingerprint_when_a_release_adds_a_field() -> None:
     update = (b"r1", "user:a", "ann")
     assert asked_by_command(LaterUpdate(*update)) == asked_by_command(Update(*update))
     assert asked_by_command(LaterUpdate(*update, colour="red")) != asked_by_command(Update(*update))
+
+
+def test_claims_of_which_only_some_are_remembered_are_not_decided_again(
+    registry: RegistryDriver,
+) -> None:
+    other = OtherClaim("2", "ann", (Candidate("user:b"),))
+    claim = Claim("1", "eu", "ann", (Candidate("user:a"),), others=(other,))
+    registry.decide(claim)
+    del registry.state.content[outcome_key(ids_of(claim)[0])]  # as after its day
+    assert [each.verdict for each in registry.decide(claim)] == [Verdict.REQUEST_ID_REUSED] * 2

@@ -74,6 +74,18 @@ class LateView:
         fake.read_barrier = read_barrier
 
 
+async def test_a_change_waits_for_a_settle_also_if_its_node_lacks_the_claim(
+    node: Node, fake: FakeEngine
+) -> None:
+    old, view = fake.registry.view(), fake.view
+    await node.claim(pb.ClaimRequest(claim_id="1", database="eu", names=["user:a"]), WAIT)
+    fake.view = lambda *_: view() if fake.calls.barriers else nullcontext(old)
+    release = asyncio.ensure_future(node.release(pb.ReleaseRequest(name="user:a"), WAIT))
+    await turns()
+    await node.settle(pb.SettleRequest(database="eu", committed=["1"]), WAIT)
+    assert (await release).released
+
+
 async def test_without_a_policy_nothing_is_judged(node: Node, fake: FakeEngine) -> None:
     await node.register(wish("user:Admin", request_id=b"r"), WAIT)
     assert (len(fake.calls.proposals), fake.calls.barriers) == (1, 0)
