@@ -17,6 +17,7 @@ import warnings
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from functools import partial
+from importlib import import_module
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from namestore import _tracing as tracing
@@ -34,7 +35,8 @@ class Portal:
 
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._serve, name="namestore-client", daemon=True)
+        serve = partial(self._serve, threading.get_native_id())
+        self._thread = threading.Thread(target=serve, name="namestore-client", daemon=True)
         try:
             self._thread.start()
         except RuntimeError:
@@ -82,9 +84,33 @@ class Portal:
         # An empty context, so that the caller's context variables can be freed.
         self.loop.call_soon_threadsafe(call, context=Context())
 
-    def _serve(self) -> None:
-        asyncio.set_event_loop(self.loop)
+    def _serve(self, creator: int) -> None:
+        if threading.get_native_id() == creator:  # gevent has made a greenlet of this thread
+            _hide_from_other_greenlets()
+        else:
+            asyncio.set_event_loop(self.loop)
         self.loop.run_forever()
+
+
+def _hide_from_other_greenlets() -> None:
+    """Gives this greenlet a running loop of its own. For asyncio, that belongs to a whole thread.
+
+    Django would otherwise take all greenlets for coroutines. It then refuses their queries, or
+    gives them another connection in the middle of a transaction.
+    """
+    greenlet = import_module("greenlet")
+    own, hidden = greenlet.getcurrent(), asyncio._get_running_loop()
+    asyncio._set_running_loop(None)
+
+    def swap(event: str, greenlets: tuple[object, object]) -> None:
+        nonlocal hidden
+        if own in greenlets:
+            shown, hidden = hidden, asyncio._get_running_loop()
+            asyncio._set_running_loop(shown)
+        if earlier is not None:
+            earlier(event, greenlets)
+
+    earlier = greenlet.settrace(swap)
 
 
 class _Work(Generic[ResultT]):
@@ -171,7 +197,7 @@ def warn_inside_event_loop(client_loop: asyncio.AbstractEventLoop) -> None:
         running = asyncio.get_running_loop()
     except RuntimeError:
         return
-    if running is client_loop:  # gevent runs the loop in the caller's thread
+    if running is client_loop:  # `Portal.run` refuses that
         return
     _has_warned = True
     level, frame = 1, sys._getframe()

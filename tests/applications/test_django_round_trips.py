@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import pytest
 from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.forms import modelform_factory
 from django.test import RequestFactory, override_settings
 from django.views.generic import CreateView
 
-from namestore import CheckResult, NameStore, Refusal
+from namestore import CheckResult, ClaimCalls, NameStore, Refusal
 from namestore.contrib.django import client, database_of, get_by_name, move
-from namestore.contrib.django.connections import _real_client
+from namestore.contrib.django.connections import Database, _real_client
 from namestore.contrib.django.rest_framework import exception_handler
 from namestore.contrib.django.views import NameErrorsMixin
 from namestore.errors import NameRefused
@@ -155,3 +157,27 @@ def test_a_form_reports_the_names_of_a_parent_table_beside_other_errors(names: M
         form.base_fields.keys(),
         ["Choose another handle."],
     )
+
+
+def test_the_leader_confirms_all_taken_fields_together(
+    names: MemoryStore, late: LateSettles
+) -> None:
+    names.register_many(["user:alice", "user:ally"], "another")
+    late.waited_for()
+    assert Form(BOTH).errors.keys() == BOTH.keys()
+    assert late.waited_for() == ["stale Check", "Check", "LookupMany"]
+
+
+def test_a_write_fails_if_django_replaces_its_connection(monkeypatch: Any) -> None:
+    claim_all, original = ClaimCalls.claim_all, connections["default"]
+
+    def replacing(*args: Any, **options: Any) -> Any:
+        connections["default"] = original.copy()
+        return claim_all(*args, **options)
+
+    monkeypatch.setattr(ClaimCalls, "claim_all", replacing)
+    monkeypatch.setattr(Database, "atomic", lambda _: nullcontext())  # it would end on the new one
+    with pytest.raises(ImproperlyConfigured, match="replaced the database connection"):
+        Person.objects.create(**BOTH)
+    assert not Person.objects.exists()
+    original.close()

@@ -224,3 +224,29 @@ def test_the_client_works_under_gevent(node: ServedNode, patches_first: bool) ->
     """
     done = run_python(program.replace("PATCHES_FIRST", str(patches_first)), node.endpoint)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.slow
+def test_under_gevent_django_does_not_see_the_loop_of_the_client(
+    node: ServedNode, tmp_path: Path
+) -> None:
+    """Django would give a sign-up another connection, on which its row commits without its id."""
+    pytest.importorskip("gevent")
+    program = """
+        import gevent.monkey
+        gevent.monkey.patch_all()
+        import sys
+        from django.test import override_settings
+        from tests.applications import django_site
+        from tests.applications.django_site.models import User
+
+        django_site.connect("default", f"sqlite:///{sys.argv[2]}/db")
+        django_site.create_tables("default")
+        override_settings(NAMESTORE={"ENDPOINTS": sys.argv[1], "DATABASE": "eu"}).enable()
+        User.objects.create(username="first")
+        gevent.spawn(User.objects.create, username="second").get()
+    """
+    done = run_python(program, node.endpoint, tmp_path)
+    assert (done.returncode, done.stderr) == (0, "")
+    with NameStore(node.endpoint) as names:
+        assert [each.pending for each in names.list()] == [False, False]

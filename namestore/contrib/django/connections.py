@@ -9,10 +9,10 @@ from __future__ import annotations
 import re
 import sys
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -40,13 +40,14 @@ from namestore.claims import _triggers as triggers
 from namestore.claims._options import current_options
 from namestore.claims._outages import brief_read
 from namestore.client.sync_client import NameStore
-from namestore.client.values import CheckResult, Refusal, batches
+from namestore.client.values import CheckResult, NameRecord, Refusal, batches
 from namestore.core.names import NAMESPACE
 from namestore.errors import NamestoreError, PermissionDenied
 from namestore.policy import Policy, policy_from
 
 _CLIENT_KEYS = ("ENDPOINTS", "TIMEOUT", "TLS", "CERTIFICATE", "TOKEN", "WAIT_FOR_SETTLE")
 _KEYS = ("DATABASE", "POLICIES", "PROTECTED", "SCHEMA", *_CLIENT_KEYS)
+_BY_A_HOLDER = (Refusal.TAKEN, Refusal.CONFUSABLE, Refusal.EXCLUDED)
 
 
 # -- settings -------------------------------------------------------------------------------------
@@ -326,6 +327,11 @@ class Database:
         self._drop_claims_of_earlier_tests()
         granted = self._claims.change_all(self, [wanted for _, wanted in changes])
         self._claim_ids += [each.claim_id for each in granted]
+        if connections[self._connection.alias] is not self._connection:
+            raise ImproperlyConfigured(
+                "Django has replaced the database connection during this write, so the row would "
+                "commit without its claim. Under gevent, do not run an event loop in a greenlet"
+            )
         self._connection.on_commit(self.finish)
         for source, wanted in changes:
             if wanted.new:
@@ -353,23 +359,32 @@ class Database:
         if self._connection.connection is None or self._connection.get_autocommit():
             self.finish()
 
-    def check(self, names: Sequence[str], owner: str) -> list[CheckResult]:
-        """Checks names. A rolled-back claim of this database does not prevent the first one.
+    def check(self, names: Sequence[str], owner: str, wanted: Iterable[int]) -> list[CheckResult]:
+        """Checks names at the leader. `wanted` has the places of those that a row wants most.
 
-        Neither does the owner's own reservation, which a claim can take.
+        A rolled-back claim of this database does not prevent these. Neither does the owner's own
+        reservation, which a claim can take.
         """
         self._drop_claims_of_earlier_tests()
-        override = current_options().override
-        results = self._names.check_many(names, owner, override=override)
-        answer = results[0]
-        is_held = answer.refusal in (Refusal.TAKEN, Refusal.CONFUSABLE, Refusal.EXCLUDED)
-        if is_held and answer.in_way and self._claims.unblock(self, answer.in_way):
-            results = self._names.check_many(names, owner, override=override)
-        if results[0].refusal is Refusal.TAKEN and owner:
-            with suppress(PermissionDenied):  # without `read`, only the claim can tell
-                record = self._names.lookup(names[0])
-                if record and record.expire_time and record.owner == owner:
-                    results[0] = replace(results[0], refusal=None, in_way=None, message=None)
+        check = partial(self._names.check_many, names, owner, override=current_options().override)
+        results = check()
+        in_way = {
+            place: name
+            for place in wanted
+            if results[place].refusal in _BY_A_HOLDER and (name := results[place].in_way)
+        }
+        records: dict[int, NameRecord | None] = {}
+        if in_way:
+            with suppress(PermissionDenied):  # without `read`, only the claim can tell more
+                records = dict(zip(in_way, self._names.lookup_many(in_way.values()), strict=True))
+        settled = {place for place, record in records.items() if record and not record.pending}
+        freed = [self._claims.unblock(self, in_way[at]) for at in in_way if at not in settled]
+        if any(freed) or None in records.values():
+            results = check()
+        for place, record in records.items():
+            is_own = record and record.expire_time and record.owner == owner != ""
+            if is_own and results[place].refusal is Refusal.TAKEN:
+                results[place] = replace(results[place], refusal=None, in_way=None, message=None)
         return results
 
     def sweep(self) -> Swept:

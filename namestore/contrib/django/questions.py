@@ -37,23 +37,39 @@ class Question(NamedTuple):
     judge: Callable[[Sequence[CheckResult]], Refusals]
 
 
-def ask_leader(question: Question) -> Refusals:
-    """Returns an answer that is up to date."""
-    using, owner, names, judge = question
-    return judge(Database(using).check(names, owner) if names else ())
+def ask_leader(questions: Sequence[Question]) -> list[Refusals]:
+    """Returns answers that are up to date."""
+    return _ask(questions, lambda using, *others: Database(using).check(*others))
 
 
 def ask_nearest(questions: Sequence[Question]) -> list[Refusals]:
-    """Answers questions with one call for each owner, unless a name seems to be taken."""
+    """Answers questions at the nearest node. The leader confirms the names that seem taken."""
+
+    def check(_using: str, names: Sequence[str], owner: str, _: object) -> list[CheckResult]:
+        return client().check_many(names, owner, override=current_options().override, stale=True)
+
+    answers = dict(enumerate(_ask(questions, check)))
+    doubts = [
+        place
+        for place, refusals in answers.items()
+        if any(each is not None and each.refusal not in _OF_THE_POLICY for each in refusals)
+    ]
+    answers.update(zip(doubts, ask_leader([questions[place] for place in doubts]), strict=True))
+    return list(answers.values())
+
+
+def _ask(questions: Sequence[Question], check: Callable[..., list[CheckResult]]) -> list[Refusals]:
+    """Calls `check` like `Database.check`, after an alias: once for all questions of an owner."""
     results = {}
-    for owner in dict.fromkeys(each.owner for each in questions):
-        names = [name for each in questions if each.owner == owner for name in each.names]
-        override = current_options().override
-        found = client().check_many(names, owner, override=override, stale=True) if names else ()
-        results[owner] = iter(found)
-    answers = []
-    for question in questions:
-        refusals = question.judge([*islice(results[question.owner], len(question.names))])
-        is_sure = all(each is None or each.refusal in _OF_THE_POLICY for each in refusals)
-        answers.append(refusals if is_sure else ask_leader(question))
-    return answers
+    for using, owner in dict.fromkeys(each[:2] for each in questions if each.names):
+        names: list[str] = []
+        firsts = []
+        for each in questions:
+            if each[:2] == (using, owner) and each.names:
+                firsts.append(len(names))
+                names += each.names
+        results[using, owner] = iter(check(using, names, owner, firsts))
+    return [
+        each.judge([*islice(results.get((each.using, each.owner), ()), len(each.names))])
+        for each in questions
+    ]

@@ -28,7 +28,7 @@ from namestore.server.service import policy_check
 from namestore.server.service.node import Node
 from namestore.server.service.read_path import ReadPath
 from namestore.v1 import registry_pb2 as pb
-from tests.support.eventually import until
+from tests.support.eventually import turns, until
 from tests.support.fake_engine import FakeEngine
 
 WAIT = 30.0
