@@ -1281,8 +1281,9 @@ class ClaimRequest(_message.Message):
 
     @_builtins.property
     def others(self) -> _containers.RepeatedCompositeFieldContainer[Global___OtherClaim]:
-        """Up to 9 claims for the row's other columns, with the same `database`, `follows` and options. All
-        claims are granted, or none. They are decided in order, and each follows those before it.
+        """Up to 99 claims for the row's other columns, with the same `database`, `follows` and options.
+        All claims are granted, or none. They are decided in order, and each follows those before it.
+        Together, they can have 1000 candidates.
         """
 
     def __init__(
