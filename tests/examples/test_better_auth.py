@@ -120,6 +120,7 @@ class Site:
 
     def check(self) -> None:
         """The registry has the names of the users, each once, and no others."""
+        eventually(lambda: not self.names.claims.list(), "all sign-ups are settled")
         stored = [
             (f"{namespace}:{user[field]}", f"oid:{user['_id']}", False)
             for region in self.ports
@@ -242,7 +243,7 @@ def test_of_concurrent_sign_ups_one_gets_each_name(site: Site) -> None:
 def test_a_sweep_decides_the_sign_up_of_a_killed_server(
     site: Site, username: str, is_free: bool
 ) -> None:
-    with pytest.raises(httpx.TransportError):
+    with suppress(httpx.TransportError):  # the answer may leave before the settle
         site.sign_up("eu", username)
     site.servers["eu"].communicate()
     assert site.servers["eu"].returncode == -signal.SIGKILL

@@ -242,6 +242,7 @@ def test_neither_side_releases_the_names_of_the_other(
 ) -> None:
     t, plain = shop.t, table_name()
     shop.add(0, shop.team(name="team"))
+    assert held(names, t).keys() == {"team"}  # settled, so that it could be released
     eu.run(f"CREATE TABLE {plain} (id uuid DEFAULT gen_random_uuid(), name text)")
     eu.run(f"INSERT INTO {plain} (name) VALUES ('plain')")
     ran = eu.try_protect(f"{plain}.name", "--namespace", t, "--release")
