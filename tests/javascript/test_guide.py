@@ -236,6 +236,7 @@ def test_sign_ups_in_workerd(
                     {"id": item["id"], "username": item["username"]},
                     *[{"username": "This name is already taken."}] * 3,
                 ]
+                eventually(lambda: not names.claims.list(), "waitUntil has settled the sign-up")
                 identity = item["namestore_stamp"].partition(".")[0]
                 names.claims.claim(f"{identity}.0", "edge-users", "gone", names=["user:bobby"])
                 swept = httpx.get(f"http://{address}", timeout=60).json()

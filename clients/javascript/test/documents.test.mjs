@@ -784,6 +784,17 @@ test("waitUntil gets the settle of each sign-up, and its failure is only reporte
   assert.match(warnings.pop(), /next sweep \(claims: 2\)/);
 });
 
+test("a Worker without waitUntil waits for the settle", async (context) => {
+  const { changed, held } = await site();
+  const navigator = { value: { userAgent: "Cloudflare-Workers" }, configurable: true };
+  Object.defineProperty(globalThis, "navigator", navigator);
+  context.after(() => Reflect.deleteProperty(globalThis, "navigator"));
+  const { late, letGo } = withLateSettle();
+  setTimeout(letGo, 300);
+  await changed({ client: late }).create({ [id]: "a", name: "a" });
+  assert.deepEqual(await held(), { a: "a" });
+});
+
 test("a refused document has the errors of all its fields", async () => {
   const { users } = await site();
   await users.create({ [id]: "1", name: "a", email: "a" });
