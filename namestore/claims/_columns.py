@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from namestore.claims import Source, Wanted
+from namestore.claims import Change, Connection, Source, Wanted, check_table, note_source
 from namestore.claims._rows import Translation, raise_refusals
 from namestore.errors import ClaimsRefused, NameTaken
 from namestore.rpc.refusals import Refusal
@@ -32,8 +32,13 @@ class Renaming(NamedTuple):
 class Writer(Protocol):
     """The transaction that writes the row."""
 
-    def change_all(self, changes: Sequence[tuple[Source, Wanted]]) -> Sequence[str | None]:
-        """Calls `Claims.change_all`, and returns the granted names."""
+    @property
+    def connection(self) -> Connection:
+        """Its connection."""
+        ...
+
+    def change_all(self, wanted: Sequence[Wanted]) -> Sequence[Change]:
+        """Calls `Claims.change_all`, and keeps the ids for `Claims.finish`."""
         ...
 
     def choose(self, owner: str, old: str | None, new: Sequence[str]) -> str | None:
@@ -59,10 +64,15 @@ def claim_columns(writer: Writer, renamings: Sequence[Renaming | None]) -> list[
                 granted[place] = writer.choose(*each.wanted)
         elif each:
             steps.append((place, each))
-    if steps:
-        with steps[0][1].translation():
-            for place, name in _in_some_order(writer, sorted(steps, key=_takes_a_name)):
-                granted[place] = name
+    if not steps:
+        return granted
+    for table, schema in {(each.source.table_name, each.source.schema_name) for _, each in steps}:
+        check_table(writer.connection, table, schema or None)
+    with steps[0][1].translation():
+        for place, name in _in_some_order(writer, sorted(steps, key=_takes_a_name)):
+            granted[place] = name
+    for _, each in filter(_takes_a_name, steps):
+        note_source(writer.connection, each.source)
     return granted
 
 
@@ -76,11 +86,11 @@ def _in_some_order(writer: Writer, steps: list[_Step]) -> list[tuple[int, str | 
     """
     while True:
         try:
-            names = writer.change_all([(each.source, each.wanted) for _, each in steps])
+            changes = writer.change_all([each.wanted for _, each in steps])
         except ClaimsRefused as refused:
             errors = refused.errors
         else:
-            return [(place, name) for (place, _), name in zip(steps, names, strict=True)]
+            return [(place, each.name) for (place, _), each in zip(steps, changes, strict=True)]
         final = {steps[at][0]: at for at in errors if not _may_get_free(at, steps, errors)}
         if final:
             in_order = (final[place] for place in sorted(final))

@@ -238,7 +238,7 @@ class State:
 
 def _split(command: Command) -> list[Command]:
     """Returns a command for each name of a command. Only used to guess keys."""
-    if isinstance(command, Claim):
+    if isinstance(command, Claim):  # without `follows`, which may have grown beyond its limit
         return [
             structs.replace(claim, candidates=claim.candidates[place : place + 1], follows=())
             for claim in single_claims(command)

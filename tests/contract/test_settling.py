@@ -151,6 +151,8 @@ def test_a_change_straight_after_a_sign_up_waits_for_its_settle(
             monkeypatch.setattr(module, "asyncio", type("", (), vars(asyncio) | {"sleep": sleep}))
         sign_up(names, "direct", change)
         CHANGES[change](other, f"direct:{change}")
+        assert late.may_settle.is_set()
+        assert not other.claims.list("direct")
 
 
 def test_a_coroutine_for_tokens_stays_on_the_loop_of_its_application() -> None:

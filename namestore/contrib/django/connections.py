@@ -26,15 +26,13 @@ from django.dispatch import receiver
 
 from namestore import _test_registries
 from namestore.claims import (
+    Change,
     Claims,
-    Source,
     Swept,
     Wanted,
     check_database,
     check_schema,
-    check_table,
     check_vendor,
-    note_source,
 )
 from namestore.claims import _triggers as triggers
 from namestore.claims._options import current_options
@@ -319,13 +317,16 @@ class Database:
         """See `claims.Connection`."""
         return transaction.atomic(self._connection.alias)
 
-    def change_all(self, changes: Sequence[tuple[Source, Wanted]]) -> list[str | None]:
+    @property
+    def connection(self) -> Database:
+        """See `claims._columns.Writer`."""
+        return self
+
+    def change_all(self, wanted: Sequence[Wanted]) -> list[Change]:
         """Claims names inside `atomic`, and settles them after the commit; see `Claims`."""
-        for table, schema in {(each.table_name, each.schema_name) for each, _ in changes}:
-            check_table(self, table, schema or None)
         self._claims.drop_undone(self, self._claim_ids)
         self._drop_claims_of_earlier_tests()
-        granted = self._claims.change_all(self, [wanted for _, wanted in changes])
+        granted = self._claims.change_all(self, wanted)
         self._claim_ids += [each.claim_id for each in granted]
         if connections[self._connection.alias] is not self._connection:
             raise ImproperlyConfigured(
@@ -333,10 +334,7 @@ class Database:
                 "commit without its claim. Under gevent, do not run an event loop in a greenlet"
             )
         self._connection.on_commit(self.finish)
-        for source, wanted in changes:
-            if wanted.new:
-                note_source(self, source)
-        return [each.name for each in granted]
+        return granted
 
     def is_protected(self, field: triggers.Described) -> bool:
         """See `claims._triggers.is_protected`."""

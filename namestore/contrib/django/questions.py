@@ -60,15 +60,16 @@ def ask_nearest(questions: Sequence[Question]) -> list[Refusals]:
 
 def _ask(questions: Sequence[Question], check: Callable[..., list[CheckResult]]) -> list[Refusals]:
     """Calls `check` like `Database.check`, after an alias: once for all questions of an owner."""
-    results = {}
-    for using, owner in dict.fromkeys(each[:2] for each in questions if each.names):
-        names: list[str] = []
-        firsts = []
-        for each in questions:
-            if each[:2] == (using, owner) and each.names:
-                firsts.append(len(names))
-                names += each.names
-        results[using, owner] = iter(check(using, names, owner, firsts))
+    groups: dict[tuple[str, str], tuple[list[str], list[int]]] = {}
+    for each in questions:
+        if each.names:
+            names, firsts = groups.setdefault((each.using, each.owner), ([], []))
+            firsts.append(len(names))
+            names += each.names
+    results = {
+        (using, owner): iter(check(using, names, owner, firsts))
+        for (using, owner), (names, firsts) in groups.items()
+    }
     return [
         each.judge([*islice(results.get((each.using, each.owner), ()), len(each.names))])
         for each in questions

@@ -16,14 +16,13 @@ from sqlalchemy import event, orm
 from namestore.claims import (
     SOURCES,
     TABLE,
+    Change,
     Claims,
     Source,
     Wanted,
-    check_table,
     forget_copies,
     leaving_to_sweep,
     lock_sqlite,
-    note_source,
 )
 from namestore.claims._columns import Renaming, claim_columns
 from namestore.claims._rows import check_written, label_of, spelled, translated_errors
@@ -304,22 +303,21 @@ class Writer:
         self._connection, self._target = connection, target
 
     @property
+    def connection(self) -> Connection:
+        """See `claims._columns.Writer`."""
+        return Connection(self._connection)
+
+    @property
     def _claims(self) -> Claims:
         claims: Claims = self._connection.get_execution_options()[KEY]
         return claims
 
-    def change_all(self, changes: Sequence[tuple[Source, Wanted]]) -> list[str | None]:
+    def change_all(self, wanted: Sequence[Wanted]) -> list[Change]:
         """Claims names, and notes the claims for the end of the session's transaction."""
-        connection = Connection(self._connection)
-        for table, schema in {(each.table_name, each.schema_name) for each, _ in changes}:
-            check_table(connection, table, schema or None)
-        granted = self._claims.change_all(connection, [wanted for _, wanted in changes])
+        granted = self._claims.change_all(self.connection, wanted)
         work: Work = sa.inspect(self._target).session.info[KEY]
         work.claim_ids.setdefault(self._connection, []).extend(each.claim_id for each in granted)
-        for source, wanted in changes:
-            if wanted.new:
-                note_source(connection, source)
-        return [each.name for each in granted]
+        return granted
 
     def choose(self, owner: str, old: str | None, new: Sequence[str]) -> str | None:
         """See `Claims.choose`."""
