@@ -1,28 +1,36 @@
 """The table of claims in each kind of database, and what it tells about a claim's transaction.
 
 Invariants: every statement names the table with its schema, so all tenants of a database share it.
-A missing id means a rollback only in the database that made the claim.
+A missing id means a rollback only in the database that made the claim. `Table.committed`
+returns an id only when a crash cannot undo its commit.
 """
 
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from enum import Enum, auto
 from functools import cached_property
 from pathlib import Path
 from typing import Protocol
 
+from namestore import _test_registries
 from namestore.errors import ConfigError
 
 # Its only column is `id varchar(64) PRIMARY KEY`.
 TABLE = "namestore_claims"
 # The schema of `namestore.protect`, which has its own such table.
 PROTECT_SCHEMA = "namestore_protect"
+# Makes the commit of this transaction wait for the disk, on PostgreSQL.
+COMMIT_SYNCHRONOUSLY = (
+    "SELECT set_config('synchronous_commit', 'on', true) "
+    "WHERE current_setting('synchronous_commit') = 'off'"
+)
 
 # Without the characters that have a meaning in quoted names, or for placeholders.
 _SCHEMA = re.compile(r"""[^"'`:%\\\0]{1,64}""")
@@ -59,6 +67,10 @@ class Connection(Protocol):
 
     def atomic(self) -> AbstractContextManager[object]:
         """Begins a transaction, or a savepoint inside one. An exception rolls it back."""
+        ...
+
+    def atomic_statement(self) -> AbstractContextManager[object]:
+        """Like `atomic`, for one statement. In autocommit, that needs no BEGIN and no COMMIT."""
         ...
 
 
@@ -109,15 +121,17 @@ class Table(ABC):
         """Returns True if the transaction sees an id. Only `probe` can tell why it does not."""
         return bool(self._run(f"SELECT id FROM {self._name} WHERE id = :id", id=claim_id))
 
+    @abstractmethod
     def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
-        """Returns ids that have committed, without waiting. It may omit some."""
-        with self._connection.atomic():
-            return self._select(among)
+        """Returns ids whose commits are on disk. Call it outside a transaction.
+
+        It waits for the disk, but for no transaction. It may omit ids that are being deleted.
+        """
 
     def delete(self, claim_ids: Sequence[str]) -> None:
         """Deletes committed ids. It may leave some to the next sweep."""
         condition, parameters = _among(claim_ids)
-        with self._connection.atomic():
+        with self._connection.atomic_statement():
             self._run(f"DELETE FROM {self._name}{condition}", **parameters)
 
     def probe(self, claim_ids: Sequence[str], until: float = 0) -> dict[Transaction, list[str]]:
@@ -182,7 +196,7 @@ class Table(ABC):
         return found
 
     def _select(self, among: Sequence[str] | None, lock: str = "") -> Sequence[str]:
-        condition, parameters = ("", {}) if among is None else _among(among)
+        condition, parameters = _among(among)
         return self._run(f"SELECT id FROM {self._name}{condition} {lock}", **parameters)
 
     def _run(self, sql: str, **parameters: str) -> Sequence[str]:
@@ -206,6 +220,16 @@ class _PostgreSQL(Table):
         "55P03": Transaction.OPEN,  # lock_not_available
         "40P01": Transaction.OPEN,  # deadlock_detected: that transaction waits for this one
     }
+
+    def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
+        """The lock is a write, so its commit waits until all earlier commits are on disk, too."""
+        condition, parameters = _among(among)
+        with self._connection.atomic_statement():
+            return self._run(
+                f"SELECT id, ({COMMIT_SYNCHRONOUSLY}) FROM {self._name}{condition} "
+                "FOR KEY SHARE SKIP LOCKED",
+                **parameters,
+            )
 
     def begin_sweep(self) -> None:
         with self._connection.atomic():
@@ -267,15 +291,46 @@ class _SQLite(Table):
     def lock(self) -> None:
         self._run(f"DELETE FROM {self._name} WHERE 0")
 
+    def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
+        with self._connection.atomic():
+            found, path = self._select(among), self._path()
+        if found and path:
+            _sync_sqlite(path)
+        return found
+
     def _describe(self) -> str:
         """Not the path or the device, which differ between containers with one volume."""
+        path = self._path()
+        if path and not int(self._run(f"PRAGMA {self.beside('synchronous')}")[0]):
+            _refuse_lost_commits("use PRAGMA synchronous = NORMAL or FULL")
+        return path and str(Path(path).stat().st_ino)
+
+    def _path(self) -> str:
+        """Returns the path of the file. It is empty for a database in memory."""
         sql = "SELECT file FROM pragma_database_list WHERE name = :schema"
         for path in self._run(sql, schema=self._schema):
-            return path and str(Path(path).stat().st_ino)
+            return path
         raise self._missing()
 
     def _is_busy(self, open_ids: Sequence[str]) -> bool:
         return bool(open_ids)
+
+
+def _sync_sqlite(path: str) -> None:
+    """Writes the end of each commit to disk: an entry of the log, or the removal of the journal.
+
+    SQLite syncs the database file itself. Closing that file here would drop SQLite's locks on it.
+    """
+    files = {f"{path}-wal": os.O_RDWR, f"{path}-journal": os.O_RDWR}
+    if os.name == "posix":  # Windows cannot open a directory
+        files[str(Path(path).parent)] = os.O_RDONLY
+    for file, mode in files.items():
+        with suppress(FileNotFoundError):
+            descriptor = os.open(file, mode)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
 
 
 # -- MySQL and MariaDB ----------------------------------------------------------------------------
@@ -290,6 +345,9 @@ _UNSAFE = {
     ("read_only", "ON"): "a replica does not see the open transactions of its primary",
     ("innodb_read_only", "ON"): "a replica does not see the open transactions of its primary",
 }
+# Whether a commit waits for the disk. Only MariaDB has the value 3. After a crash, a server rolls
+# back the transactions that its binary log lacks.
+_IS_DURABLE = "@@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@log_bin = 0 OR @@sync_binlog = 1)"
 # Under these settings, reading a missing key does not lock the gap around it.
 _NO_GAP_LOCKS = (("transaction_isolation", "READ-COMMITTED"), ("tx_isolation", "READ-COMMITTED"))
 # Begins the ids that are no claims, but notes: primary.<identity>.<seconds since 1970>.
@@ -321,7 +379,8 @@ class _MySQL(Table):
     _SHARED = "FOR SHARE"
 
     def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
-        with self._connection.atomic():
+        """Each commit is on disk, because `_describe` refuses other settings."""
+        with self._connection.atomic_statement():
             found = self._select(among, f"{self._SHARED} SKIP LOCKED")
         return [each for each in found if not each.startswith(_NOTE)]
 
@@ -371,12 +430,17 @@ class _MySQL(Table):
     def _describe(self) -> str:
         """It begins with the time at which this server created the table."""
         for found in self._run(
-            f"SELECT CONCAT_WS('/', engine, FLOOR(UNIX_TIMESTAMP(create_time)), {self._SERVER_ID}) "
+            f"SELECT CONCAT_WS('/', {_IS_DURABLE}, engine, "
+            f"FLOOR(UNIX_TIMESTAMP(create_time)), {self._SERVER_ID}) "
             "FROM information_schema.tables WHERE table_schema = :schema AND table_name = :name",
             schema=self._schema,
             name=TABLE,
         ):
-            engine, _, description = f"{found}/{self._schema}".partition("/")
+            is_durable, engine, description = f"{found}/{self._schema}".split("/", 2)
+            if is_durable != "1":
+                _refuse_lost_commits(
+                    "set innodb_flush_log_at_trx_commit = 1 and, with a binary log, sync_binlog = 1"
+                )
             _require_innodb(TABLE, engine)
             if description not in _checked:
                 self._check_settings()
@@ -494,11 +558,21 @@ def lock_sqlite(connection: Connection) -> None:
         _SQLite(connection).lock()
 
 
+def _refuse_lost_commits(remedy: str) -> None:
+    if not _test_registries.OPEN:  # a registry for tests does not survive a crash either
+        raise ConfigError(
+            "this database does not write each commit to disk, so a crash could bring back a row "
+            f"whose name is free; {remedy}"
+        )
+
+
 def _hashed(description: str) -> str:
     return hashlib.sha256(description.encode()).hexdigest()[:12]
 
 
-def _among(claim_ids: Sequence[str]) -> tuple[str, dict[str, str]]:
+def _among(claim_ids: Sequence[str] | None) -> tuple[str, dict[str, str]]:
+    if claim_ids is None:
+        return "", {}
     parameters = {f"id{place}": claim_id for place, claim_id in enumerate(claim_ids)}
     return f" WHERE id IN ({', '.join(f':{name}' for name in parameters)})", parameters
 

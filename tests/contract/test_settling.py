@@ -40,8 +40,9 @@ def sign_up(names: NameStore, database: str, label: str) -> list[str]:
 
 
 def test_one_call_settles_all_that_is_due_and_the_next_sign_up_learns_of_it(
-    names: NameStore,
+    names: NameStore, monkeypatch: Any
 ) -> None:
+    monkeypatch.setattr(backlog, "REPORTED_MIN", 3)
     with late_settles() as late:
         assert [sign_up(names, "joined", label) for label in "abc"] == [[], [], []]
         assert late.waited_for() == ["Claim"] * 3
@@ -111,6 +112,7 @@ def test_in_an_outage_the_backlog_is_bounded_reported_and_left_to_the_sweep(
     server: ServedNode, names: NameStore, caplog: pytest.LogCaptureFixture, monkeypatch: Any
 ) -> None:
     monkeypatch.setattr(backlog, "DUE_MAX", 2)
+    monkeypatch.setattr(backlog, "REPORTED_MIN", 1)
     monkeypatch.setattr(backlog, "BATCH_REQUESTS_MAX", 1)
     monkeypatch.setattr("namestore.client.async_client.CALL_SECONDS_MAX", 0.2)
     with Proxy(server.endpoint) as proxy, NameStore(proxy.address, timeout=60) as cut:

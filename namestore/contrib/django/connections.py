@@ -10,7 +10,7 @@ import re
 import sys
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import cache, partial
 from typing import Any
@@ -316,6 +316,10 @@ class Database:
     def atomic(self) -> AbstractContextManager[object]:
         """See `claims.Connection`."""
         return transaction.atomic(self._connection.alias)
+
+    def atomic_statement(self) -> AbstractContextManager[object]:
+        """See `claims.Connection`."""
+        return self.atomic() if self.in_transaction else nullcontext()
 
     @property
     def connection(self) -> Database:
