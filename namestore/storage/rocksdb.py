@@ -17,6 +17,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from namestore._needs import node_packages  # noqa: F401
+
+# isort: split
 from rocksdict import (
     AccessType,
     BlockBasedOptions,

@@ -28,6 +28,9 @@ from math import inf
 from pathlib import Path
 from typing import Self
 
+from namestore._needs import node_packages  # noqa: F401
+
+# isort: split
 from rocksdict import Rdict, Snapshot
 
 from namestore._logs import get_logger

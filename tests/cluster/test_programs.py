@@ -18,6 +18,7 @@ from tests.support.programs import run_program
 pytestmark = pytest.mark.cluster
 
 CLONE = Path(__file__).parents[2]
+IN_README = (CLONE / "README.md").read_text().split("```text\n")[1].split("```")[0].splitlines()
 
 
 def _left_behind(text: str) -> list[str]:
@@ -36,7 +37,10 @@ def _left_behind(text: str) -> list[str]:
 @pytest.mark.parametrize(
     ("program", "steps"),
     (
-        ("demo.py", ("race", "taken", "chosen slug", "anonymous", "leader dies", "back", "end")),
+        (
+            "demo.py",
+            ("race", "taken", "chosen slug", "anonymous", "leader dies", "back", "end", *IN_README),
+        ),
         pytest.param(
             "demo_regions.py",
             ("make n1 the leader", "stale look-up", "make n2-gen2 a voter"),

@@ -269,7 +269,7 @@ def register_and_read(store: NameStore, process: Any, number: int) -> None:
     store.register(f"user:{number}")
     line = process.stdout.readline()
     assert line, f"the command has ended: {process.stderr.read()}"
-    assert line.split()[::2] == [str(number), "registered", 'owner=""']
+    assert line.split()[::2] == [str(number), "registered"]
 
 
 def test_the_command_prints_changes_as_they_come(watching: tuple[NameStore, Any]) -> None:

@@ -25,6 +25,8 @@ from tests.support.programs import run_program
 README = Path(__file__).resolve().parents[2] / "README.md"
 QUICKSTART = README.parent / "docs" / "quickstart.md"
 TOUR = README.parent / "docs" / "tutorial.md"
+GUIDES = README.parent / "docs" / "guides"
+BLOCK = re.compile(r"(?ms)^```(\w+)\n(.*?)^```$")
 
 
 def examples(page: Path) -> list[str]:
@@ -52,8 +54,8 @@ class Reader:
         self._addresses: dict[str, str] = {}
         self._variables: dict[str, Any] = {}
 
-    def follow(self, page: Path) -> None:
-        for language, text in re.findall(r"(?ms)^```(\w+)\n(.*?)^```$", page.read_text()):
+    def follow(self, page: str) -> None:
+        for language, text in BLOCK.findall(page):
             if language == "sh":
                 for command in text.splitlines():
                     self._do(command)
@@ -140,30 +142,58 @@ def stack() -> Iterator[ExitStack]:
 
 
 @pytest.mark.cluster
-def test_the_readme_can_be_followed(tmp_path: Path, stack: ExitStack, postgres: Postgres) -> None:
+def test_the_readme_can_be_followed(tmp_path: Path, stack: ExitStack) -> None:
+    """tests/cluster/test_programs.py compares the output of the demo."""
+    reader = Reader(tmp_path, stack)
+    stack.callback(reader.run, "namestore-local-cluster down")
+    page = README.read_text()
+    reader.follow(page[page.index("## Start three nodes") : page.index("## Names in rows")])
+
+
+def test_the_rest_of_the_readme_quotes_recipes_that_are_followed() -> None:
+    excerpts = BLOCK.findall(README.read_text().partition("## Names in rows")[2])
+    for (_, excerpt), name in zip(excerpts, ("protect", "django"), strict=True):
+        recipe = (GUIDES / f"{name}-quickstart.md").read_text()
+        assert set(excerpt.splitlines()) <= set(recipe.splitlines())
+
+
+@pytest.mark.cluster
+def test_the_recipe_for_django_can_be_followed(tmp_path: Path, stack: ExitStack) -> None:
+    reader = Reader(tmp_path, stack)
+    reader.follow((GUIDES / "django-quickstart.md").read_text())
+    assert [each.poll() for each in reader.background] == [None] * 3, "a node and two sweeps"
+
+
+@pytest.mark.cluster
+def test_the_recipe_for_protect_can_be_followed(
+    tmp_path: Path, stack: ExitStack, postgres: Postgres
+) -> None:
     for database in ("eu", "us"):
         stack.callback(postgres.execute, f"DROP DATABASE IF EXISTS {database} WITH (FORCE)")
     reader = Reader(tmp_path, stack)
     reader.environment["PATH"] += f":{program_of_postgres('psql').parent}"
     reader.environment |= {"PGHOST": HOST, "PGPORT": str(postgres.port), "PGUSER": "postgres"}
-    reader.follow(README)
-    assert [each.poll() for each in reader.background] == [None] * 5, "a node, agents and sweeps"
+    reader.follow((GUIDES / "protect-quickstart.md").read_text())
+    assert [each.poll() for each in reader.background] == [None] * 3, "a node and two agents"
 
 
 @pytest.mark.cluster
 def test_the_quickstart_can_be_followed(tmp_path: Path, stack: ExitStack) -> None:
     reader = Reader(tmp_path, stack)
-    reader.follow(QUICKSTART)
+    reader.follow(QUICKSTART.read_text())
     held = reader.run("namestore-cli list user:").stdout
     assert re.findall(r"user:(\w+)", held) == ["alice", "bob"]
 
 
 @pytest.mark.full
 @pytest.mark.cluster
-def test_the_tour_can_be_followed(tmp_path: Path, stack: ExitStack) -> None:
+@pytest.mark.parametrize("page", (TOUR, GUIDES / "python-client.md"), ids=lambda page: page.stem)
+def test_a_page_with_a_local_cluster_can_be_followed(
+    page: Path, tmp_path: Path, stack: ExitStack
+) -> None:
     reader = Reader(tmp_path, stack)
     stack.callback(reader.run, "namestore-local-cluster down")
-    reader.follow(TOUR)
+    reader.follow(page.read_text())
 
 
 # What the examples of an application use, and what a refusal says without a check for None.

@@ -1,4 +1,4 @@
-"""namestore on Windows and macOS. The tests take away what those systems lack."""
+"""namestore on Windows, macOS and Python 3.15. The tests take away what these lack."""
 
 from __future__ import annotations
 
@@ -38,6 +38,7 @@ def like_wine(event, arguments):
 
 sys.addaudithook(like_wine)
 """
+WITHOUT_ROCKSDICT = "import sys; sys.modules['rocksdict'] = None\n"
 LIKE_MACOS = """
 import os, resource, socket, sys, time
 import grpc, prometheus_client, uvicorn, uvloop  # they read sys.platform
@@ -70,9 +71,38 @@ def test_the_clients_work_on_windows_and_the_servers_name_the_remedy(tmp_path: P
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-def test_the_tests_of_the_example_site_pass_on_windows(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("minor", "command", "remedy"),
+    (
+        (15, "server --dev", "Python 3.11 to 3.14"),
+        (15, "local-cluster up", "Python 3.11 to 3.14"),
+        (14, "server --dev", "pip install"),
+    ),
+)
+def test_without_rocksdict_a_node_names_the_remedy(
+    tmp_path: Path, minor: int, command: str, remedy: str
+) -> None:
+    program = f"""{WITHOUT_ROCKSDICT}
+def only_for_the_check(event, arguments):
+    if event == "exec" and arguments[0].co_filename.endswith("node_packages.py"):
+        sys.version_info = (3, {minor}, 0)
+
+sys.addaudithook(only_for_the_check)
+from namestore.__main__ import main
+main()
+"""
+    result = run_python(program, *command.split(), cwd=tmp_path, env=ENVIRONMENT)
+    (line,) = result.stderr.splitlines()
+    assert remedy in line
+    assert (result.returncode, list(tmp_path.iterdir())) == (2, [])
+
+
+@pytest.mark.parametrize(
+    "system", (LIKE_WINDOWS, WITHOUT_ROCKSDICT), ids=("windows", "no-rocksdict")
+)
+def test_the_tests_of_the_example_site_need_no_node(tmp_path: Path, system: str) -> None:
     site = shutil.copytree(ROOT / "examples/django_site", tmp_path / "site")
-    program = LIKE_WINDOWS + "import runpy; runpy.run_path('manage.py', run_name='__main__')"
+    program = system + "import runpy; runpy.run_path('manage.py', run_name='__main__')"
     result = run_python(program, "test", cwd=site, env=ENVIRONMENT)
     assert result.returncode == 0, result.stderr
     assert "Ran 0 tests" not in result.stderr

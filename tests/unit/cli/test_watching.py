@@ -29,7 +29,7 @@ def test_each_change_is_one_line(run: Run, filled: ObservedStore) -> None:
     result = run("watch", "--from-revision", "1", "--count", "5")
     assert result.exit_code == 0
     assert result.stdout.splitlines() == [
-        f'1  {NOW}  registered  user:b\u00f6b  owner=""  until {LATER}',
+        f"1  {NOW}  registered  user:b\u00f6b  until {LATER}",
         f"2  {NOW}  registered  user:al  owner=ann",
         f"3  {NOW}  renamed away  user:al  owner=ann  to user:alice",
         f"4  {NOW}  renamed  user:alice  owner=ann  from user:al",
