@@ -66,8 +66,6 @@ def strace_command(output: Path, calls: Sequence[str]) -> list[str]:
     """
     traced = ",".join(calls)
     common = ["-D", "-f", "--seccomp-bpf", "-y", "-xx", "-q", "-e", "signal=none"]
-    # strace cannot see what goes through an io_uring. Refuse it, as many containers do.
-    common += ["-e", "inject=io_uring_setup:error=EPERM"]
     strings = ["-s", _STRING_BYTES_MAX]
     return [strace_path(), *common, *strings, "-e", f"trace={traced}", "-o", str(output)]
 
