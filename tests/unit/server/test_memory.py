@@ -6,6 +6,7 @@ import asyncio
 import gc
 import selectors
 import socket
+import weakref
 from contextlib import ExitStack
 from math import inf
 from unittest.mock import patch
@@ -112,4 +113,23 @@ async def test_the_limit_grows_with_the_registry() -> None:
         running = asyncio.create_task(guard.run(name_count))
         await until(lambda: bool(reasons) or running.done())
         assert (counts, running.done()) == ([], False)
+        running.cancel()
+
+
+async def test_garbage_is_collected_below_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise closed HTTPS connections would make a node grow until it reaches its limit."""
+
+    class Cycle:
+        def __init__(self) -> None:
+            self.itself = self
+
+    monkeypatch.setattr(memory, "_PAUSE_S_MAX", 0.01)
+    monkeypatch.setattr(memory, "_COLLECT_AFTER_S_MAX", 0.2)
+    running = asyncio.create_task(MemoryGuard(inf, pytest.fail).run())
+    gc.disable()
+    try:
+        garbage = weakref.ref(Cycle())
+        await until(lambda: garbage() is None)
+    finally:
+        gc.enable()
         running.cancel()
