@@ -78,15 +78,19 @@ def sign_up_for(variant: str, seconds: float) -> list[float]:
 
 
 @contextmanager
-def running_site(variants: Iterable[str]) -> Iterator[tuple[Postgres, Sequence[str]]]:
+def running_site(
+    variants: Iterable[str], cluster: Namestore | None = None
+) -> Iterator[tuple[Postgres, Sequence[str]]]:
     """Starts PostgreSQL and three nodes, sets Django up, and creates a table for each variant.
+
+    `cluster` has not started yet. The default uses Raft.
 
     Yields:
         The server, and the endpoints of the nodes.
     """
     with interruption.heeded(), ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=DISK)))
-        postgres, cluster = Postgres(), Namestore()
+        postgres, cluster = Postgres(), cluster or Namestore()
         for peer in (postgres, cluster):
             (folder / peer.name).mkdir()
             stack.callback(peer.stop)
