@@ -195,6 +195,21 @@ def test_unsafe_settings_are_refused_at_the_start_and_later(server: Postgres) ->
             eventually(lambda: engine.status().serving, "the node serves again")
 
 
+def test_distributed_tables_of_citus_are_refused(url: str) -> None:
+    """Debian has no package of Citus, so the test imitates its catalogue."""
+    config, catalogue = config_for(url), "pg_catalog.pg_dist_partition"
+    as_extension = f"{url}?options={quote('-callow_system_table_mods=on')}"
+    execute(as_extension, f"CREATE TABLE {catalogue} (logicalrelid regclass)")
+    execute(url, f"CREATE TABLE state (); INSERT INTO {catalogue} VALUES ('state')")
+    initialize(config)
+    check_database(config)  # the application may distribute its own tables
+    for table in ("head", "state", "lease"):
+        execute(url, f"UPDATE {catalogue} SET logicalrelid = 'namestore.{table}'")
+        for step in (check_database, initialize):
+            with pytest.raises(errors.ConfigError, match=f"Citus.*undistribute_table.*{table}"):
+                step(config)
+
+
 def test_the_other_settings_of_a_session_do_not_matter(url: str) -> None:
     settings = (
         "default_transaction_isolation=serializable search_path= bytea_output=escape "
