@@ -7,14 +7,16 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.applications.databases import VENDORS, Databases
-from tests.applications.scenarios import is_left_to_the_other_framework
+from tests.applications.databases import VENDORS, Databases, is_left_to_mariadb
+from tests.applications.scenarios import is_covered_elsewhere
 from tests.support.cluster import running_cluster
 from tests.support.postgres import Postgres
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    items[:] = [item for item in items if not is_left_to_the_other_framework(item)]
+    items[:] = [
+        item for item in items if not (is_covered_elsewhere(item) or is_left_to_mariadb(item))
+    ]
 
 
 @pytest.fixture(scope="session")

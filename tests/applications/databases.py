@@ -20,6 +20,19 @@ VENDORS = ("sqlite", *SERVERS)
 # Values of a scope, and how every framework spells them in a name.
 SCOPES = {"münchen": "münchen", "a b": "a b", "a/b": "a%2Fb", "a%2Fb": "a%252Fb", None: "%"}
 
+# These files mostly test Python code that is the same for MySQL and MariaDB.
+_SAME_ON_MYSQL = ("test_django.py", "test_sqlalchemy.py")
+
+
+def is_left_to_mariadb(item: Any) -> bool:
+    """MySQL repeats only the tests with the mark `mysql_too` of the frameworks' main files.
+
+    It differs from MariaDB in its locks, its server's id, its UUIDs, and its lack of RETURNING.
+    """
+    given = item.callspec.params if hasattr(item, "callspec") else {}
+    is_repeated = item.path.name in _SAME_ON_MYSQL and given.get("database_url") == "mysql"
+    return is_repeated and not item.get_closest_marker("mysql_too")
+
 
 def keep_deleted_rows(url: str, table: str) -> None:
     """Adds a trigger that skips each DELETE, as for a soft deletion."""

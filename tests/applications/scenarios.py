@@ -118,16 +118,19 @@ SCENARIOS = [
 ] + [Scenario("sign-up", fault, _ANSWERED) for fault in ("kill", "pause")]
 
 
-def is_left_to_the_other_framework(item: Any) -> bool:
+def is_covered_elsewhere(item: Any) -> bool:
     """Django and SQLAlchemy share the matrix of vendors and scenarios like a chessboard.
 
-    So each scenario runs on every vendor, and with both frameworks. Both run all telling ones.
+    So each scenario runs on SQLite, PostgreSQL and MariaDB, and with both frameworks. Both run all
+    telling ones, also on MySQL: they reach the lock in which its sweep differs from MariaDB's.
     """
     given = item.callspec.params if hasattr(item, "callspec") else {}
     scenario = given.get("scenario")
     if not isinstance(scenario, Scenario) or scenario[1:] in _TELLING or scenario.step == _ANSWERED:
         return False
-    place = _FAULTS.index(scenario[1:]) + (given["instances"] in ("postgresql", "mysql"))
+    if given["instances"] == "mysql":
+        return True
+    place = _FAULTS.index(scenario[1:]) + (given["instances"] == "postgresql")
     return place % 2 == ("django" in item.path.name)
 
 

@@ -97,6 +97,7 @@ def rename(user: User, username: str, **options: Any) -> None:
 # -- saving and deleting --------------------------------------------------------------------------
 
 
+@pytest.mark.mysql_too
 def test_the_registry_follows_the_life_of_a_row(names: MemoryStore) -> None:
     user = sign_up("Alice")
     record = names.lookup("user:alice")
@@ -160,6 +161,7 @@ def test_a_person_can_try_again_after_a_rollback(names: MemoryStore, is_rename: 
     assert held(names) == ["user:carol"]
 
 
+@pytest.mark.mysql_too
 def test_the_end_of_a_request_frees_rolled_back_names(names: MemoryStore) -> None:
     with suppress(MailFailed), atomic():
         sign_up("alice")
@@ -183,6 +185,7 @@ def test_a_row_that_cannot_be_written_frees_its_name(names: MemoryStore) -> None
     assert (clash.slug, held(names)) == ("", ["post:hello", "user:alice"])
 
 
+@pytest.mark.mysql_too
 def test_only_committed_savepoints_keep_their_changes(names: MemoryStore) -> None:
     with atomic():
         user = sign_up("alice")
@@ -209,6 +212,7 @@ def test_an_outdated_instance_gives_up_the_name_that_its_row_has(names: MemorySt
     assert held(names) == ["user:alice"]
 
 
+@pytest.mark.mysql_too
 def test_concurrent_renames_of_a_row_leave_one_name(names: MemoryStore) -> None:
     def work(letter: str) -> None:
         try:
@@ -224,6 +228,7 @@ def test_concurrent_renames_of_a_row_leave_one_name(names: MemoryStore) -> None:
     assert held(names) == [f"user:{User.objects.get().username}"] != ["user:alice"]
 
 
+@pytest.mark.mysql_too
 def test_get_or_create_waits_for_the_transaction_that_creates_the_row(
     names: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -371,6 +376,7 @@ def test_scopes_are_spelled_as_in_other_frameworks(names: MemoryStore) -> None:
     assert "exit" not in command("namestore_reconcile")
 
 
+@pytest.mark.mysql_too
 def test_a_row_that_stays_keeps_its_name(names: MemoryStore, database_url: str) -> None:
     user = sign_up("alice")
     pre_delete.send(User, instance=user, using="default")
@@ -503,6 +509,7 @@ def test_each_author_has_the_same_scope_in_all_databases(names: MemoryStore) -> 
 # -- commands -------------------------------------------------------------------------------------
 
 
+@pytest.mark.mysql_too
 def test_reconciling_imports_an_existing_table(names: MemoryStore) -> None:
     with bypass():
         users = [sign_up(each) for each in ("Alice", "admin")]
@@ -577,6 +584,7 @@ def test_reconciling_refuses_one_owner_for_all_rows(
     assert held(names) == []
 
 
+@pytest.mark.mysql_too
 def test_a_database_with_the_same_name_leaves_the_other_one_s_claims_alone(
     names: MemoryStore,
 ) -> None:

@@ -115,6 +115,7 @@ def settled(session: Session, names: MemoryStore) -> list[str]:
     return sorted(user.username or "" for user in users)
 
 
+@pytest.mark.mysql_too
 def test_the_registry_follows_a_row_through_its_life(
     session: Session, names: MemoryStore, database: Database
 ) -> None:
@@ -157,6 +158,7 @@ def test_a_rollback_frees_the_name_at_once(session: Session, names: MemoryStore)
     assert settled(session, names) == ["ann"]
 
 
+@pytest.mark.mysql_too
 def test_several_changes_in_savepoints_leave_the_last_one(
     session: Session, names: MemoryStore
 ) -> None:
@@ -205,6 +207,7 @@ def test_a_listener_cannot_change_a_name_after_its_claim(
     assert "derived" not in settled(session, names)
 
 
+@pytest.mark.mysql_too
 def test_an_id_from_a_url_is_the_same_owner_and_scope_in_any_spelling(
     session: Session, names: MemoryStore
 ) -> None:
@@ -285,6 +288,7 @@ def test_a_lost_answer_does_not_block_the_next_attempt(
     assert settled(session, names) == [again]
 
 
+@pytest.mark.mysql_too
 def test_a_commit_succeeds_if_settling_fails_and_a_sweep_completes_it(
     session: Session, names: MemoryStore, database: Database, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -298,6 +302,7 @@ def test_a_commit_succeeds_if_settling_fails_and_a_sweep_completes_it(
     assert settled(session, names) == ["ann"]
 
 
+@pytest.mark.mysql_too
 def test_a_copy_with_the_same_name_cannot_roll_a_claim_back(
     request: pytest.FixtureRequest, sql_engine: sa.Engine, session: Session, names: MemoryStore
 ) -> None:
@@ -329,6 +334,7 @@ def test_a_copy_with_the_same_name_cannot_roll_a_claim_back(
     assert settled(session, names) == ["ann"]
 
 
+@pytest.mark.mysql_too
 def test_claims_of_an_outer_transaction_wait_for_a_sweep(
     sql_engine: sa.Engine, session: Session, names: MemoryStore, database: Database
 ) -> None:
@@ -394,6 +400,7 @@ def test_a_listener_s_statement_is_refused_during_a_flush(
 
 
 @pytest.mark.parametrize("database_url", MYSQLS, indirect=True)
+@pytest.mark.mysql_too
 def test_an_update_of_several_tables_cannot_change_a_name(session: Session) -> None:
     saved(session, User(username="ann"))
     users, pages = (Base.metadata.tables[name] for name in ("users", "pages"))
@@ -404,6 +411,7 @@ def test_an_update_of_several_tables_cannot_change_a_name(session: Session) -> N
             session.execute(statement.values({table.c.username: "cem"}))
 
 
+@pytest.mark.mysql_too
 def test_another_table_with_the_same_name_is_not_refused(names: MemoryStore) -> None:
     engine = sa.create_engine("sqlite://", poolclass=sa.NullPool)
     attach(engine, names, database="eu")
@@ -425,6 +433,7 @@ def test_scopes_are_spelled_as_in_other_frameworks(
 
 @pytest.mark.filterwarnings("ignore:DELETE statement on table")
 @pytest.mark.parametrize("kind", (User, Admin))
+@pytest.mark.mysql_too
 def test_a_row_that_stays_keeps_its_name(
     session: Session, names: MemoryStore, database_url: str, kind: type[User]
 ) -> None:
@@ -448,6 +457,7 @@ def test_a_row_that_differs_from_its_claim_is_not_saved(
     assert settled(session, names) == ["ann"]
 
 
+@pytest.mark.mysql_too
 def test_an_existing_table_is_imported_and_its_rows_can_change_before(
     database_url: str, session: Session, names: MemoryStore, database: Database
 ) -> None:
@@ -488,6 +498,7 @@ def test_a_flush_that_could_bypass_the_protocol_is_refused(
             session.commit()
 
 
+@pytest.mark.mysql_too
 def test_a_sweep_in_autocommit_never_keeps_the_id_of_a_probe(
     database_url: str, session: Session, names: MemoryStore, database: Database
 ) -> None:
@@ -695,6 +706,7 @@ def test_a_row_is_found_by_any_spelling(
             find(kind, "hello", **options)
 
 
+@pytest.mark.mysql_too
 async def test_an_async_session_behaves_the_same(database_url: str) -> None:
     url = database_url.replace("sqlite:", "sqlite+aiosqlite:").replace("mysql:", "mysql+aiomysql:")
     engine = create_async_engine(url)
