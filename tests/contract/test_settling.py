@@ -157,6 +157,23 @@ def test_a_change_straight_after_a_sign_up_waits_for_its_settle(
         assert not other.claims.list("direct")
 
 
+async def test_of_changes_that_arrive_together_only_that_of_the_pending_name_waits(
+    server: ServedNode, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(pending, "_PATIENCE_S_MAX", 30)
+    async with aio.NameStore(server.endpoint, timeout=60) as names:
+        await names.register_many(["together:a", "together:c"], "ann")
+        await names.claims.claim("together", "together", "ann", names=["together:b"])
+        first, waiting, last = (
+            asyncio.create_task(names.release(f"together:{label}", "ann")) for label in "abc"
+        )
+        await asyncio.gather(first, last)
+        assert not waiting.done()
+        await names.claims.settle("together", committed=["together"])
+        await waiting
+        assert not await names.lookup("together:b")
+
+
 def test_a_coroutine_for_tokens_stays_on_the_loop_of_its_application() -> None:
     loops = []
 
