@@ -164,10 +164,10 @@ async def test_of_changes_that_arrive_together_only_that_of_the_pending_name_wai
     async with aio.NameStore(server.endpoint, timeout=60) as names:
         await names.register_many(["together:a", "together:c"], "ann")
         await names.claims.claim("together", "together", "ann", names=["together:b"])
-        first, waiting, last = (
-            asyncio.create_task(names.release(f"together:{label}", "ann")) for label in "abc"
+        *others, waiting = (
+            asyncio.create_task(names.release(f"together:{label}", "ann")) for label in "acb"
         )
-        await asyncio.gather(first, last)
+        await asyncio.gather(*others)
         assert not waiting.done()
         await names.claims.settle("together", committed=["together"])
         await waiting
