@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 GUIDE = (ROOT / "docs/guides/life-of-an-account.md").read_text().partition("## With SQLAlchemy")[0]
 SETTINGS = """
+ACCOUNT_ACTIVATION_DAYS = 1
 DATABASES["us"] = {**DATABASES["default"], "NAME": "us.sqlite3"}
 NAMESTORE |= {"DATABASE": {"default": "eu", "us": "us"}, "TIMEOUT": 60}
 """
@@ -30,6 +31,36 @@ without_addresses = [User.objects.create_user(name) for name in ("dora", "emil")
 assert User.objects.filter(username__in=("dora", "emil"), email=None).delete()[0] == 2
 assert available_name(User, None).startswith("user")
 """
+STRANGERS = """
+import pytest
+from django.test import RequestFactory
+from django_registration.backends.activation.views import ActivationView, RegistrationView
+from django_registration.forms import RegistrationForm
+
+class Form(RegistrationForm):
+    class Meta(RegistrationForm.Meta):
+        model = User
+
+class SignUp(RegistrationView):
+    form_class, success_url = Form, "/"
+
+    def send_activation_email(self, user):
+        SignUp.key = self.get_activation_key(user)
+
+def post(view, **data):
+    request = RequestFactory().post("/", data)
+    request.user = None
+    assert view.as_view(success_url="/")(request).status_code == 302
+
+stranger = User.objects.using("us").create(username="mallory", pending_email="fay@mail.org")
+post(SignUp, username="fay", email="fay@mail.org", password1="6 long w.", password2="6 long w.")
+assert not User.objects.get(username="fay").is_active
+with pytest.raises(NameRefused):
+    User.objects.using("us").create(username="fay")
+post(ActivationView, activation_key=SignUp.key)
+User.objects.get(username="fay", is_active=True).delete()
+stranger.delete()
+"""
 RESETS = """
 sign_up() { python manage.py createsuperuser --noinput --username carol --email carol@example.org; }
 python manage.py flush --noinput
@@ -43,8 +74,9 @@ sign_up
 
 
 def test_the_recipes_for_django_work(tmp_path: Path, endpoints: str) -> None:
-    if find_spec("guardian") is None:  # importing it would add its system check to other tests
-        pytest.skip("guardian is not installed")
+    for package in ("guardian", "django_registration"):
+        if find_spec(package) is None:  # importing it would add its system check to other tests
+            pytest.skip(f"{package} is not installed")
     start = "python -m django startproject mysite . && python -m django startapp accounts"
     shell(tmp_path, start, endpoints)
     for code in (blocks(SET_UP, "python")[0] + SETTINGS, *blocks(GUIDE, "python")):
@@ -52,7 +84,7 @@ def test_the_recipes_for_django_work(tmp_path: Path, endpoints: str) -> None:
         with (tmp_path / (place[1] if place else "recipes.py")).open("a") as file:
             file.write(code.replace("127.0.0.1:7101", endpoints))
     with (tmp_path / "recipes.py").open("a") as file:
-        file.write(SYSTEM_ROWS)
+        file.write(SYSTEM_ROWS + STRANGERS)
     commands = """
         python manage.py check --fail-level WARNING
         python manage.py migrate --database us

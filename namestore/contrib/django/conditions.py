@@ -131,7 +131,7 @@ def add_index(field: Any) -> None:
 def mistake(field: Any) -> str | None:
     """Returns why a row could enter or leave the condition without a save, if it could."""
     if not isinstance(field.condition, models.Q) or not field.condition:
-        return "must be a Q object, such as Q(is_active=True)"
+        return "must be a Q object, such as Q(is_deleted=False)"
     query, own = Query(field.model), columns_of(field)
     try:
         parts = list(_parts(query.build_where(field.condition)))

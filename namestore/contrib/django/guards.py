@@ -1,7 +1,7 @@
-"""Refuses a statement that would change a name without the registry, when Django compiles it.
+"""Refuses a bulk statement that writes a guarded column, when Django compiles it.
 
-Invariant: what makes a statement harmless is also written into the statement. A row that another
-transaction changes after the check therefore keeps its name, too.
+An INSERT and a DELETE write all columns. The only exception is an UPDATE that matches no row, so
+that the migrations of other packages run.
 """
 
 from __future__ import annotations
@@ -11,13 +11,9 @@ from functools import partial, wraps
 from typing import Any
 
 from django.db import models, transaction
-from django.db.models.constants import OnConflict
-from django.db.models.expressions import DatabaseDefault
-from django.db.models.lookups import Exact, GreaterThan
 from django.db.models.sql import DeleteQuery, Query, UpdateQuery, compiler
-from django.db.models.sql.where import OR, WhereNode
 
-from namestore.contrib.django import conditions, writes
+from namestore.contrib.django import writes
 from namestore.contrib.django.errors import InvalidRequest
 from namestore.contrib.django.fields import UniqueNameField, fetch, fields_in_table
 
@@ -27,11 +23,6 @@ Fields = Sequence[UniqueNameField]
 SEEN = "namestore_seen"
 # The attribute of a query with which Django deletes the rows that `pre_delete` has announced.
 _ANNOUNCED = "namestore_announced"
-# The database may store another value than it gets for any other column, such as a rounded one.
-_EXACT = (
-    *(models.BooleanField, models.IntegerField, models.CharField, models.TextField),
-    *(models.UUIDField, models.ForeignKey, models.DateField, models.TimeField),
-)
 
 
 def guarded_fields(model: type[models.Model]) -> Fields:
@@ -100,148 +91,49 @@ def _of_other_models(fields: Fields, query: Any) -> Fields:
     return [each for each in fields if each.model is not query.model._meta.concrete_model]
 
 
-# -- INSERT ---------------------------------------------------------------------------------------
-
-
 def _insert(compiler: Any, fields: Fields, as_sql: Callable[[], Any]) -> Any:
-    """Lets rows without names pass. It notes the values that Django reads, to judge the same."""
-    query, read = compiler.query, compiler.pre_save_val
-    if writes.is_saving(query.model):
-        fields = _of_other_models(fields, query)
-    values: dict[tuple[int, str], Any] = {}
-
-    def note(column: Any, row: Any) -> Any:
-        value = values[id(row), column.column] = read(column, row)
-        return value
-
-    compiler.pre_save_val = note
-    statements = as_sql()
-    given = {each.column: each for each in query.fields}
-    is_upsert = query.on_conflict is OnConflict.UPDATE
-    overwritten = {each.column for each in query.update_fields if is_upsert}
-    for field in fields:
-        for column in (each for each in field.guarded if each.column in overwritten):
-            raise writes.refusal("bulk_create() with update_conflicts", column)
-        generates = field.generates and given.get(field.column) is field and not query.raw
-        judged: set[str] = set()
-        for row in query.objs:
-            own = {e: values[id(row), e.column] for e in field.guarded if e.column in given}
-            label = own.get(field, ... if field.has_db_default() else None)
-            if generates or label not in (None, ""):
-                facts = [own.get(each, ...) for each in conditions.columns_of(field)]
-                if repr(facts) not in judged and not _is_outside(field, facts, compiler):
-                    raise writes.refusal("bulk_create() or another INSERT", field)
-                judged.add(repr(facts))
-    return statements
-
-
-def _is_outside(field: UniqueNameField, facts: Sequence[Any], compiler: Any) -> bool:
-    """Returns True if a new row is certainly outside the condition. `...` is an unknown value."""
-    return (
-        field.condition is not None
-        and all(
-            value is not ...
-            and not hasattr(value, "resolve_expression")
-            and isinstance(column, _EXACT)
-            for column, value in zip(conditions.columns_of(field), facts, strict=True)
-        )
-        and not conditions.holds_for(field, facts, compiler.connection.alias)
-    )
-
-
-# -- UPDATE ---------------------------------------------------------------------------------------
+    """Lets only the statement of `save()` pass."""
+    if writes.is_saving(compiler.query.model):
+        fields = _of_other_models(fields, compiler.query)
+    if fields:
+        raise writes.refusal("bulk_create() or another INSERT", fields[0])
+    return as_sql()
 
 
 def _update(compiler: Any, fields: Fields, as_sql: Callable[[], Any]) -> Any:
-    """Lets a guarded column get another value only in rows that have no name, and get none."""
+    """Lets only `save()` and `delete()` assign to a guarded column, unless no row matches."""
     query = compiler.query
     if writes.is_saving(query.model) or getattr(query, _ANNOUNCED):
         fields = _of_other_models(fields, query)
-    assigned = {column.column: value for column, _, value in query.values}
-    safe = query.clone()
-    safe.values = []
-    for column, model, given in query.values:
-        guarding = [f for f in fields if any(e.column == column.column for e in f.guarded)]
-        value = given
-        if guarding:
-            old, new = _column(column), _expression(column, given, safe)
-            free = WhereNode([_is_free(each, column, assigned) for each in guarding])
-            harmless = _any(free, _Same(old, new))
-            if _matching(compiler, query, _not(harmless), limit=1):
-                raise writes.refusal("update() or bulk_update()", column)
-            safe.where = WhereNode([safe.where, harmless])
-            value = models.Case(models.When(free, then=new), default=old, output_field=column)
-        safe.values.append((column, model, value))
-    compiler.query = safe
+    guarded = {each.column for field in fields for each in field.guarded}
+    if written := [each for each, _, _ in query.values if each.column in guarded]:
+        if _matches_a_row(query, compiler.connection.alias):
+            raise writes.refusal("update() or bulk_update()", written[0])
+        compiler.query = query.clone()
+        compiler.query.set_empty()  # a row that appears after the check must keep its name
     return as_sql()
 
 
-def _expression(column: Any, value: Any, query: Any) -> Any:
-    if isinstance(value, DatabaseDefault):
-        (value,) = value.get_source_expressions()
-    elif hasattr(value, "prepare_database_save"):
-        value = value.prepare_database_save(column)
-    if not hasattr(value, "resolve_expression"):
-        value = models.Value(value, output_field=column)
-    return value.resolve_expression(query, allow_joins=False, for_save=True)
-
-
-def _is_free(field: UniqueNameField, column: Any, assigned: dict[Any, Any]) -> Any:
-    """Returns the test for the rows that have no name, whatever is assigned to the column."""
-    ways: list[Any] = [_not(WhereNode())]
-    if column.column != field.columns[1].column:  # an owner can be the scope of other rows' names
-        if assigned.get(field.column) in (None, ""):
-            ways.append(_not(_has_label(field)))
-        if not any(each.column in assigned for each in conditions.columns_of(field)):
-            ways.append(_not(_is_inside(field)))
-    return _any(*ways)
-
-
-class _Same(models.Func):
-    """True if a column has exactly a value, also if that is NULL or its collation is lenient."""
-
-    output_field = models.BooleanField()
-
-    def as_sql(self, compiler: Any, connection: Any, *_: Any, **__: Any) -> Any:
-        column, value = self.get_source_expressions()
-        operator, text = {
-            "mysql": ("<=>", "CAST(CONVERT({} USING utf8mb4) AS BINARY)"),
-            "sqlite": ("IS", "{} COLLATE BINARY"),
-        }.get(connection.vendor, ("IS NOT DISTINCT FROM", 'CAST({} AS text) COLLATE "C"'))
-        target: Any = column.output_field
-        form = text if isinstance(target, models.CharField | models.TextField) else "{}"
-        (left, first), (right, second) = map(compiler.compile, (column, value))
-        return f"({form.format(left)} {operator} {form.format(f'({right})')})", (*first, *second)
-
-
-# -- DELETE ---------------------------------------------------------------------------------------
+def _matches_a_row(query: Any, using: str) -> bool:
+    rows = query.chain(Query)
+    rows.clear_ordering(force=True)
+    rows.clear_limits()
+    rows.select_for_update = False
+    found: Any = models.QuerySet(query.model, rows, using)
+    return bool(fetch(found.values_list("pk")[:1]))
 
 
 def _delete(compiler: Any, fields: Fields, as_sql: Callable[[], Any]) -> Any:
-    """Lets the rows pass whose names `post_delete` will release, and rows without names."""
-    query = compiler.query
-    if getattr(query, _ANNOUNCED):
-        fields = _of_other_models(fields, query)
-    if not fields:
-        return as_sql()
-    named = [WhereNode([_has_label(field), _is_inside(field)]) for field in fields]
-    for field, test in zip(fields, named, strict=True):
-        if _matching(compiler, query, test, limit=1):
-            raise writes.refusal("This deletion", field, _USE_DELETE.format(field.model.__name__))
-    if compiler.single_alias and not compiler.contains_self_reference_subquery:
-        safe: Any = query.clone()
-    else:
-        # Django would move the test into a subquery, which does not see a concurrent change.
-        safe = DeleteQuery(query.model)
-        safe.add_filter("pk__in", [key for (key,) in _matching(compiler, query, WhereNode())])
-        del compiler.single_alias
-        vars(compiler).pop("contains_self_reference_subquery", None)
-    safe.where = WhereNode([safe.where, *map(_not, named)])
-    compiler.query = safe
+    """Lets only the rows pass whose names `post_delete` will release."""
+    if getattr(compiler.query, _ANNOUNCED):
+        fields = _of_other_models(fields, compiler.query)
+    if fields:
+        advice = (
+            f"Call delete() on a {fields[0].model.__name__} or on its QuerySet, with Django's "
+            "signals turned on. On PostgreSQL, `namestore protect` allows any deletion."
+        )
+        raise writes.refusal("This deletion", fields[0], advice)
     return as_sql()
-
-
-_USE_DELETE = "Call delete() on a {} or on its QuerySet, with Django's signals turned on."
 
 
 def _check_cascades(model: Any, using: str, seen: set[Any]) -> None:
@@ -263,38 +155,3 @@ _IN_DATABASE: Collection[Any] = [
     for each in ("DB_CASCADE", "DB_SET_NULL", "DB_SET_DEFAULT")
     if hasattr(models, each)
 ]
-
-
-# -- tests of a row, for a query of any model of its table ----------------------------------------
-
-
-def _column(column: Any) -> Any:
-    return column.get_col(column.model._meta.db_table)
-
-
-def _has_label(field: UniqueNameField) -> Any:
-    return GreaterThan(models.functions.Length(_column(field)), 0)  # for MySQL, " " equals ""
-
-
-def _is_inside(field: UniqueNameField) -> Any:
-    return Query(field.model).build_where(field.condition or models.Q())
-
-
-def _any(*tests: Any) -> Any:
-    return WhereNode(list(tests), connector=OR)
-
-
-def _not(test: Any) -> Any:
-    """Unlike NOT, it is true if the test is NULL."""
-    return Exact(models.Case(models.When(WhereNode([test]), then=1), default=0), 0)
-
-
-def _matching(compiler: Any, query: Any, test: Any, limit: int | None = None) -> Sequence[Any]:
-    """Returns the primary keys of the rows that a statement matches, and that pass a test."""
-    rows = query.chain(Query)
-    rows.clear_ordering(force=True)
-    rows.clear_limits()
-    rows.select_for_update = False
-    rows.where = WhereNode([rows.where, test])
-    found: Any = models.QuerySet(query.model, rows, compiler.connection.alias)
-    return fetch(found.values_list("pk")[:limit])
