@@ -23,10 +23,39 @@ CACHEOPS = {
     "CACHEOPS": {"packages.*": {"ops": "all", "timeout": 600}},
 }
 USERS = {"AUTH_USER_MODEL": "packages.User", "SECRET_KEY": "not secret"}
-ALLAUTH = USERS | {"MIDDLEWARE": ["allauth.account.middleware.AccountMiddleware"]}
+ALLAUTH = USERS | {
+    "ACCOUNT_ADAPTER": "namestore.contrib.django.allauth.AccountAdapter",
+    "MIDDLEWARE": [
+        "django.contrib.sessions.middleware.SessionMiddleware",
+        "django.contrib.auth.middleware.AuthenticationMiddleware",
+        "django.contrib.messages.middleware.MessageMiddleware",
+        "allauth.account.middleware.AccountMiddleware",
+    ],
+}
+ALLAUTH_SITE = ALLAUTH | {
+    "apps": [
+        *("django.contrib.sessions", "django.contrib.messages", "allauth", "allauth.account"),
+        *("allauth.headless", "allauth.socialaccount", "allauth.socialaccount.providers.dummy"),
+    ],
+    "regions": ["us"],
+    "ACCOUNT_RATE_LIMITS": False,
+    "ACCOUNT_SIGNUP_FIELDS": ["username*", "email*", "password1*"],
+    "ALLOWED_HOSTS": ["testserver"],
+    "EMAIL_BACKEND": "django.core.mail.backends.locmem.EmailBackend",
+    "PASSWORD_HASHERS": ["django.contrib.auth.hashers.MD5PasswordHasher"],
+    "STATIC_URL": "/static/",
+    "TEMPLATES": [
+        {
+            "BACKEND": "django.template.backends.django.DjangoTemplates",
+            "APP_DIRS": True,
+            "OPTIONS": {"context_processors": ["django.template.context_processors.request"]},
+        }
+    ],
+}
 WAGTAIL = {"STATIC_URL": "/static/", "unmigrated": ["auth", "contenttypes", "wagtailcore"]}
 # For each application: the modules that it needs, and Django's settings. None: SQLAlchemy.
 APPLICATIONS: dict[str, tuple[str, dict[str, Any] | None]] = {
+    "allauth": ("allauth", ALLAUTH_SITE),
     "allauth_migrations": ("allauth", {"apps": ["allauth", "allauth.account"], **ALLAUTH}),
     "bakery": ("model_bakery", {"apps": []}),
     "cachalot": ("cachalot", {"apps": ["cachalot"]}),

@@ -130,7 +130,7 @@ def _delete(compiler: Any, fields: Fields, as_sql: Callable[[], Any]) -> Any:
     if fields:
         advice = (
             f"Call delete() on a {fields[0].model.__name__} or on its QuerySet, with Django's "
-            "signals turned on. On PostgreSQL, `namestore protect` allows any deletion."
+            "signals turned on. On PostgreSQL, namestore-cli protect allows any deletion."
         )
         raise writes.refusal("This deletion", fields[0], advice)
     return as_sql()

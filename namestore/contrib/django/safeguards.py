@@ -1,4 +1,4 @@
-"""The system checks for mistakes that would show only as failed or unlimited log-ins."""
+"""The system checks for mistakes that would show only as failed sign-ups or unlimited log-ins."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from namestore.contrib.django.connections import client, database_names
-from namestore.contrib.django.fields import name_fields
+from namestore.contrib.django.fields import UniqueNameField, name_fields
 from namestore.errors import AccessDenied, InvalidRequest, NamestoreError
 
 _ADAPTER = "namestore.contrib.django.allauth.AccountAdapter"
@@ -43,6 +43,25 @@ def check_lockouts(**_: Any) -> list[checks.CheckMessage]:
         )
         for package, hint in hints.items()
     ]
+
+
+def allauth_email_field() -> UniqueNameField | None:
+    """Returns the name field in which django-allauth stores a user's address, if there is one."""
+    if not apps.is_installed("allauth.account"):
+        return None
+    name = getattr(settings, "ACCOUNT_USER_MODEL_EMAIL_FIELD", "email")
+    fields = apps.get_model(settings.AUTH_USER_MODEL)._meta.fields
+    return next((f for f in fields if f.name == name and isinstance(f, UniqueNameField)), None)
+
+
+def check_addresses(**_: Any) -> list[checks.CheckMessage]:
+    """The system check that django-allauth asks the registry about addresses."""
+    field = allauth_email_field()
+    if field is None or _extends(getattr(settings, "ACCOUNT_ADAPTER", None), _ADAPTER):
+        return []
+    text = "django-allauth does not see the addresses that are taken in other databases."
+    hint = f'Set ACCOUNT_ADAPTER = "{_ADAPTER}", or extend that class.'
+    return [checks.Error(text, hint, field, "namestore.E014")]
 
 
 def _extends(path: str | None, base: str) -> bool:

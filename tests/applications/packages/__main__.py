@@ -23,10 +23,12 @@ def set_up_django(url: str, given: dict[str, Any]) -> None:
     database |= {"HOST": parts.hostname, "PORT": parts.port, "USER": parts.username}
     usual = ["django.contrib.auth", "django.contrib.contenttypes", "namestore.contrib.django"]
     unmigrated = given.pop("unmigrated", ())  # their tables come from the models, which is faster
+    regions = {each: each for each in given.pop("regions", ())}
+    others = {each: {"ENGINE": "django.db.backends.sqlite3", "NAME": each} for each in regions}
     settings.configure(
         INSTALLED_APPS=[*given.pop("apps"), *usual, __package__],
-        DATABASES={"default": database},
-        NAMESTORE={"ENDPOINTS": "127.0.0.1:1", "DATABASE": "eu"},
+        DATABASES={"default": database, **others},
+        NAMESTORE={"ENDPOINTS": "127.0.0.1:1", "DATABASE": {"default": "eu", **regions}},
         SILENCED_SYSTEM_CHECKS=["namestore.W002"],  # these tests need no policies
         MIGRATION_MODULES={"packages": "made_migrations", **dict.fromkeys(unmigrated)},
         DEFAULT_AUTO_FIELD="django.db.models.AutoField",
