@@ -1,4 +1,4 @@
-"""Finds the rows that depend on a row, in the database itself, and compares them with copies.
+"""Finds the rows that depend on a row, in the database itself.
 
 A framework knows only the tables of its own models. So it gives the rows that it would delete, and
 the foreign keys in the catalogue lead from these to all others.
@@ -8,26 +8,22 @@ Invariant: each row that is found is locked, so no further row can begin to refe
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from decimal import Decimal
 from graphlib import CycleError, TopologicalSorter
 from typing import Any, NamedTuple
-from uuid import UUID
 
-from namestore.claims._catalogue import Catalogue, Column, ForeignKey, Reader, TableName
+from namestore.claims._catalogue import Catalogue, Column, Reader, TableName
+from namestore.claims._values import exact_session, selected
 from namestore.client.values import batches
+from namestore.errors import InvalidRequest
 
-__all__ = ["Deletion", "Dependents", "Key"]
+__all__ = ["Deletion", "Dependents", "Key", "Row"]
 
 # Parameters in one statement; below the 999 that every SQLite allows.
 _PARAMETERS_MAX = 500
-# Frameworks give a copy its own times, as Django's `auto_now` does.
-_TIME = re.compile("timestamp|datetime|date$")
-_INTEGER = re.compile(r"int(eger)?\b")
 
 
 class Key(NamedTuple):
@@ -38,6 +34,14 @@ class Key(NamedTuple):
     values: tuple[Any, ...]
 
 
+class Row(NamedTuple):
+    """A row, with its values in the form of `namestore.claims._values`."""
+
+    table: TableName
+    key: Key
+    values: Mapping[str, Any]
+
+
 @dataclass(slots=True)
 class Deletion:
     """What a framework would do to delete a row.
@@ -46,79 +50,88 @@ class Deletion:
         own: The parts of the row itself, by their primary keys.
         deleted: The other rows that it would delete, also by their primary keys.
         detached: The rows that it would keep, after changing their reference.
-        references: The tables and columns that refer to rows without a foreign key, as Django's
-            generic relations do. A copy can have other values in them.
+        links: The rows of many-to-many tables that it leaves to `delete_unknown`.
     """
 
     own: list[Key] = field(default_factory=list)
     deleted: list[Key] = field(default_factory=list)
     detached: list[Key] = field(default_factory=list)
-    references: set[tuple[str, str]] = field(default_factory=set)
-
-
-class _Undo(Exception):  # not an error
-    """Rolls a trial back."""
+    links: list[Key] = field(default_factory=list)
 
 
 class Dependents:
     """The rows that deleting a row would delete or change, at any depth. It reads and locks them.
+
+    Attributes:
+        own: The keys of the row itself.
+        handled: The keys of all rows that the framework deletes.
 
     Raises:
         Exception: The database's error, if the role may not read and lock all these rows.
     """
 
     def __init__(self, reader: Reader, deletion: Deletion) -> None:
-        self._reader, self._catalogue = reader, Catalogue(reader)
-        self._foreign_keys, self._references = self._catalogue.foreign_keys(), deletion.references
-        self._columns: dict[TableName, list[Column]] = {}
+        self._reader, self.catalogue = reader, Catalogue(reader)
+        self.foreign_keys = self.catalogue.foreign_keys()
+        self._columns: dict[TableName, dict[str, Column]] = {}
         # Each row by its primary key. In a table without one, rows share the key that led to them.
-        self._rows: dict[Key, list[Mapping[str, Any]]] = {}
-        self._own = set(self._read(deletion.own))
-        self._handled = self._own | set(self._read(deletion.deleted))
-        self._detached = set(self._read(deletion.detached)) - self._handled
+        self._rows: dict[Key, list[Row]] = {}
+        # The columns of these rows that are part of any key, as the driver has them.
+        self._keys: dict[Key, list[Mapping[str, Any]]] = {}
+        self.own = set(self._read(deletion.own))
+        self.handled = self.own | set(self._read(deletion.deleted))
+        self._detached = set(self._read(deletion.detached)) - self.handled
+        new = list(self.handled.union(self._read(deletion.links)))
         # Each row that is to be deleted, with those that must be deleted before it.
-        self._after: dict[Key, set[Key]] = {key: set() for key in self._handled}
-        new = list(self._handled)
+        self._after: dict[Key, set[Key]] = {key: set() for key in new}
         while new:
             new = self._follow(new)
+        self._read_values()
 
-    def missing_in(self, copy: Dependents | None) -> Counter[str]:
-        """Returns for each table how many of its dependent rows have no copy."""
-        missing: Counter[str] = Counter()
-        for (table, _), count in (
-            self._contents() - (copy._contents() if copy else Counter())
-        ).items():
-            missing[table] += count
-        return missing
+    def columns(self, table: TableName) -> dict[str, Column]:
+        """Returns the columns of a table by their names."""
+        if table not in self._columns:
+            self._columns[table] = {each.name: each for each in self.catalogue.columns(table)}
+        return self._columns[table]
+
+    def key_of(self, key: Key) -> Key:
+        """Returns the `Row.key` for a framework's key."""
+        return next(iter(self._read([key])))
+
+    def rows(self, without: Collection[str] = ()) -> list[Row]:
+        """Returns the row, and the rows that are deleted with it outside the tables `without`."""
+        return self._once(k for k in self._after if k in self.own or k.table.name not in without)
+
+    def staying(self) -> Counter[str]:
+        """Returns for each table how many rows would stay, and lose their reference."""
+        found = Counter(row.table.name for row in self._once(self._rows))
+        return found - Counter(row.table.name for row in self.rows())
 
     def unknown(self) -> Counter[str]:
         """Returns for each table how many rows `delete_unknown` deletes."""
-        keys = self._after.keys() - self._handled
-        return Counter(key.table.name for key in keys for _ in self._rows[key])
+        keys = self._after.keys() - self.handled
+        return Counter(key.table.name for key in keys for _ in self._keys[key])
 
-    def delete_unknown(self) -> None:
-        """Deletes the rows that the framework would not delete, before those that they refer to."""
-        for keys in self._in_order():
-            for table, where, values in self._conditions(set(keys) - self._handled):
-                name = self._catalogue.quoted(*table)
+    def delete_unknown(self, opened: Collection[tuple[Key, Key]]) -> None:
+        """Deletes the rows that the framework would not delete, before those that they refer to.
+
+        `opened` has pairs of a row and a row that it no longer refers to.
+        """
+        for keys in self.in_order(opened):
+            for table, _, where, values in self._conditions(set(keys) - self.handled):
+                name = self.catalogue.quoted(*table)
                 self._reader.query(f"DELETE FROM {name} WHERE {where}", values)  # noqa: S608
-
-    def try_deleting_unknown(self) -> None:
-        """Raises the error that `delete_unknown` would raise. It changes nothing."""
-        with suppress(_Undo), self._reader.atomic():
-            self.delete_unknown()
-            raise _Undo
 
     def _follow(self, parents: Sequence[Key]) -> list[Key]:
         """Reads the rows that refer to these. Returns those that are newly to be deleted."""
         new = []
         tables = {parent.table for parent in parents}
-        for link in (each for each in self._foreign_keys if each.target in tables):
+        for link in (each for each in self.foreign_keys if each.target in tables):
             by_value = {
                 _values(row, link.targets): parent
                 for parent in parents
                 if parent.table == link.target
-                for row in self._rows[parent]
+                for row in self._keys[parent]
             }
             with self._without_row_security():
                 found = self._read(Key(link.table, link.columns, each) for each in by_value)
@@ -130,40 +143,73 @@ class Dependents:
                 if child not in self._after:
                     self._after[child] = set()
                     new.append(child)
-                parent = by_value.get(_values(self._rows[child][0], link.columns))
+                parent = by_value.get(_values(self._keys[child][0], link.columns))
                 if parent not in (None, child):  # a collation may treat other values as equal
                     self._after[parent].add(child)
         return new
 
-    def _read(self, keys: Iterable[Key]) -> dict[Key, list[Mapping[str, Any]]]:
-        found: dict[Key, list[Mapping[str, Any]]] = {}
-        keys, quoted = list(keys), self._catalogue.quoted
-        lock = "" if self._reader.vendor == "sqlite" else " FOR UPDATE"
-        led_here = {key.table.name: key.columns for key in keys}
-        for given, where, values in self._conditions(keys):
-            table = given if given in self._columns else self._catalogue.require(given)
-            if table not in self._columns:
-                self._columns[table] = self._catalogue.columns(table)
-            names = [each.name for each in self._columns[table]]
-            primary = tuple(each.name for each in self._columns[table] if each.is_key)
-            columns = primary or led_here[table.name]
-            listed = ", ".join(map(quoted, names))
-            sql = f"SELECT {listed} FROM {quoted(*table)} WHERE {where}{lock}"  # noqa: S608
-            for each in self._reader.query(sql, values):
+    def _read(self, keys: Iterable[Key]) -> Collection[Key]:
+        """Locks rows, and reads their keys."""
+        found: dict[Key, None] = {}
+        for given, led_here, where, values in self._conditions(keys):
+            table = given if given in self._columns else self.catalogue.require(given)
+            columns = tuple(n for n, each in self.columns(table).items() if each.is_key) or led_here
+            referring = (n for k in self.foreign_keys if k.table == table for n in k.columns)
+            referred = (n for k in self.foreign_keys if k.target == table for n in k.targets)
+            names = list({*columns, *referring, *referred})
+            part: dict[Key, list[Mapping[str, Any]]] = {}
+            for each in self._select(table, map(self.catalogue.quoted, names), where, values):
                 row = dict(zip(names, each, strict=True))
-                found.setdefault(Key(table, columns, _values(row, columns)), []).append(row)
-        self._rows |= found
+                part.setdefault(Key(table, columns, _values(row, columns)), []).append(row)
+            self._keys |= part
+            found |= dict.fromkeys(part)
         return found
 
-    def _conditions(self, keys: Iterable[Key]) -> Iterator[tuple[TableName, str, list[Any]]]:
-        """Yields tables, with a condition and its parameters. Together, they select the rows."""
+    def _read_values(self) -> None:
+        with exact_session(self._reader):
+            for table, names, where, values in self._conditions(self._keys):
+                columns = self.columns(table)
+                listed = [*map(self.catalogue.quoted, names)]
+                listed += [selected(self._reader, each) for each in columns.values()]
+                for each in self._select(table, listed, where, values):
+                    key = Key(table, names, _values(dict(zip(names, each, strict=False)), names))
+                    row = dict(zip(columns, map(_hashable, each[len(names) :]), strict=True))
+                    self._rows.setdefault(key, []).append(Row(table, key, row))
+        for key in self._keys.keys() - self._rows.keys():
+            raise InvalidRequest(
+                f"a row of {key.table.name} is not found by its own key, so it cannot be moved; "
+                "give the table a primary key of integers, texts or UUIDs"
+            )
+
+    def _select(
+        self, table: TableName, listed: Iterable[str], where: str, values: Sequence[Any]
+    ) -> Sequence[Sequence[Any]]:
+        lock = "" if self._reader.vendor == "sqlite" else " FOR UPDATE"
+        rest = f"FROM {self.catalogue.quoted(*table)} WHERE {where}{lock}"
+        return self._reader.query(f"SELECT {', '.join(listed)} {rest}", values)
+
+    def _once(self, keys: Iterable[Key]) -> list[Row]:
+        """Returns rows. Without a primary key, several keys can lead to one row and its equals."""
+        first: dict[tuple[Any, ...], Key] = {}
+        rows = (row for key in keys for row in self._rows[key])
+        return [r for r in rows if first.setdefault((r.table, *r.values.values()), r.key) == r.key]
+
+    def _conditions(
+        self, keys: Iterable[Key]
+    ) -> Iterator[tuple[TableName, tuple[str, ...], str, list[Any]]]:
+        """Yields tables and columns, with a condition and its parameters that select the rows."""
         groups: dict[tuple[TableName, tuple[str, ...]], list[tuple[Any, ...]]] = {}
         for key in dict.fromkeys(keys):
             groups.setdefault(key[:2], []).append(key.values)
         for (table, columns), wanted in groups.items():
-            same = " AND ".join(f"{self._catalogue.quoted(each)} = %s" for each in columns)
+            same = " AND ".join(f"{self.catalogue.quoted(each)} = %s" for each in columns)
             for part in batches(wanted, _PARAMETERS_MAX // len(columns)):
-                yield table, " OR ".join([same] * len(part)), [v for each in part for v in each]
+                yield (
+                    table,
+                    columns,
+                    " OR ".join([same] * len(part)),
+                    [v for each in part for v in each],
+                )
 
     @contextmanager
     def _without_row_security(self) -> Iterator[None]:
@@ -176,9 +222,11 @@ class Dependents:
         yield
         self._reader.query(f"SET LOCAL row_security = {before}", ())
 
-    def _in_order(self) -> Iterator[Collection[Key]]:
+    def in_order(self, opened: Collection[tuple[Key, Key]]) -> Iterator[Collection[Key]]:
         """Yields groups of rows to delete. Deferred foreign keys can form circles."""
-        order = TopologicalSorter(self._after)
+        order: TopologicalSorter[Key] = TopologicalSorter()
+        for parent, children in self._after.items():
+            order.add(parent, *(each for each in children if (each, parent) not in opened))
         with suppress(CycleError):  # it then yields all that does not wait for a circle
             order.prepare()
         left = dict.fromkeys(self._after)
@@ -189,50 +237,10 @@ class Dependents:
                 del left[key]
         yield left
 
-    def _contents(self) -> Counter[tuple[str, Any]]:
-        """Counts the dependent rows by their table's name and by what a copy has in common."""
-        compared = {
-            table: _compared(
-                [each for each in columns if (table.name, each.name) not in self._references],
-                [key for key in self._foreign_keys if key.table == table],
-            )
-            for table, columns in self._columns.items()
-        }
-        return Counter(
-            (key.table.name, tuple(_plain(row[name]) for name in compared[key.table]))
-            for key, rows in self._rows.items()
-            if key not in self._own
-            for row in rows
-        )
-
 
 def _values(row: Mapping[str, Any], columns: Sequence[str]) -> tuple[Any, ...]:
-    values = (row[name] for name in columns)
-    return tuple(bytes(each) if isinstance(each, bytearray) else each for each in values)
+    return tuple(_hashable(row[name]) for name in columns)
 
 
-def _compared(columns: Sequence[Column], foreign_keys: Sequence[ForeignKey]) -> list[str]:
-    """Returns the columns in which a row and its copy must be equal."""
-    referring = {name for key in foreign_keys for name in key.columns}
-    key = [each for each in columns if each.is_key]
-    if key and not any(_INTEGER.search(each.type) or each.name in referring for each in key):
-        return [each.name for each in key]
-    return [
-        each.name
-        for each in columns
-        if not (each.is_automatic or _TIME.match(each.type))
-        and not (_INTEGER.search(each.type) and (each.is_key or each.name in referring))
-    ]
-
-
-def _plain(value: Any) -> Any:
-    """Returns one form for the values that the drivers of different databases return."""
-    if isinstance(value, UUID):
-        return value.hex
-    if isinstance(value, str) and re.fullmatch("[0-9a-f-]{36}", value):
-        return value.replace("-", "")
-    if isinstance(value, float):
-        return Decimal(repr(value))
-    if isinstance(value, bytearray | memoryview):
-        return bytes(value)
-    return value if isinstance(value, str | bytes | int | Decimal | None) else repr(value)
+def _hashable(value: Any) -> Any:
+    return bytes(value) if isinstance(value, bytearray) else value

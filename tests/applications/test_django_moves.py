@@ -11,7 +11,7 @@ from uuid import uuid4
 import pytest
 import sqlalchemy as sa
 from django.core.management import call_command
-from django.db import NotSupportedError, OperationalError, connections
+from django.db import OperationalError, connections
 from django.db.transaction import atomic
 
 from namestore.contrib.django import bypass, move
@@ -43,24 +43,13 @@ def places(names: MemoryStore) -> dict[str, str]:
     }
 
 
-def copy_with_notes(user: User) -> None:
-    notes = list(user.note_set.all())
-    user.pk = None
-    user.save(using="other")
-    with bypass():  # `move` claims these names itself
-        Note.objects.using("other").bulk_create(
-            Note(id=note.id, author=user, slug=note.slug) for note in notes
-        )
-
-
 def test_the_code_of_the_guide_moves_users_and_posts(names: MemoryStore) -> None:
     guide = (Path(__file__).parents[2] / "docs/guides/moving-a-row.md").read_text()
     blocks = re.findall(r"```python\n(.*?)```", guide.partition("## With SQLAlchemy")[0], re.DOTALL)
-    User.objects.create(username="alice")
-    User.objects.create(username="bob").post_set.create(title="Hello")
+    User.objects.create(username="alice").post_set.create(title="Hello")
     exec("".join(blocks).replace('"us"', '"other"'), {"User": User})  # noqa: S102
-    assert places(names) == dict.fromkeys(("user:alice", "user:bob", "post:hello"), "us")
-    assert Post.objects.using("other").get().author.username == "bob"
+    assert places(names) == dict.fromkeys(("user:alice", "post:hello"), "us")
+    assert Post.objects.using("other").get().author.username == "alice"
 
 
 def test_a_row_moves_with_all_its_tables_and_names(names: MemoryStore) -> None:
@@ -77,79 +66,39 @@ def test_a_row_moves_with_all_its_tables_and_names(names: MemoryStore) -> None:
     assert places(names) == {}
 
 
-def test_rows_that_belong_to_it_need_a_function_that_copies_them(names: MemoryStore) -> None:
+def test_rows_that_belong_to_it_move_unless_they_are_dropped(names: MemoryStore) -> None:
     user = User.objects.create(username="alice")
     Note.objects.create(author=user, title="Kept")
     post = Post.objects.create(author=user, title="Dropped")
     before = places(names)
-    with pytest.raises(InvalidRequest, match=r"note \(1 row\), django_site_post \(1 row\) depend"):
-        move(user, to="other")
-    with pytest.raises(NotSupportedError, match="means another row"):
+    with pytest.raises(InvalidRequest, match="means another row"):
         move(post, to="other")
-    with pytest.raises(InvalidRequest, match="did not write"):
-        move(user, to="other", copy=lambda _: User.objects.using("other").create(username="bob"))
+    with pytest.raises(InvalidRequest, match="would not be the same"):  # its scope is its author
+        move(Note.objects.get(), to="other", numbers={"django_site_user": {1: 1}})
+    with pytest.raises(InvalidRequest, match="must map integers"):
+        move(post, to="other", numbers={"django_site_user": 1})
     with pytest.raises(InvalidRequest, match="in eu already"):
         move(user, to="default")
     with atomic(), pytest.raises(InvalidRequest, match="outside transactions"):
         move(user, to="other")
-    with pytest.raises(InvalidRequest, match=r"of django_site_post \(1 row\) depend"):
-        move(user, to="other", copy=copy_with_notes)
     assert places(names) == before
-    moved = move(user, to="other", copy=copy_with_notes, drop=["django_site_post"])
+    moved = move(user, to="other", drop=["django_site_post"])
     assert moved.note_set.get().slug == "kept"
     assert places(names) == {"user:alice": "us", "kept": "us"}
 
 
-def test_a_copy_must_have_the_names_of_its_original(names: MemoryStore) -> None:
-    def copy(member: Member) -> None:
-        Member.objects.using("other").create(uid=member.uid, username=member.username)
-
-    member = Member.objects.create(username="alice", handle="boss")
-    with pytest.raises(InvalidRequest, match="lacks the names 'handle:boss'"):
-        move(member, to="other", copy=copy, drop=["django_site_post"])
-    assert places(names) == {"user:alice": "eu", "handle:boss": "eu"}
-
-
 def test_a_copy_does_not_overwrite_the_row_that_has_its_number_in_the_target() -> None:
-    def copy(folder: Folder) -> None:
-        labels = list(folder.label_set.all())
-        folder.save(using="other")
-        for label in labels:
-            label.save(using="other")
-
     moving = Folder.objects.create(code="moving")
     moving.label_set.create()
     Folder.objects.using("other").create(code="local").label_set.create()
-    with pytest.raises(InvalidRequest, match="django_site_label with the number 1"):
-        move(moving, to="other", copy=copy)
-    assert (Label.objects.count(), Label.objects.using("other").get().folder_id) == (1, "local")
-    Label.objects.using("other").delete()
-    assert move(moving, to="other", copy=copy).label_set.get().pk == 1
+    move(moving, to="other")
+    assert dict(Label.objects.using("other").values_list()) == {1: "local", 2: "moving"}
 
 
-@pytest.mark.parametrize(("title", "slug"), (("Welcome", "welcome"), ("Taken", "taken-2")))
-def test_a_row_that_is_created_during_a_move_is_not_a_copy(
-    names: MemoryStore, title: str, slug: str
-) -> None:
-    def copy(user: User) -> None:
-        copy_with_notes(user)
-        user.post_set.create(title=title)  # as a receiver of `post_save` would
-
-    names.register("post:taken", "another")
-    move(User.objects.create(username="alice"), to="other", copy=copy)
-    assert places(names)[f"post:{slug}"] == "us"
-
-
-@pytest.mark.parametrize("second", ("alice", "bob"))
-def test_a_move_copies_a_name_once_and_only_if_its_row_leaves(second: str) -> None:
-    owners = {name: User.objects.create(username=name).uid for name in ("alice", "bob")}
-
-    def copy(user: User) -> None:
-        copy_with_notes(user)
-        User.objects.using("other").create(uid=owners[second], username=second)
-
-    with pytest.raises(NameRefused):  # not the error of a unique index, which a table may lack
-        move(User.objects.get(username="alice"), to="other", copy=copy)
+def test_a_parent_moves_with_the_row_of_its_subclass(names: MemoryStore) -> None:
+    Member.objects.create(username="alice", handle="boss")
+    assert move(User.objects.get(), to="other").member.handle == "boss"
+    assert places(names) == {"user:alice": "us", "handle:boss": "us"}
 
 
 @pytest.mark.parametrize("is_known", (False, True))
@@ -184,7 +133,7 @@ def test_a_row_with_other_names_does_not_count_as_the_copy(names: MemoryStore, f
     moved = move(loaded_earlier, to="other")
     loaded_earlier.username = "alina"
     loaded_earlier.save()  # Django inserts it again
-    with pytest.raises(InvalidRequest, match="eu has a row of this owner with other names"):
+    with pytest.raises(InvalidRequest, match=r"differ in django_site_user\.username"):
         move(moved, to="default")
     assert User.objects.using("other").get(uid=moved.uid).username == first
     assert places(names) == {"user:alina": "eu"} | ({"user:alice": "us"} if first else {})
@@ -223,7 +172,7 @@ def test_rows_in_a_table_without_a_model_are_not_lost() -> None:
             "FOREIGN KEY (buyer) REFERENCES django_site_user (id))"
         )
         cursor.execute("INSERT INTO orders VALUES (1), (1), (1)")
-    with pytest.raises(InvalidRequest, match=r"orders \(3 rows\)"):
+    with pytest.raises(InvalidRequest, match="no table orders"):
         move(user, to="default")
     assert not User.objects.exists()
     move(user, to="default", drop=["orders"])

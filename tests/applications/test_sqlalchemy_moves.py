@@ -30,7 +30,10 @@ class Person(Base):
     name: Mapped[str] = unique_name("user", sa.String(30), owner_field="uid")
     motto: Mapped[str | None] = mapped_column(sa.String(30), default="none yet")
     songs: Mapped[list[Song]] = relationship(cascade="all, delete-orphan")
-    prizes: Mapped[list[Prize]] = relationship(cascade="all, delete-orphan")
+    prizes: Mapped[list[Prize]] = relationship(secondary="awards", cascade="all")
+    fans: Mapped[list[Fan]] = relationship(
+        primaryjoin="and_(Person.id == foreign(Fan.of), Fan.kind == 'person')", cascade="all"
+    )
 
 
 class Singer(Person):
@@ -49,7 +52,21 @@ class Song(Base):
 class Prize(Base):
     __tablename__ = "prizes"
     id: Mapped[int] = mapped_column(primary_key=True)
-    person_id: Mapped[int] = mapped_column(sa.ForeignKey(Person.id))
+
+
+sa.Table(
+    "awards",
+    Base.metadata,
+    sa.Column("person", sa.ForeignKey(Person.id)),
+    sa.Column("prize", sa.ForeignKey(Prize.id)),
+)
+
+
+class Fan(Base):
+    __tablename__ = "fans"
+    id: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    kind: Mapped[str] = mapped_column(sa.String(30))
+    of: Mapped[int]
 
 
 class Region(NamedTuple):
@@ -91,11 +108,6 @@ def places(names: MemoryStore) -> dict[str, str]:
     return {each.name: each.moving_from + each.database + "?" * each.pending for each in records}
 
 
-def copy_with_songs(person: Person, session: Session) -> None:
-    songs = [Song(id=song.id, slug=song.slug) for song in person.songs]
-    session.add(Person(uid=person.uid, name=person.name, songs=songs))
-
-
 def test_a_row_moves_with_all_its_tables(regions: list[Region], namestore: MemoryStore) -> None:
     eu, us = regions
     uid = eu.add(Singer(name="alice", voice="alto", motto=sa.null())).uid
@@ -109,44 +121,30 @@ def test_a_row_moves_with_all_its_tables(regions: list[Region], namestore: Memor
         eu.database.move(Singer, uuid4(), to=us.database)
 
 
-def test_rows_that_belong_to_it_need_a_function_that_copies_them(
+def test_rows_that_belong_to_it_move_with_their_names(
     regions: list[Region], namestore: MemoryStore
 ) -> None:
     eu, us = regions
     song = Song(slug="hit")
     uid = eu.add(Person(name="alice", songs=[song])).uid
-    with pytest.raises(InvalidRequest, match=r"rows of songs \(1 row\) depend"):
-        eu.database.move(Person, uid, to=us.database)
-    with pytest.raises(InvalidRequest, match="person_id means other rows"):
+    with pytest.raises(InvalidRequest, match="person_id refers to row 1 of people"):
         eu.database.move(Song, song.id, to=us.database)
-    with pytest.raises(InvalidRequest, match="lacks the names 'user:alice'"):
-        eu.database.move(
-            Person,
-            uid,
-            to=us.database,
-            copy=lambda _, session: session.add(Person(uid=uid, name="")),
-            drop=["songs"],
-        )
-    eu.database.move(Person, uid, to=us.database, copy=copy_with_songs)
+    eu.database.move(Person, uid, to=us.database)
     assert places(namestore) == {"song:hit": "us", "user:alice": "us"}
 
 
-def test_a_copy_does_not_overwrite_the_row_that_has_its_number_in_the_target(
-    regions: list[Region],
-) -> None:
-    def copy(person: Person, session: Session) -> None:
-        session.add(made := Person(uid=person.uid, name=person.name))
-        session.flush()
-        for prize in person.prizes:
-            session.merge(Prize(id=prize.id, person_id=made.id))
-
+def test_rows_that_only_a_relationship_leads_to_move_too(regions: list[Region]) -> None:
     eu, us = regions
-    uid = eu.add(Person(name="alice", prizes=[Prize()])).uid
-    bob = us.add(Person(name="bob", prizes=[Prize()]))
-    with pytest.raises(InvalidRequest, match="prizes with the number 1"):
-        eu.database.move(Person, uid, to=us.database, copy=copy)
-    with Session(us.engine) as session:
-        assert session.scalars(sa.select(Prize.person_id)).all() == [bob.id]
+    uid = eu.add(Person(name="alice", prizes=[Prize()], fans=[Fan(id=7, kind="person")])).uid
+    eu.add(Fan(id=8, kind="club", of=1))
+    us.add(Prize())
+    for table, message in (("awards", r"only through .* add prizes"), ("prizes", "drop both")):
+        with pytest.raises(InvalidRequest, match=message):
+            eu.database.move(Person, uid, to=us.database, drop=[table])
+    moved = eu.database.move(Person, uid, to=us.database)
+    assert [each.id for each in (moved, *moved.prizes, *moved.fans)] == [2, 2, 7]
+    with Session(eu.engine) as session:
+        assert (session.query(Prize).count(), session.query(Fan).one().id) == (0, 8)
 
 
 @pytest.mark.parametrize("rule", ("CASCADE", "NO ACTION", "RESTRICT", "SET NULL"))
@@ -157,14 +155,6 @@ def test_rows_without_a_model_are_deleted_only_if_copied_or_given_up(
         with engine.begin() as connection:
             *_, last = map(connection.exec_driver_sql, statements)
             return last.all() if last.returns_rows else None
-
-    def copying(item: str) -> Any:
-        def copy(person: Person, session: Session) -> None:
-            copy_with_songs(person, session)
-            session.flush()
-            session.execute(sa.text(f"INSERT INTO orders SELECT 7, id, '{item}' FROM people"))  # noqa: S608
-
-        return copy
 
     eu, us = regions
     for region in regions:
@@ -181,12 +171,12 @@ def test_rows_without_a_model_are_deleted_only_if_copied_or_given_up(
         "INSERT INTO notes VALUES (1), (2), (2)",
     )
     stays = rule == "SET NULL"
-    lost = r"orders \(1 row\)" if stays else r"notes \(2 rows\), orders \(1 row\)"
-    for copy in (None, copy_with_songs, copying("jam")):
-        with pytest.raises(InvalidRequest, match=f"rows of {lost} depend"):
-            us.database.move(Person, uid, to=eu.database, copy=copy)
+    with pytest.raises(InvalidRequest, match="lose their reference" if stays else "drop both"):
+        us.database.move(Person, uid, to=eu.database, drop=[] if stays else ["orders"])
     assert (eu.names(), us.names()) == ([], ["alice", "local"])
-    us.database.move(Person, uid, to=eu.database, copy=copying("tea"), drop=["notes"])
+    us.database.move(Person, uid, to=eu.database, drop=["orders"] * stays)
+    copied = run(eu.engine, "SELECT buyer, item FROM orders JOIN notes ON about = id")
+    assert copied == ([] if stays else [(1, "tea")] * 2)
     assert (eu.names(), us.names()) == (["alice"], ["local"])
     assert run(us.engine, "SELECT item FROM orders ORDER BY id") == [("ink",)] + [("tea",)] * stays
     assert run(us.engine, "SELECT count(*) FROM notes") == [(3 if stays else 1,)]
@@ -212,7 +202,7 @@ def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
         rival.exec_driver_sql("DELETE FROM people")
         with pytest.raises(sa.exc.OperationalError):
             eu.database.move(Person, uid, to=us.database)
-    with pytest.raises(InvalidRequest, match="rows of songs"):
+    with pytest.raises(InvalidRequest, match="differ in songs"):
         eu.database.move(Person, uid, to=us.database)
     eu.database.move(Person, uid, to=us.database, drop=["songs"])
     assert (eu.names(), places(namestore)) == ([], {"user:alice": "us"})
@@ -221,16 +211,18 @@ def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
 def test_a_copy_that_rolled_back_does_not_prevent_the_next_one(
     regions: list[Region], namestore: MemoryStore
 ) -> None:
-    def die(person: Person, session: Session) -> None:
-        copy_with_songs(person, session)
-        session.flush()
+    def die(_: Session) -> None:
         namestore.fail_next("unavailable")
         raise TimeoutError
 
     eu, us = regions
     uid = eu.add(Person(name="alice")).uid
-    with pytest.raises(TimeoutError):
-        eu.database.move(Person, uid, to=us.database, copy=die)
+    sa.event.listen(Session, "before_commit", die)
+    try:
+        with pytest.raises(TimeoutError):
+            eu.database.move(Person, uid, to=us.database)
+    finally:
+        sa.event.remove(Session, "before_commit", die)
     assert places(namestore) == {"user:alice": "eu?"}
     eu.database.move(Person, uid, to=us.database)
     assert (eu.names(), places(namestore)) == ([], {"user:alice": "us"})
@@ -248,7 +240,7 @@ async def test_asyncio_engines_move_rows(databases: Databases) -> None:
         uid = uuid4()
         async with AsyncSession(engines[0]) as session, session.begin():
             session.add(Person(uid=uid, name="alice", songs=[Song(slug="hit")]))
-        assert (await eu.move(Person, uid, to=us, copy=copy_with_songs)).name == "alice"
+        assert (await eu.move(Person, uid, to=us)).name == "alice"
         record = await names.lookup("song:hit")
         assert (record.database, record.moving_from, record.pending) == ("us", "", False)
 

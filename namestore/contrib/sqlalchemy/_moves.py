@@ -3,32 +3,33 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
-from functools import partial
+from contextlib import contextmanager, suppress
 from typing import Any, Generic, TypeVar
 
 import sqlalchemy as sa
 from sqlalchemy import orm
+from sqlalchemy.sql import operators, visitors
 
-from namestore.claims import Wanted, lock_sqlite
+from namestore.claims import Wanted
 from namestore.claims import _moves as moves
 from namestore.claims._catalogue import TableName
 from namestore.claims._columns import claim_columns
+from namestore.claims._copies import Numbers
 from namestore.claims._dependents import Deletion, Key
+from namestore.claims._graph import Models, Reference
 from namestore.client.values import several
 from namestore.contrib.sqlalchemy._columns import (
     Field,
     fields_named,
     fields_of,
-    is_automatic,
     is_unique,
 )
 from namestore.contrib.sqlalchemy._connection import KEY, Connection
 from namestore.contrib.sqlalchemy._errors import InvalidRequest
-from namestore.contrib.sqlalchemy._flushes import Writer, begin, renaming
+from namestore.contrib.sqlalchemy._flushes import Writer, begin, renaming, require_transaction
+from namestore.contrib.sqlalchemy._triggers import is_protected
 
 T = TypeVar("T")
-Copy = Callable[[T, orm.Session], object]
 
 
 def move(
@@ -36,19 +37,17 @@ def move(
     target: sa.Engine,
     kind: type[T],
     owner: Any,
-    copy: Copy[T] | None,
+    numbers: Numbers | None,
     drop: Collection[str],
 ) -> T:
     mapper: Any = sa.inspect(kind)
     own = next((each for each in fields_of(mapper) if is_unique(each.columns[1])), None)
     if own is None:
         raise InvalidRequest(
-            f"{kind.__name__} has no name with a unique owner; move such a row in the copy "
-            "function of the row that it belongs to"
+            f"{kind.__name__} has no name with a unique owner; move the row that it belongs to"
         )
     here, there = _Place(source, kind, own, owner), _Place(target, kind, own, owner)
-    write = None if copy is None else partial(there.run, copy)
-    return moves.move(here, there, write, several(drop, "drop"))
+    return moves.move(here, there, numbers or {}, several(drop, "drop"))
 
 
 class _Place(Generic[T]):
@@ -58,6 +57,7 @@ class _Place(Generic[T]):
         self.database: str = engine.get_execution_options()[KEY].database
         self.session = orm.Session(engine, expire_on_commit=False)
         self._kind, self._own, self._owner = kind, own, owner
+        self._deleted: list[Any] = []
 
     @property
     def reader(self) -> Connection:
@@ -72,32 +72,67 @@ class _Place(Generic[T]):
             yield
 
     def lock(self, *, wait: bool) -> T | None:
-        self.session.flush()
         connection, own = self.session.connection(), self._own
-        lock_sqlite(Connection(connection))
+        require_transaction(own, connection)
         query = own.select().with_only_columns(*own.mapper.primary_key)
         query = query.where(own.columns[1] == self._owner).with_for_update(nowait=not wait)
         key = connection.execute(query).first()
         return self.session.get(self._kind, tuple(key), populate_existing=True) if key else None
 
-    def names(self, row: T, without: Collection[str] = ()) -> set[tuple[str, str]]:
+    def models(self) -> Models:
+        found, dialect = Models(), self.session.connection().dialect
+        mappers = _related(self._own.mapper)
+        collections = {table.metadata for each in mappers for table in each.tables}
+        for table in (table for each in collections for table in each.tables.values()):
+            found.schemas[table.schema or ""] = self._name(table).schema
+            for own in fields_named(table):
+                found.guarded |= {(table.name, each.name) for each in own.guarded}
+            for key in table.foreign_key_constraints:
+                with suppress(sa.exc.NoReferenceError):  # its target has no model here
+                    self._add_reference(found, [(one.column, one.parent) for one in key.elements])
+            for column in table.primary_key:
+                default = column.default
+                is_used = isinstance(default, sa.Sequence) and not default.optional
+                if is_used and dialect.supports_sequences:
+                    sequence = sa.Sequence(default.name, schema=self._name(default).schema or None)
+                    query = sa.select(sequence.next_value()).compile(dialect=dialect)
+                    found.sequences[table.name, column.name] = str(query)
+                elif column is not table.autoincrement_column and column.server_default is None:
+                    found.chosen.add((table.name, column.name))
+        for link in (link for each in mappers for link in each.relationships):
+            for pairs in filter(None, (link.synchronize_pairs, link.secondary_synchronize_pairs)):
+                self._add_reference(found, pairs, _constants(link, pairs[0][1].table))
+        return found
+
+    def _add_reference(self, models: Models, pairs: Any, when: Any = ()) -> None:
+        """Each pair has a column, and a column that refers to it."""
+        targets, columns = (tuple(each.name for each in side) for side in zip(*pairs, strict=True))
+        reference = Reference(columns, self._name(pairs[0][0].table), targets, tuple(when))
+        models.references.setdefault(pairs[0][1].table.name, []).append(reference)
+
+    def _name(self, table: Any) -> TableName:
+        return TableName(self.session.connection().schema_for_object(table) or "", table.name)
+
+    def names(self, row: T) -> list[moves.Held]:
         connection = self.session.connection()
-        return {
-            held
+        return [
+            moves.Held(*held, own, key)
             for each in _cascade(row)
             for own in fields_of(each.mapper)
-            if own.columns[0].table.name not in without
             if (held := own.holding(own.stored(connection, each.identity, lock=True)))
-        }
+            for key in self._keys(each)
+            if key.table == self._name(own.columns[0].table)
+        ]
 
     def deletion(self, row: T) -> Deletion:
         states = _cascade(row)
+        self._deleted = [each.obj() for each in states]
         found = Deletion(own=self._keys(states[0]))
         for state in states:
             found.deleted += self._keys(state)
             for link in (each for each in state.mapper.relationships if not each.viewonly):
                 if link.secondary is not None:
-                    found.deleted += self._links(state, link)
+                    found.links += self._links(state, link)
                 elif link.direction is orm.ONETOMANY and not link.cascade.delete:
                     found.detached += self._detached(state, link)
         return found
@@ -112,7 +147,10 @@ class _Place(Generic[T]):
 
     def _links(self, state: Any, link: Any) -> list[Key]:
         """Returns an object's rows in the table between the two sides of a relationship."""
-        return [self._key(state, link.synchronize_pairs)] if link.synchronize_pairs else []
+        if not (pairs := link.synchronize_pairs):
+            return []
+        key, more = self._key(state, pairs), dict(_constants(link, pairs[0][1].table))
+        return [Key(key.table, (*key.columns, *more), (*key.values, *more.values()))]
 
     def _detached(self, state: Any, link: Any) -> list[Key]:
         """Returns the rows whose reference the session would set to NULL, if they allow that."""
@@ -126,42 +164,32 @@ class _Place(Generic[T]):
             value = getattr(state.obj(), state.mapper.get_property_by_column(own).key)
             convert = own.type.dialect_impl(connection.dialect).bind_processor(connection.dialect)
             values.append(convert(value) if convert else value)
-        name = TableName(connection.schema_for_object(table) or "", table.name)
-        return Key(name, tuple(other.name for _, other in pairs), tuple(values))
+        return Key(self._name(table), tuple(other.name for _, other in pairs), tuple(values))
 
-    def run(self, copy: Copy[T], original: T) -> None:
-        """Calls `copy`. `Session.merge` must not update a row that has a moving row's number."""
-        numbered = {
-            each.key
-            for each in _cascade(original)
-            if each.mapper.base_mapper.local_table.autoincrement_column is not None
-        }
+    def announce(self, held: moves.Held) -> None:
+        connection = self.session.connection()
+        if is_protected(held.field, connection):
+            connection.get_execution_options()[KEY].choose(held.owner, new=[held.name])
 
-        @sa.event.listens_for(self.session, "pending_to_persistent")
-        def inserted(_: orm.Session, row: Any) -> None:
-            numbered.discard(sa.inspect(row).key)
-
-        @sa.event.listens_for(self.session, "before_flush")
-        def refuse(session: orm.Session, *_: Any) -> None:
-            for row in session.dirty:
-                state = sa.inspect(row)
-                if state.key in numbered and session.is_modified(row, include_collections=False):
-                    table = state.mapper.base_mapper.local_table.name
-                    raise InvalidRequest(moves.overwriting(table, state.identity[0], self.database))
-
-        copy(original, self.session)
-
-    def insert(self, row: T) -> None:
-        _copy_columns(row, self.session)
-
-    def claim(self, row: T, owner: str, name: str, old: str | None) -> None:
+    def claim(self, row: T, held: moves.Held, old: str | None) -> None:
         connection = self.session.connection()
         begin(self._own, connection, row, None)
-        change = renaming(self._own, connection, Wanted(owner, old, [name]))
+        change = renaming(held.field, connection, Wanted(held.owner, old, [held.name]))
         claim_columns(Writer(connection, row), [change._replace(is_protected=False)])
 
-    def delete(self, row: T) -> None:
-        self.session.delete(row)
+    def delete(self, row: T, turn: Callable[[Key], int]) -> None:
+        """A single flush would ignore the foreign keys that have no relationship."""
+        del row
+        groups: dict[int, list[Any]] = {}
+        for each in self._deleted:
+            groups.setdefault(max(map(turn, self._keys(sa.inspect(each)))), []).append(each)
+        for _, group in sorted(groups.items()):
+            self.session.expire_all()  # collections still have rows and links that are gone
+            with self.session.no_autoflush:
+                for each in (each for each in group if each in self.session):
+                    self.session.refresh(each)  # for the application's listeners
+                    self.session.delete(each)
+            self.session.flush()
 
 
 def _cascade(row: Any) -> list[Any]:
@@ -170,28 +198,25 @@ def _cascade(row: Any) -> list[Any]:
     return [state, *(each for _, _, each, _ in state.mapper.cascade_iterator("delete", state))]
 
 
-def _copy_columns(row: Any, session: orm.Session) -> None:
-    """Adds a copy of a row, unless that would refer to the wrong rows."""
-    mapper, title = sa.inspect(row).mapper, type(row).__name__
-    advice = "pass copy, a function that writes them to the other database"
-    made = mapper.class_manager.new_instance()
-    claimed = {key for own in fields_of(mapper) for key in own.guarded.values()}
-    for key, column in mapper.columns.items():
-        if not isinstance(column, sa.Column) or column.computed is not None:
-            continue
-        value = getattr(row, key)
-        if not is_automatic(column):
-            has_default = column.default is not None or column.server_default is not None
-            is_null = value is None and has_default and key not in claimed
-            setattr(made, key, sa.null() if is_null else value)
-        elif value is not None and column.foreign_keys and not _inherits(mapper, [column]):
-            raise InvalidRequest(f"{title}.{key} means other rows in each database; {advice}")
-    session.add(made)
+def _related(mapper: Any) -> set[Any]:
+    """Returns the mappers of a mapper's registry, and of those that relationships lead to."""
+    found: set[Any] = set()
+    new = {mapper}
+    while new:
+        found |= {each for registry in {one.registry for one in new} for each in registry.mappers}
+        new = {link.mapper for each in found for link in each.relationships} - found
+    return found
 
 
-def _inherits(mapper: Any, columns: Any) -> bool:
-    """Returns True if columns join the table of a subclass to that of its parent."""
-    return all(
-        column.primary_key and column.table in {*mapper.tables} - {mapper.base_mapper.local_table}
-        for column in columns
-    )
+def _constants(link: Any, table: Any) -> list[tuple[str, Any]]:
+    """Returns the values that a relationship without a foreign key requires, such as a kind."""
+    if all(column.foreign_keys for _, column in link.synchronize_pairs):
+        return []
+    found = []
+    for each in visitors.iterate(link.primaryjoin):
+        if isinstance(each, sa.BinaryExpression) and each.operator is operators.eq:
+            column, value = each.left, each.right
+            if isinstance(value, sa.BindParameter) and getattr(column, "table", None) is table:
+                convert = column.type.bind_processor(sa.engine.default.DefaultDialect())
+                found.append((column.name, convert(value.value) if convert else value.value))
+    return found

@@ -27,20 +27,6 @@ def counts(alias):
     return {name: count for name, count in found.items() if count}
 
 
-def copy(shop, *, with_lines=True):
-    groups, remarks = list(shop.groups.all()), list(shop.remarks.all())
-    orders = {order: list(order.line_set.all()) for order in shop.order_set.all()}
-    moved = type(shop).objects.using("us").create(uid=shop.uid, name=shop.name)
-    for group in groups:
-        moved.groups.add(type(group).objects.using("us").get_or_create(name=group.name)[0])
-    for remark in remarks:
-        moved.remarks.create(text=remark.text)
-    for order, lines in orders.items():
-        new = moved.order_set.create(text=order.text)
-        for line in lines * with_lines:
-            new.line_set.create(text=line.text)
-
-
 def move_a_shop():
     from namestore.contrib.django import move
     from tests.applications.shops_site.models import Shop
@@ -48,7 +34,15 @@ def move_a_shop():
     Shop.objects.using("us").create(name="local")  # so that the copy gets another number
     shop = Shop.objects.create(name="acme")
     shop.groups.create(name="partners")
-    shop.remarks.create(text="Open on Sundays")
+    remark = shop.remarks.create(text="Open on Sundays", details={"until": [18, None]})
+    shop.remarks.update(created="2015-01-01T00:00:00Z", answers=remark)
+    values = shop.remarks.values("text", "created", "details").get()
+    for name in ("rivals", "partners"):
+        shop.groups.model.objects.using("us").create(name=name)
+    kinds = type(remark.kind).objects.db_manager("us")  # the content type gets another number, too
+    kinds.filter(model="shop").update(model="former")
+    kinds.create(app_label="shops_site", model="shop")
+    kinds.clear_cache()
     for text in ("first", "second", "third"):
         shop.order_set.create(text=text).line_set.create(text="tea")
     shop.visit_set.create()
@@ -63,17 +57,13 @@ def move_a_shop():
 
     is_refused(r"shops_site_contract \(1 row\) protect", drop=["shops_site_contract"])
     contract.delete()
-    is_refused(
-        r"_line \(3 rows\), \w+_order \(3 rows\), \w+_remark \(1 row\), \w+_review \(1 row\), "
-        r"\w+_shop_groups \(1 row\), \w+_visit \(1 row\) depend"
-    )
+    is_refused(r"shops_site_review \(1 row\) would stay")
     drop = ["shops_site_review", "shops_site_visit"]
-    is_refused(
-        r"of shops_site_line \(3 rows\) depend",
-        copy=lambda shop: copy(shop, with_lines=False),
-        drop=drop,
-    )
-    move(shop, to="us", copy=copy, drop=drop)
+    is_refused("row 1 of auth_group", drop=drop)
+    moved = move(shop, to="us", numbers={"auth_group": {1: 2}}, drop=drop)
+    assert moved.groups.get().name == "partners"
+    assert moved.remarks.values(*values).get(answers__text=remark.text) == values
+    assert [each.text for each in moved.order_set.order_by("pk")] == ["first", "second", "third"]
     assert counts("default") == {"review": 1}
     assert counts("us") == {"shop": 2, "shop_groups": 1, "remark": 1, "order": 3, "line": 3}
     call_command("namestore_reconcile")

@@ -15,9 +15,12 @@ IN_DATABASE = getattr(models, "DB_CASCADE", models.DO_NOTHING)
 
 class Remark(models.Model):
     kind = models.ForeignKey(ContentType, models.CASCADE)
-    number = models.IntegerField()
+    number = models.CharField(max_length=40)
     about = GenericForeignKey("kind", "number")
     text = models.TextField()
+    created = models.DateTimeField(auto_now_add=True)
+    details = models.JSONField(default=dict)
+    answers = models.ForeignKey("self", models.CASCADE, null=True)
 
 
 class Shop(models.Model):
