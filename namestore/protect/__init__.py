@@ -1,6 +1,6 @@
 """Lets PostgreSQL enforce the registry for every writer; see docs/decisions/triggers.md.
 
-`install` creates the objects in `objects.sql` and the triggers of `columns`, and `rows` registers
+`install` creates the objects of the SQL files and the triggers of `columns`, and `rows` registers
 the existing names. The triggers call an `agent`, which claims in `calls` and settles in `settler`.
 """
 

@@ -250,7 +250,7 @@ def test_metrics_are_those_that_are_documented(names: NameStore, eu: Site) -> No
     assert samples == {tuple(name.removesuffix("}").split("{")) for name in METRICS}
     assert agent.get("/other")[0] == 404
     for table in ("changes", "namestore_claims"):
-        query = f"SELECT FROM namestore_protect.{table}"
+        query = f"SELECT FROM namestore_data.{table}"
         eventually(lambda q=query: not eu.root.execute(q).fetchall(), f"{table} is empty")
     assert held(names, t) == {}
 

@@ -189,7 +189,7 @@ def test_prepared_transactions_crashes_clones_and_failovers(
                 clone = new_site(other, like=site)
                 detail = refusal(clone.app, f"DELETE FROM {t}").message_detail
                 assert "does not serve" in str(detail)
-                clone.root.execute("DELETE FROM namestore_protect.namestore_claims")  # old ids
+                clone.root.execute("DELETE FROM namestore_data.namestore_claims")  # old ids
                 assert clone.unprotect(f"{t}.name").code == 0
                 clone.run(f"DELETE FROM {t}")
             assert_agree(names, t, site)

@@ -19,7 +19,6 @@ from tests.support.postgres import Postgres
 from tests.support.protected import (
     CLI,
     TAKEN,
-    UNAVAILABLE,
     USERS,
     Site,
     assert_agree,
@@ -284,21 +283,6 @@ def test_a_repetition_cannot_change_the_names_by_mistake(eu: Site) -> None:
         assert "same options" in eu.try_protect(f"{t}.name", *where, option, "seen").text
     assert "give it again" in eu.try_protect(f"{t}.name").text
     eu.protect(f"{t}.name", "--where", "true")
-
-
-def test_other_versions_and_publications_are_refused(new_site: NewSite) -> None:
-    site = new_site()
-    t = new_table(site)
-    with site.root.transaction():
-        site.root.execute("CREATE PUBLICATION everything FOR ALL TABLES")
-    assert "FOR ALL TABLES" in site.try_protect(f"{t}.name").text
-    site.root.execute(
-        "DROP PUBLICATION everything; UPDATE namestore_protect.settings SET version = 2"
-    )
-    assert "version 2" in site.try_protect(f"{t}.name").text
-    assert "version 2" in site.unprotect(f"{t}.name").text
-    site.start_agents()
-    assert site.fails(f"INSERT INTO {t} (name) VALUES ('a')") == UNAVAILABLE
 
 
 def test_a_dump_cannot_change_names_until_it_replaces_its_original(

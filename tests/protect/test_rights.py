@@ -122,15 +122,16 @@ def test_default_privileges_give_nothing_away(new_site: NewSite) -> None:
     t = new_table(site, columns="(id integer, name text) PARTITION BY LIST (id)")
     site.run(f"CREATE TABLE later PARTITION OF {t} DEFAULT; INSERT INTO {t} VALUES (1, 'a')")
     for statement in (
-        "SELECT FROM namestore_protect.settings",
+        "SELECT FROM namestore_protect.hidden",
+        "CREATE TABLE namestore_data.own ()",
         "SELECT namestore_protect.password()",
-        f"SELECT namestore_protect.note(1, '{t}', '', '{{1,a}}', NULL)",
+        "SELECT namestore_protect.note('{}')",
         f"CREATE TRIGGER own AFTER INSERT ON {t} EXECUTE FUNCTION namestore_protect.claim()",
     ):
         assert site.fails(statement) == "42501"
     assert not site.run(
         f"SELECT relname FROM pg_class WHERE relowner = '{site.installer}'::regrole "
-        "AND relkind = 'r' AND has_table_privilege(oid, 'SELECT, INSERT, UPDATE, DELETE')"
+        "AND relkind = 'r' AND has_table_privilege(oid, 'TRIGGER, INSERT, UPDATE, DELETE')"
     )
 
 
@@ -138,7 +139,7 @@ def test_a_session_sees_neither_the_password_nor_a_connection(eu: Site) -> None:
     t, spy, seen = new_table(eu), eu.connect(), []
     with eu.root.transaction():
         eu.root.execute("SET LOCAL search_path = namestore_protect")
-        secrets = eu.root.execute("SELECT password(), secret FROM settings").fetchall()[0]
+        secrets = eu.root.execute("SELECT password(), secret FROM hidden").fetchall()[0]
     spy.add_notice_handler(lambda notice: seen.append(notice.message_detail or ""))
     spy.execute("SET client_min_messages = debug5; SET debug_print_plan = on")
     spy.execute(f"SET plan_cache_mode = force_custom_plan; INSERT INTO {t} (name) VALUES ('spied')")
@@ -154,7 +155,7 @@ def test_a_session_sees_neither_the_password_nor_a_connection(eu: Site) -> None:
 
 def test_a_foreign_server_cannot_take_the_place_of_the_agent(names: NameStore, eu: Site) -> None:
     t = new_table(eu)
-    ((agents,),) = eu.root.execute("SELECT agents FROM namestore_protect.settings")
+    ((agents,),) = eu.root.execute("SELECT agents FROM namestore_data.settings")
     eu.root.execute(f"GRANT USAGE ON FOREIGN DATA WRAPPER dblink_fdw TO {eu.app_role}")
     eu.run(f"""
         CREATE SERVER "{agents[0][:63]}" FOREIGN DATA WRAPPER dblink_fdw OPTIONS (port '1');

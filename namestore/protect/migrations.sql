@@ -1,0 +1,134 @@
+-- Finds out what migrations have done to the protected columns. A change needs a new VERSION in
+-- schema.py.
+--
+-- Invariant: `follow` accepts only a state without a `problem`, so a gap stays until `protect` runs.
+
+-- A table and all that inherit from it. pg_partition_tree would wait for their locks.
+CREATE OR REPLACE FUNCTION namestore_protect.tree(root oid) RETURNS SETOF oid LANGUAGE sql STABLE AS $$
+    WITH RECURSIVE found (tab) AS (
+        SELECT root UNION SELECT inhrelid FROM found JOIN pg_inherits ON inhparent = tab)
+    SELECT tab FROM found
+$$;
+
+-- Changes when a trigger of the rule is touched, even if that is undone later, or a partition is.
+CREATE OR REPLACE FUNCTION namestore_protect.seal(rule integer, root oid) RETURNS text
+LANGUAGE sql STABLE AS $$
+    SELECT digest(string_agg(concat_ws(' ', tab, found.oid, found.xmin), ',' ORDER BY tab, found.oid))
+    FROM tree(root) AS tab LEFT JOIN pg_trigger found
+        ON tgrelid = tab AND starts_with(tgname, concat('namestore_', rule, '_'))
+$$;
+
+-- The tables that could take the place of a table: those in `schemas` with one of these columns.
+CREATE OR REPLACE FUNCTION namestore_protect.other_tables(root oid, schemas text[], columns text[])
+RETURNS text[] LANGUAGE sql STABLE AS $$
+    SELECT ARRAY(
+        SELECT concat_ws(' ', c.oid, nspname, relname)
+        FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+        WHERE c.oid <> root AND relkind IN ('r', 'p') AND NOT relispartition AND nspname = ANY (schemas)
+            AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = ANY (columns))
+        ORDER BY c.oid)
+$$;
+
+CREATE OR REPLACE FUNCTION namestore_protect.other_columns(root oid, numbers smallint[])
+RETURNS text[] LANGUAGE sql STABLE AS $$
+    SELECT ARRAY(
+        SELECT concat_ws(' ', attnum, attname) FROM pg_attribute
+        WHERE attrelid = root AND attnum > 0 AND attnum <> ALL (numbers) AND NOT attisdropped
+        ORDER BY attnum)
+$$;
+
+-- The versions of some columns' definitions, and the table's files. ALTER COLUMN … USING fires no
+-- trigger, and changes both. A longer varchar changes only the first, and VACUUM FULL the second.
+CREATE OR REPLACE FUNCTION namestore_protect.storage(root oid, numbers smallint[])
+RETURNS text[] LANGUAGE sql STABLE AS $$
+    SELECT ARRAY[
+        (SELECT string_agg(xmin::text, ' ' ORDER BY attnum) FROM pg_attribute
+         WHERE attrelid = root AND attnum = ANY (numbers)),
+        (SELECT string_agg(relfilenode::text, ' ' ORDER BY oid) FROM pg_class
+         WHERE oid IN (SELECT tree(root)))]
+$$;
+
+-- True if another table or column may have taken the place of a rule's. It has one of their former
+-- names. Or it has appeared together with a rename, which may have been two: a to b, and b to old_b.
+CREATE OR REPLACE FUNCTION namestore_protect.is_in_doubt(number integer) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (
+        SELECT attnums <> numbers
+            OR EXISTS (
+                SELECT FROM unnest(table_names) AS former
+                JOIN pg_namespace n ON nspname = (former ->> 0)::name
+                JOIN pg_class c ON relnamespace = n.oid AND relname = (former ->> 1)::name
+                WHERE c.oid <> rules.tab AND relkind IN ('r', 'p'))
+            OR EXISTS (
+                SELECT FROM unnest(column_names) AS former
+                JOIN pg_attribute ON attrelid = rules.tab AND attname = (former ->> 1)::name
+                WHERE attnum <> numbers[(former -> 0)::integer])
+            OR ARRAY[schema_name, table_name] <> seen_table AND NOT seen_other_tables @> other_tables(
+                rules.tab, ARRAY[schema_name, seen_table[1]], ARRAY[columns[1], seen_columns[1]])
+            OR all_columns <> seen_columns
+                AND NOT seen_other_columns @> other_columns(rules.tab, numbers)
+        FROM rules JOIN places() ON rule = id WHERE id = number);
+END $$;
+
+-- Why writes may have got past the triggers of a rule, and what to do. NULL: none has.
+CREATE OR REPLACE FUNCTION namestore_protect.problem(number integer) RETURNS text
+LANGUAGE sql STABLE AS $$
+    SELECT CASE
+        WHEN NOT EXISTS (SELECT FROM pg_class WHERE oid = rules.tab)
+            THEN 'the table is gone; repeat namestore-cli protect if it was made anew, or run unprotect'
+        WHEN array_position(attnums, NULL) > 0 THEN format(
+            'the column %I is gone; repeat namestore-cli protect, or run unprotect',
+            all_columns[array_position(attnums, NULL)])
+        WHEN is_in_doubt(id) OR id IN (SELECT rule FROM doubts) THEN
+            'a table or column may have been swapped for another; repeat namestore-cli '
+            'protect for the column that the application uses'
+        WHEN seal <> seal(id, rules.tab) THEN concat(coalesce(
+            (SELECT CASE WHEN tgname IS NULL AND member <> rules.tab
+                THEN format('%s was attached, and may have unregistered rows', member::regclass)
+                ELSE format('the trigger %s on %s is %s', wanted, member::regclass,
+                            CASE WHEN tgname IS NULL THEN 'missing' ELSE 'disabled' END) END
+             FROM tree(rules.tab) AS member
+             CROSS JOIN unnest(ARRAY['insert', 'update', 'delete', 'truncate']) AS event
+             CROSS JOIN concat('namestore_', id, '_', event) AS wanted
+             LEFT JOIN pg_trigger ON tgrelid = member AND tgname = wanted::name
+             WHERE tgenabled IS DISTINCT FROM 'A' ORDER BY member <> rules.tab, member, wanted LIMIT 1),
+            'its triggers or partitions were changed'), '; repeat namestore-cli protect')
+        WHEN EXISTS (SELECT FROM pg_class WHERE oid IN (SELECT tree(rules.tab)) AND relpersistence <> 'p')
+            THEN 'a crash would empty the table; set it LOGGED, and repeat namestore-cli protect'
+        WHEN stored[1] <> seen_storage[1] AND stored[2] <> seen_storage[2]
+            THEN 'a migration has rewritten its values; repeat namestore-cli protect'
+        END
+    FROM rules JOIN places() ON rule = id, storage(rules.tab, numbers) AS stored WHERE id = number
+$$;
+
+-- Accepts plain renames and other harmless migrations. `protect` and each sweep call it.
+CREATE OR REPLACE FUNCTION namestore_protect.follow() RETURNS void LANGUAGE sql SET jit = off AS $$
+    UPDATE rules SET is_complete = false WHERE id IN (
+        SELECT id FROM rules WHERE is_complete AND problem(id) IS NOT NULL FOR UPDATE SKIP LOCKED);
+    WITH changed AS (
+        SELECT id, present.* FROM rules JOIN places() ON rule = id, LATERAL (
+            SELECT ARRAY[schema_name, table_name], all_columns,
+                other_tables(rules.tab, ARRAY[schema_name], columns[1:1]),
+                other_columns(rules.tab, numbers), storage(rules.tab, numbers)
+        ) AS present (place, used, tables, others, stored)
+        WHERE (seen_table, seen_columns, seen_other_tables, seen_other_columns, seen_storage)
+            IS DISTINCT FROM (place, used, tables, others, stored) AND problem(id) IS NULL
+        FOR UPDATE OF rules SKIP LOCKED)
+    UPDATE rules SET (seen_table, seen_columns, seen_other_tables, seen_other_columns, seen_storage)
+            = (place, used, tables, others, stored),
+        table_names = ARRAY(SELECT unnest(table_names) UNION SELECT to_jsonb(place)),
+        column_names = ARRAY(
+            SELECT unnest(column_names) UNION
+            SELECT jsonb_build_array(nth, used[nth]) FROM generate_subscripts(used, 1) AS nth)
+    FROM changed WHERE changed.id = rules.id
+$$;
+
+-- One sentence for each column whose rows may differ from the registry.
+CREATE OR REPLACE FUNCTION namestore_protect.gaps() RETURNS SETOF text LANGUAGE sql
+SET search_path = pg_catalog, namestore_protect, namestore_data, pg_temp SET jit = off AS $$
+    SELECT format('%s.%s.%s: %s', schema_name, table_name, columns[1],
+                  coalesce(why, 'some rows may lack their names; repeat namestore-cli protect'))
+    FROM rules JOIN places() ON rule = id, problem(id) AS why
+    WHERE why IS NOT NULL OR NOT is_complete ORDER BY id
+$$;
