@@ -22,7 +22,7 @@ from benchmarks.django_sign_ups import running_site, user_model
 from benchmarks.names import NAMESPACE
 from benchmarks.sign_ups import WITH_NAMESTORE
 from namestore.contrib.django import client
-from namestore.localcluster.process import HOST, free_ports, is_taken
+from namestore.localcluster.process import HOST, free_ports
 
 _CLI = (sys.executable, "-c", "from namestore.cli.main import main; main()")
 _PLAIN, _PROTECTED = "unique index", "protect"
@@ -82,8 +82,6 @@ def protected(
                 words += ["--database", database, "--owner-column", "uid"]
                 words += ["--agent", f"{HOST}:{port}"]
                 subprocess.run(words, check=True, capture_output=True)
-            while not is_taken(port) and agent.poll() is None:
-                time.sleep(0.1)
             yield
         finally:
             agent.terminate()

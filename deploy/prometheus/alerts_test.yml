@@ -106,12 +106,18 @@ tests:
           - {labels: '{alertname="NamestoreVoterNotReplaced", job="monitor-namestore-stuck"}', value: 1}
           - {labels: '{alertname="NamestoreHostsFail", job="monitor-namestore-stuck"}', value: 1}
 
-  - name: agents that are down, do not sweep or find a gap raise their alerts
+  - name: agents that are down or unreachable, do not sweep or find a gap raise their alerts
     interval: 1m
     input_series:
       - {series: 'up{job="agent-namestore-down", instance="a1"}', values: 0x30}
       - {series: 'namestore_agent_last_sweep_timestamp_seconds{job="agent-namestore-stuck"}', values: 0x30}
       - {series: 'namestore_agent_gaps{job="agent-namestore-gap"}', values: 1x30}
+      - {series: 'namestore_agent_routes{job="agent-namestore-cut", state="working"}', values: 0x30}
+      - {series: 'namestore_agent_routes{job="agent-namestore-cut", state="broken"}', values: 2x30}
+      - {series: 'namestore_agent_routes{job="agent-namestore-eu", state="working"}', values: 1x30}
+      - {series: 'namestore_agent_routes{job="agent-namestore-eu", state="broken"}', values: 1x30}
+      - {series: 'namestore_agent_routes{job="agent-namestore-new", state="working"}', values: 0x30}
+      - {series: 'namestore_agent_routes{job="agent-namestore-new", state="broken"}', values: 0x30}
       - {series: 'up{job="agent-namestore-eu", instance="a1"}', values: 0x30}
       - {series: 'up{job="agent-namestore-eu", instance="a2"}', values: 1x30}
       - {series: 'namestore_agent_last_sweep_timestamp_seconds{job="agent-namestore-eu"}', values: 0+60x30}
@@ -121,5 +127,6 @@ tests:
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="NamestoreAgentsDown", job="agent-namestore-down"}', value: 1}
+          - {labels: '{alertname="NamestoreAgentsUnreachable", job="agent-namestore-cut"}', value: 1}
           - {labels: '{alertname="NamestoreAgentsDoNotSweep", job="agent-namestore-stuck"}', value: 1}
           - {labels: '{alertname="NamestoreProtectionGap", job="agent-namestore-gap"}', value: 1}

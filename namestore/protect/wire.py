@@ -22,9 +22,6 @@ from typing import NamedTuple
 
 from namestore.errors import ConfigError
 
-# The answer to a user whose password the agent does not know.
-STRANGER = "the agent does not serve this database server"
-
 _WANTS_TLS, _MAJOR_VERSION = 80877103, 3
 _LOG_IN_BYTES = 2000
 # For 1,000 changes with the longest values that the triggers send.
@@ -93,7 +90,7 @@ class Caller:
         self._query_hash = b""
 
     async def log_in(
-        self, verifier_of: Callable[[bytes], Awaitable[Verifier | None]], tls: Tls | None
+        self, verifier_of: Callable[[bytes], Awaitable[Verifier]], tls: Tls | None
     ) -> None:
         """Returns once the caller has proved the password of its user."""
         start = await self._body(_LOG_IN_BYTES)
@@ -112,8 +109,6 @@ class Caller:
         if unknown or int.from_bytes(start[2:4]):  # a newer libpq must fall back to version 3.0
             self._send(b"v", struct.pack("!HHI", _MAJOR_VERSION, 0, len(unknown)), *unknown)
         verifier = await verifier_of(parameters.get(b"user", b""))
-        if verifier is None:
-            raise Turned(STRANGER)
         await self._authenticate(verifier, tls)
         self._query_hash = parameters.get(b"database", b"")
         self._send(b"R", _AUTHENTICATED.to_bytes(4))

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from namestore import NameStore
+from namestore.protect import routes
 from tests.support.postgres import Postgres
 from tests.support.protected import Site
 from tests.support.served_node import served_node
@@ -23,6 +24,12 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def names(endpoint: str) -> Iterator[NameStore]:
     with NameStore(endpoint, timeout=60) as client:
         yield client
+
+
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets `protect` try its agents only once."""
+    monkeypatch.setattr(routes, "_WAITING_SECONDS", 0)
 
 
 def _running(postgres: Postgres, endpoint: str, directory: Path) -> Iterator[Site]:

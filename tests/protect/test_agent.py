@@ -34,7 +34,6 @@ from tests.support.protected import (
     assert_agree,
     held,
     new_table,
-    refusal,
     run_cli,
 )
 from tests.support.proxy import Proxy
@@ -114,16 +113,14 @@ def test_only_the_password_admits_and_only_for_its_request(eu: Site, us: Site) -
     assert "another database" in ask(eu, foreign)
 
 
+@pytest.mark.usefixtures("impatient")
 def test_tls_is_required_and_binds_the_certificate(
     names: NameStore, new_site: NewSite, authority: Authority
 ) -> None:
     site = new_site()
     site.start_agents("--listen-cert", pem(authority, "agent"))
-    t = new_table(site)
-    assert "requires TLS" in str(
-        refusal(site.app, f"INSERT INTO {t} VALUES (1, 'a')").message_detail
-    )
-    site.protect(f"{t}.name", "--agent-tls")
+    t = new_table(site, options=("--agent-tls",))
+    assert "requires TLS" in site.try_protect(f"{t}.name").text
     site.run(f"INSERT INTO {t} VALUES (1, 'a')")
     assert_agree(names, t, site)
 
@@ -265,8 +262,7 @@ def test_a_stopping_agent_answers_and_settles(
         proxy.swallow(new=True)
         with ThreadPoolExecutor() as pool:
             insert = pool.submit(site.run, f"INSERT INTO {t} (name) VALUES ('a')")
-            waits = "SELECT FROM pg_stat_activity WHERE datname = %s AND wait_event = 'PgSleep'"
-            eventually(lambda: site.root.execute(waits, [site.name]).fetchall(), "the call")
+            eventually(site.waits_for_agent, "the call")
             agent.send(signal.SIGTERM)
             eventually(lambda: "stopping" in agent.get("/readyz")[1], "the agent is stopping")
             proxy.cut()
@@ -281,10 +277,10 @@ def test_claims_of_a_namesake_are_reported_and_left_alone(
     names: NameStore, new_site: NewSite
 ) -> None:
     site = new_site()
+    site.start_agents()
     t = new_table(site)
     for claim_id, label in ((f"{'0' * 12}.1.{'0' * 32}", "a"), (f"{'0' * 12}.{'0' * 32}", "b")):
         names.claims.claim(claim_id, site.name, "owner", names=[f"{t}:{label}"])
-    site.start_agents()
     eventually(lambda: "another database" in site.agents[0].get("/healthz")[1], "a report")
     assert len(names.claims.list(site.name)) == 2
 

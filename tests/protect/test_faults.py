@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any
 
 import psycopg
 import pytest
@@ -29,6 +28,7 @@ from tests.support.protected import (
     Site,
     assert_agree,
     new_table,
+    outcome,
     refusal,
 )
 
@@ -60,19 +60,6 @@ def paused(cluster: LocalCluster) -> Iterator[None]:
     cluster.wait_until_serving(timeout=SERVE_SECONDS)
 
 
-def outcome(connection: psycopg.Connection[Any], statement: str) -> str:
-    try:
-        connection.execute(statement)
-    except psycopg.Error as error:
-        return error.sqlstate or "lost"
-    return "ok"
-
-
-def wait_for_call(site: Site) -> None:
-    query = "SELECT FROM pg_stat_activity WHERE datname = %s AND wait_event = 'PgSleep'"
-    eventually(lambda: site.root.execute(query, [site.name]).fetchall(), "a call of the agent")
-
-
 def test_without_the_registry_only_changes_of_names_fail(
     cluster: LocalCluster, names: NameStore, new_site: NewSite
 ) -> None:
@@ -90,14 +77,26 @@ def test_without_the_registry_only_changes_of_names_fail(
         for end, code in (("cancel", "57014"), ("terminate", "57P01")):
             pid = victim.info.backend_pid
             writing = pool.submit(outcome, victim, f"UPDATE {t} SET name = '{end}'")
-            wait_for_call(site)
+            eventually(site.waits_for_agent, "a call of the agent")
             site.root.execute(f"SELECT pg_{end}_backend({pid})")
             assert writing.result() == code
         abandoned = 'namestore_agent_calls_total{result="abandoned"}'
         eventually(lambda: site.agents[0].metric(abandoned) == 3, "the database did not wait")
-        assert site.run("SELECT dblink_get_connections()") == [None]
+        assert not site.links_of(site.app)
     site.run(f"INSERT INTO {t} (name) VALUES ('a'), ('cancel'), ('terminate')")
     assert_agree(names, t, site)
+
+
+def test_an_election_fails_no_sign_up(cluster: LocalCluster, names: NameStore, eu: Site) -> None:
+    t, writers = new_table(eu), [eu.connect() for _ in range(4)]
+    inserts = [f"INSERT INTO {t} (name) VALUES ('n{n}')" for n in range(4)]
+    cluster.kill(leader := cluster.wait_for_leader(timeout=SERVE_SECONDS))
+    try:
+        with ThreadPoolExecutor(4) as pool:
+            assert set(pool.map(outcome, writers, inserts)) == {"ok"}
+    finally:
+        cluster.start(leader)
+    assert_agree(names, t, eu)
 
 
 def test_the_second_agent_takes_over(names: NameStore, new_site: NewSite) -> None:
@@ -137,8 +136,8 @@ def test_a_name_is_free_only_once_its_deletion_is_on_disk(
 ) -> None:
     site = new_site()
     site.root.execute(f"ALTER DATABASE {site.database} SET synchronous_commit = off")
-    t = new_table(site)
     site.start_agents("--timeout", "60")
+    t = new_table(site)
     site.run(f"INSERT INTO {t} (name) VALUES ('a')")
     assert_agree(names, t, site)
     ((writer,),) = site.root.execute(
@@ -165,7 +164,9 @@ def test_prepared_transactions_crashes_clones_and_failovers(
         primary.stop()
         primary.start()
         site = new_site(primary)
+        site.start_agents()
         t, agent = new_table(site), site.agents[0]
+        agent.kill()
         with Postgres(primary, start=False) as standby:
             hosts = f"{primary.port},127.0.0.1:{standby.port}/"
             agent.start(site.url.replace(f"{primary.port}/", hosts), sweep=0.1)

@@ -85,12 +85,11 @@ def test_a_dry_run_changes_nothing(names: NameStore, new_site: NewSite) -> None:
     t = filled(site, "ann", "bob")
     names.register(f"{t}:bob", owner="another")
     before = dump(site)
+    site.start_agents()
     ran = site.try_protect(f"{t}.name", "--dry-run")
     assert ran.code == 1
     assert "to register 1, conflicts 1" in ran.text
-    assert "cannot use the agent" in ran.text
-    site.start_agents()
-    assert "reaches the agent" in site.try_protect(f"{t}.name", "--dry-run").text
+    assert "reaches the agent" in ran.text
     assert dump(site) == before
     assert held(names, t) == {"bob": "another"}
 
@@ -102,7 +101,7 @@ def test_unprotect_removes_everything(names: NameStore, new_site: NewSite) -> No
     site.run(f"""
         CREATE TABLE {t} (id integer, name text, email text) PARTITION BY HASH (id);
         CREATE TABLE part PARTITION OF {t} FOR VALUES WITH (MODULUS 1, REMAINDER 0)""")
-    assert "CREATE EXTENSION dblink" in site.try_protect(f"{t}.name").text
+    assert "dblink is missing" in site.try_protect(f"{t}.name").text
     site.url, before = site.url_of("postgres"), dump(site, "--schema-only")
     site.start_agents()
     site.protect(f"{t}.name")
@@ -227,6 +226,7 @@ def test_an_interrupted_protect_is_a_gap_until_it_is_repeated(
 
 def test_a_snapshot_from_before_the_first_protect_cannot_write(new_site: NewSite) -> None:
     site = new_site()
+    site.start_agents()
     t, old = filled(site), site.connect()
     old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
     site.protect(f"{t}.name")
@@ -261,10 +261,11 @@ def test_a_snapshot_from_before_the_first_protect_cannot_write(new_site: NewSite
             "could be redefined",
         ),
         ("CREATE TABLE {t} {users}", ("--agent", "nowhere"), "host:port"),
-        ("CREATE TABLE {t} {users}", ("--agent", "127.0.0.1:1"), "none of the new agents"),
+        ("CREATE TABLE {t} {users}", ("--agent", "127.0.0.1:1"), "none of its agents"),
         ("CREATE TABLE {t} {users}", ("--database", "other"), "is protected as"),
     ),
 )
+@pytest.mark.usefixtures("impatient")
 def test_protect_refuses_unsuitable_tables_and_options(
     eu: Site, setup: str, options: tuple[str, ...], advice: str
 ) -> None:
@@ -317,7 +318,9 @@ def test_only_a_subscription_skips_the_triggers(names: NameStore, new_site: NewS
         server.start()
         publisher, subscriber = new_site(server), new_site()
         publisher.start_agents()
-        t = new_table(publisher, subscriber)  # the subscriber's agent does not run
+        subscriber.start_agents()
+        t = new_table(publisher, subscriber)
+        subscriber.agents[0].kill()
         subscriber.root.execute("SET session_replication_role = replica")
         with pytest.raises(psycopg.errors.SystemError):
             subscriber.root.execute(f"INSERT INTO {t} (name) VALUES ('near')")

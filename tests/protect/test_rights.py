@@ -61,6 +61,7 @@ def test_the_trap_springs_for_the_installer(new_site: NewSite) -> None:
 def test_planted_code_does_not_run_as_the_installer(names: NameStore, new_site: NewSite) -> None:
     site, t = new_site(), table_name()
     site.run(f"{TRAP}; CREATE TABLE {t} {USERS}; INSERT INTO {t} (name) VALUES ('old')")
+    site.root.execute("DROP SCHEMA dblink CASCADE; CREATE EXTENSION dblink")  # it had dblink before
     site.run(f"CREATE INDEX ON {t} ((id + spring()))")
     for signature, returns in (
         ("gen_random_uuid()", "uuid"),
@@ -150,7 +151,58 @@ def test_a_session_sees_neither_the_password_nor_a_connection(eu: Site) -> None:
 
     assert is_printed("spied")
     assert not any(map(is_printed, secrets))
-    assert spy.execute("SELECT dblink_get_connections()").fetchall() == [(None,)]
+    assert not eu.links_of(spy)
+
+
+def test_only_the_installer_can_use_dblink(eu: Site) -> None:
+    new_table(eu)
+    reader = f"{eu.name}_analyst"
+    eu.root.execute(f"CREATE ROLE {reader} LOGIN PASSWORD 'secret' IN ROLE pg_read_all_data")
+    for role, function in (
+        (eu.app_role, "dblink.dblink_connect"),
+        (reader, "dblink.dblink_connect"),
+        (reader, "namestore_protect.link_open"),
+        (eu.installer, "dblink.dblink_connect_u"),  # it could log in as the server's own user
+    ):
+        call = f"SELECT {function}('link', 'port=1 password=x')"
+        assert refusal(eu.connect(role), call).sqlstate == "42501"
+
+
+def test_forced_row_security_stays_in_force_for_the_application(names: NameStore, eu: Site) -> None:
+    t = table_name()
+    eu.run(f"""
+        CREATE TABLE {t} {USERS}; INSERT INTO {t} (name) VALUES ('own'), ('hidden');
+        ALTER TABLE {t} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+        CREATE POLICY tenant ON {t} USING (id = 1)""")
+    advice = f"ALTER ROLE {eu.installer} BYPASSRLS"
+    assert advice in eu.try_protect(f"{t}.name").text
+    eu.root.execute(advice)
+    eu.protect(f"{t}.name")
+    assert eu.run(f"UPDATE {t} SET name = 'renamed' RETURNING id") == [1]
+    assert_agree(names, t, eu)
+
+
+def test_the_owner_can_be_the_installer(names: NameStore, new_site: NewSite) -> None:
+    site = new_site()
+    site.root.execute("DROP SCHEMA dblink CASCADE")
+    site.root.execute(site.step_1(site.app_role).partition("\n")[2])
+    site.url = site.url_of(site.app_role)
+    site.start_agents()
+    t = new_table(site)
+    site.run(f"INSERT INTO {t} (name) VALUES ('a')")
+    assert_agree(names, t, site)
+    assert site.unprotect(f"{t}.name").code == 0
+
+
+def test_trust_for_one_column_does_not_cover_another(eu: Site) -> None:
+    columns = "(id serial, name text, email text)"
+    t = new_table(eu, columns=columns)
+    insert = f"/* namestore override */ INSERT INTO {t} (name, email) VALUES ('a', 'b')"
+    for trusted, other in (("name", "email"), ("email", "name")):
+        eu.protect(f"{t}.{trusted}", "--trust", eu.app_role)
+        eu.protect(f"{t}.{other}")
+        refused = refusal(eu.app, insert)
+        assert (refused.sqlstate, refused.column_name) == ("42501", other)
 
 
 def test_a_foreign_server_cannot_take_the_place_of_the_agent(names: NameStore, eu: Site) -> None:
