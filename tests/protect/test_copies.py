@@ -108,6 +108,10 @@ def test_a_dump_from_just_after_a_rename_replaces_its_original(
     copy = restored(new_site, site, option)
     copy.start_agents()
     eventually(lambda: "is a copy" in copy.agents[0].get("/healthz")[1], "the agent refuses")
+    if option == "--no-acl":
+        assert "step 1" in copy.try_protect(f"{t}.handle", "--replaces").text
+        step = copy.step_1(copy.installer)
+        copy.root.execute(step[step.index("REVOKE") :])
     copy.protect(f"{t}.handle", "--replaces")
     copy.run(f"INSERT INTO {t} (handle) VALUES ('ann'); UPDATE {t} SET handle = 'bob'")
     assert held(names, t).keys() == {"bob"}
