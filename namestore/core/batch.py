@@ -58,6 +58,8 @@ class Batch:
             self._apply_policies()
         if txn.may_hold_back:
             self._doubt_used(keys.held_back_keys(command.names), range(len(command.names)))
+        if command.adopted:  # a second reconciling finds every name
+            txn.prefetch(self._name_keys[place] for place in sorted(self._doubtful))
 
     def runs(self) -> Iterator[range]:
         """Divides the positions of the names, so that each doubtful name is a run of its own."""
@@ -99,11 +101,10 @@ class Batch:
         self._own_keys = list(
             map(checked_keys, map(versions.__getitem__, namespaces), cycle(judgements))
         )
-        for place, own in enumerate(self._own_keys):
-            if own is None:
+        for place, own, judged in zip(count(), self._own_keys, cycle(judgements)):
+            if own is None or (judged and judged[0].is_refused):
                 self._doubtful.add(place)
-                continue
-            for kind, key in own:
+            for kind, key in own or ():
                 self._index.append(keys.unique_key(kind, namespaces[place], key))
                 self._index_places.append(place)
         self._doubt_used(self._index, self._index_places)

@@ -76,6 +76,11 @@ class View(StateReader, Protocol):
         ...
 
 
+def trial(view: View) -> Transaction:
+    """A transaction on a view, to ask the rules of the state machine. Its changes are discarded."""
+    return Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)
+
+
 # -- names --------------------------------------------------------------------------------------
 
 
@@ -141,6 +146,14 @@ def records(view: View, prefix: str, after: str = "") -> Iterator[Record]:
             yield record
 
 
+def shared_records(view: View, prefix: str, after: str = "") -> Iterator[Record]:
+    """Like `records`, but reads only the names that several owners share."""
+    start = keys.shared_key(after) + b"\0" if after else keys.shared_key(prefix)
+    index = view.scan(start, keys.shared_key(prefix))
+    while some := [key[1:].decode() for key, _ in islice(index, _OWNED_AT_ONCE)]:
+        yield from filter(None, lookup(view, some))
+
+
 def owned_rows(
     view: View, owner: str, prefix: str, after: str = ""
 ) -> Iterator[tuple[str, Record | None]]:
@@ -186,7 +199,7 @@ def open_claims(view: View, after: tuple[int, str] = (0, "")) -> Iterator[OpenCl
 
 def sharing_keys(view: View, keys_by_name: Mapping[str, Sequence[UniqueKey]]) -> list[str]:
     """The held and the held-back names that have one of these unique keys. Reads in one call."""
-    txn = Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)
+    txn = trial(view)
     wanted = [(keys.namespace_of(name), key) for name, own in keys_by_name.items() for key in own]
     txn.prefetch(keys.unique_key(kind, namespace, key) for namespace, (kind, key) in wanted)
     return [name for namespace, key in wanted for name in names_with(txn, namespace, key)]
@@ -368,10 +381,10 @@ def names_to_index(
 
 
 def other_spellings(view: View, record: Record) -> list[str]:
-    """The names as claims have written them, if they differ from the record's."""
-    if not record.pending:
+    """The names as claims and other rows spell them, if they differ from the record's."""
+    if not (record.pending or record.shared_with):
         return []
-    txn = Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)
+    txn = trial(view)
     return sorted(each or record.name for each in spellings(txn, record) - {record.written})
 
 
@@ -432,7 +445,7 @@ def decided_before(view: View, command: Command) -> list[Outcome | None]:
     applied under an older policy. Read from a linearizable view, and refuse only without an answer.
     """
     # The changes are discarded: recognizing a request may end expired reservations.
-    txn = Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)
+    txn = trial(view)
     if isinstance(command, Register):
         return [
             answer_to_register(txn, wanted, holder(txn, wanted.name)) for wanted in rows(command)
@@ -445,7 +458,7 @@ def decided_before(view: View, command: Command) -> list[Outcome | None]:
 
 def refusals_of(view: View, claims: Sequence[Claim]) -> list[Outcome]:
     """The outcomes of claims that are not proposed, because a policy refuses another one."""
-    txn = Transaction(view, view.meta, view.meta.applied_index + 1, view.meta.time_ms)
+    txn = trial(view)
     not_tried = Outcome(Verdict.NOT_TRIED, view.meta.revision)
     return [
         replace(found, revision=view.meta.revision) if found.verdict in CONFLICTS else not_tried

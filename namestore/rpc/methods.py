@@ -76,7 +76,7 @@ class Method:
 
 def _lists_of(request: Message) -> tuple[str, ...]:
     # No attribute of a descriptor says this in all supported versions of protobuf.
-    fields = request.DESCRIPTOR.fields_by_name
+    fields = [name for name in request.DESCRIPTOR.fields_by_name if name != "owners"]  # a column
     return tuple(name for name in fields if isinstance(getattr(request, name), MutableSequence))
 
 

@@ -274,6 +274,7 @@ class StatusResponse(_message.Message):
     REPLICATION_DELAY_MS_FIELD_NUMBER: _builtins.int
     DAMAGED_FIELD_NUMBER: _builtins.int
     CLAIM_COUNT_FIELD_NUMBER: _builtins.int
+    SHARED_COUNT_FIELD_NUMBER: _builtins.int
     OLDEST_CLAIM_AGE_FIELD_NUMBER: _builtins.int
     CLOSURE_FIELD_NUMBER: _builtins.int
     BUSY_FIELD_NUMBER: _builtins.int
@@ -320,6 +321,8 @@ class StatusResponse(_message.Message):
     """Whether this node knows of damage in its files, which it has not repaired yet."""
     claim_count: _builtins.int
     """Number of claims that are not settled. Their names are pending."""
+    shared_count: _builtins.int
+    """The number of names that several rows share."""
     busy: _builtins.float
     """The share of one processor core that the node's process used in the last seconds. Can exceed 1."""
     has_backup: _builtins.bool
@@ -401,6 +404,7 @@ class StatusResponse(_message.Message):
         replication_delay_ms: _builtins.float = ...,
         damaged: _builtins.bool = ...,
         claim_count: _builtins.int = ...,
+        shared_count: _builtins.int = ...,
         oldest_claim_age: _duration_pb2.Duration | None = ...,
         closure: Global___Closure | None = ...,
         busy: _builtins.float = ...,
@@ -416,7 +420,7 @@ class StatusResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "certificate_expire_time", b"certificate_expire_time", "closure", b"closure", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "oldest_claim_age", b"oldest_claim_age", "raft", b"raft", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "has_backup", b"has_backup", "has_erased_data", b"has_erased_data", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "predecessor_ids", b"predecessor_ids", "raft", b"raft", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "has_backup", b"has_backup", "has_erased_data", b"has_erased_data", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "predecessor_ids", b"predecessor_ids", "raft", b"raft", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "shared_count", b"shared_count", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__disk_free_bytes: _TypeAlias = _typing.Literal["disk_free_bytes"]  # noqa: Y015
     _WhichOneofArgType__disk_free_bytes: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes"]  # noqa: Y015
