@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from namestore import NameStore
+from namestore.localcluster.process import HOST
 from tests.support.eventually import eventually
 from tests.support.protected import (
     UNAVAILABLE,
@@ -71,8 +73,7 @@ def test_the_wait_for_a_frozen_agent_ends(eu: Site) -> None:
         route.cut()
         assert outcome(failed, f"BEGIN; SAVEPOINT s; {sign_up(t)}") == UNAVAILABLE
         failed.execute("ROLLBACK TO s")
-        route.heal()
-        route.swallow(new=True)
+    with socket.create_server((HOST, route.port)):  # the kernel accepts, and nothing answers
         ended = outcome(eu.connect(), f"SET statement_timeout = '60s'; {sign_up(t)}")
         assert ended == (UNAVAILABLE if version < 16 else "25P04")
     # These transactions are older than the limit, which must have ended with their calls.
