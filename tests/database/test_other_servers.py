@@ -65,6 +65,7 @@ def test_all_of_this_holds_on_the_newest_postgresql(tmp_path: Path) -> None:
     paths += tuple(f"tests/protect/test_{each}.py" for each in ("statements", "rights"))
     paths += ("tests/protect/test_faults.py::test_the_second_agent_takes_over",)
     paths += ("tests/protect/test_outages.py::test_the_wait_for_a_frozen_agent_ends",)
+    paths += ("tests/protect/test_ordinary_work.py", "tests/protect/test_migrations.py")
     options = "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/run", f"--ignore={__file__}"
     options += "--full", "-k", "not raft and not embedded"
     command = sys.executable, "-m", "pytest", *options, *paths

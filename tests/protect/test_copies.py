@@ -112,6 +112,8 @@ def test_a_dump_from_just_after_a_rename_replaces_its_original(
         assert "step 1" in copy.try_protect(f"{t}.handle", "--replaces").text
         step = copy.step_1(copy.installer)
         copy.root.execute(step[step.index("REVOKE") :])
+    step_1 = copy.step_1(copy.installer)
+    copy.root.execute(step_1[step_1.index("REVOKE") :])  # --no-acl omits the rights on dblink
     copy.protect(f"{t}.handle", "--replaces")
     copy.run(f"INSERT INTO {t} (handle) VALUES ('ann'); UPDATE {t} SET handle = 'bob'")
     assert held(names, t).keys() == {"bob"}

@@ -105,7 +105,7 @@ def perform(site: Site, step: Step, t: str) -> tuple[object, ...]:
     """Returns the result, and all else that the client sees."""
     role, text = f"{site.name}_{step.role}", step.text.format(t=t)
     if text.startswith("pg_dump"):
-        site.server.run(*text.split(), "--no-sync", "--file", site.name, site.url_of(role))
+        succeeds(*text.split(), "--no-sync", "--file", os.devnull, site.url_of(role))
         return ("ok",)
     db = site.app if step.role == "app" else site.connect(role)
     if step.protected:

@@ -168,6 +168,18 @@ def test_only_the_installer_can_use_dblink(eu: Site) -> None:
         assert refusal(eu.connect(role), call).sqlstate == "42501"
 
 
+def test_the_dblink_that_protect_creates_is_private(new_site: NewSite) -> None:
+    site = new_site()
+    site.run(f"CREATE TABLE t {USERS}")
+    site.root.execute(f"REVOKE ALL ON SCHEMA dblink FROM {site.installer}")
+    assert "step 1" in site.try_protect("t.name").text
+    site.root.execute(f"DROP SCHEMA dblink CASCADE; GRANT pg_read_all_data TO {site.app_role}")
+    site.url = site.url_of("postgres")
+    site.start_agents()
+    site.protect("t.name")
+    assert site.fails("SELECT namestore_protect.dblink_connect('port=1 password=x')") == "42501"
+
+
 def test_forced_row_security_stays_in_force_for_the_application(names: NameStore, eu: Site) -> None:
     t = table_name()
     eu.run(f"""
