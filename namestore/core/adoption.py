@@ -18,7 +18,7 @@ from namestore.core.idempotency import remember_refusal
 from namestore.core.lifecycle import change, holder
 from namestore.core.policy import FOREVER_MS, KeyKind
 from namestore.core.transaction import Transaction
-from namestore.core.values import EventKind, Outcome, Record, Row, Verdict
+from namestore.core.values import EventKind, Outcome, Record, Verdict
 
 # A record lists at most this many further rows. With more, the name never becomes free by itself.
 SHARERS_MAX = 1000
@@ -61,7 +61,7 @@ def _join(txn: Transaction, wanted: Wanted, record: Record) -> Verdict:
         return Verdict.TAKEN
     own_keys = keys_of(txn.namespace_of(record.name), wanted.judgements)
     new = replace(record, keys=tuple(sorted({*record.keys, *own_keys})))
-    others = [row for row in record.shared_with if not _lacks_database(row, wanted.owner)]
+    others = [row for row in record.shared_with if row.owner != wanted.owner or row.database]
     if len(others) < SHARERS_MAX:
         new = replace(new, shared_with=(*others, wanted.row))
     else:  # after the listed rows, only reconciling can give the name to another one
@@ -70,10 +70,6 @@ def _join(txn: Transaction, wanted: Wanted, record: Record) -> Verdict:
         change(txn, record, new, EventKind.UPDATED, wanted.by, override=True)
         remember_refusal(txn, wanted, Outcome(Verdict.SHARED, txn.revision))
     return Verdict.SHARED
-
-
-def _lacks_database(row: Row, owner: str) -> bool:
-    return row.owner == owner and not row.database
 
 
 def _is_late_copy(txn: Transaction, wanted: Wanted) -> bool:

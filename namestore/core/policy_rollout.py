@@ -7,6 +7,8 @@ either becomes active or is abandoned; the active one stays until then.
 
 A pending name gets the keys of every spelling that its claims may give it. Held-back names get
 their keys last, so that they keep no existing name from getting its own.
+
+A policy judges only new names. Only names that it makes equal can prevent it.
 """
 
 from __future__ import annotations
@@ -19,9 +21,9 @@ from namestore.core import keys
 from namestore.core.claims import index_marks, spellings
 from namestore.core.commands import AbandonPolicy, IndexNames, PutNamespace
 from namestore.core.conflicts import holder_in_way, look_alike
-from namestore.core.lifecycle import holder, index, index_hold_back
+from namestore.core.lifecycle import change, holder, index, index_hold_back
 from namestore.core.limits import BATCH_REQUESTS_MAX
-from namestore.core.policy import checks_alike
+from namestore.core.policy import KeyKind, checks_alike
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     EventKind,
@@ -51,13 +53,12 @@ def put_namespace(txn: Transaction, command: PutNamespace) -> Outcome:
     policy = decode_policy(command.policy)
     if checks_alike(decode_policy(space.policy), policy) or _is_empty(txn, namespace):
         version = txn.add_event(EventKind.POLICY_ACTIVE, b"", namespace, command.by)
-        txn.put_namespace(namespace, NamespaceState(version, command.policy))
+        txn.put_namespace(namespace, NamespaceState(version, command.policy, aliases=space.aliases))
         return Outcome(Verdict.POLICY_ACTIVE, txn.revision)
-    keeps = command.keep_look_alikes
-    version = txn.add_event(EventKind.POLICY_PENDING, b"", namespace, command.by, override=keeps)
-    txn.put_namespace(
-        namespace, NamespaceState(space.version, space.policy, version, command.policy, "", keeps)
-    )
+    version = txn.add_event(EventKind.POLICY_PENDING, b"", namespace, command.by)
+    aliases = version if command.needs_aliases else 0
+    begun = replace(space, pending_version=version, pending=command.policy, pending_aliases=aliases)
+    txn.put_namespace(namespace, begun)
     return Outcome(Verdict.POLICY_PENDING, txn.revision)
 
 
@@ -93,10 +94,13 @@ def index_names(txn: Transaction, command: IndexNames) -> Outcome:
             own_keys = tuple(sorted(set().union(*new.values())))
             # Check only new keys. The name keeps its own even if a held-back name shares them.
             new_keys = [key for key in own_keys if key not in record.keys]
-            collision = collision_of(txn, name, new_keys, keep_look_alikes=space.keeps_look_alikes)
+            collision = collision_of(txn, name, new_keys)
             if collision is not None:
                 _abandon(txn, namespace, space)
-                return collided(txn, record, collision)
+                return Outcome(Verdict.POLICY_ABANDONED, txn.revision, collision, in_way=name)
+            if not record.adopted and look_alike(txn, name, None, new_keys):
+                kept = replace(record, adopted=True)  # so that both owners can leave and return
+                record = change(txn, record, kept, EventKind.UPDATED, "", override=True)
             index(txn, record, own_keys, counted=counts, by_owner=terms.index_owners)
             if record.pending:
                 index_marks(txn, record, new)
@@ -105,7 +109,10 @@ def index_names(txn: Transaction, command: IndexNames) -> Outcome:
     if reached_end and (rest := _index_hold_backs(txn, command, space)) is not None:
         reached_end, space = False, replace(space, held_back_cursor=rest)
     if reached_end:
-        txn.put_namespace(namespace, NamespaceState(space.pending_version, space.pending))
+        txn.put_namespace(
+            namespace,
+            NamespaceState(space.pending_version, space.pending, aliases=space.pending_aliases),
+        )
         txn.add_event(EventKind.POLICY_ACTIVE, b"", namespace)
         return Outcome(Verdict.POLICY_ACTIVE, txn.revision)
     txn.put_namespace(namespace, space)
@@ -143,22 +150,15 @@ def abandon_policy(txn: Transaction, command: AbandonPolicy) -> Outcome:
 
 
 def _abandon(txn: Transaction, namespace: str, space: NamespaceState) -> None:
-    txn.put_namespace(namespace, NamespaceState(space.version, space.policy))
+    txn.put_namespace(namespace, NamespaceState(space.version, space.policy, aliases=space.aliases))
     txn.add_event(EventKind.POLICY_ABANDONED, b"", namespace)
 
 
-def collision_of(
-    txn: Transaction, name: str, new_keys: Sequence[UniqueKey], *, keep_look_alikes: bool
-) -> Outcome | None:
-    """The conflict that keeps an existing name from getting new unique keys, or None."""
-    if keep_look_alikes:
-        return holder_in_way(txn, name, new_keys)
-    return look_alike(txn, name, None, new_keys)
-
-
-def collided(txn: Transaction, record: Record, collision: Outcome) -> Outcome:
-    """The outcome of a collision: the name that could not be indexed, and the one in its way."""
-    in_way, other = record.name, collision.record
-    if other is None:
-        in_way, other = collision.in_way, record
-    return Outcome(Verdict.POLICY_ABANDONED, txn.revision, other, collision.until_ms, in_way)
+def collision_of(txn: Transaction, name: str, new_keys: Sequence[UniqueKey]) -> Record | None:
+    """The record of another name to which these new unique keys make an existing name equal."""
+    strict = [key for key in new_keys if key[0] in (KeyKind.GROUP, KeyKind.FORM)]
+    if found := holder_in_way(txn, name, strict):
+        return found.record
+    labels = [key.partition(":")[2] for kind, key in strict if kind == KeyKind.FORM]
+    others = (holder(txn, f"{keys.namespace_of(name)}:{label}") for label in labels)
+    return next((other for other in others if other and other.name != name), None)

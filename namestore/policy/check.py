@@ -24,7 +24,7 @@ class Conflict(StrEnum):
 
     INVALID = "INVALID"
     RESERVED = "RESERVED"
-    MOVED = "MOVED"
+    MOVED = "MOVED"  # its canonical form would change; only a registry finds this
     EQUAL = "EQUAL"
     LOOK_ALIKE = "LOOK_ALIKE"
     EXCLUDED = "EXCLUDED"  # a name in another namespace excludes it; only a registry finds this
@@ -63,31 +63,16 @@ def check(policy: Policy, labels: Iterable[str]) -> Iterator[Finding]:
     """
     if isinstance(labels, str):
         raise InvalidRequest("labels is one str; give a list", field="labels")
-    return _check(policy, ((label, label, False) for label in labels))
+    return _check(policy, labels)
 
 
-def check_held(policy: Policy, names: Iterable[tuple[str, str]]) -> Iterator[Finding]:
-    """Finds the names of a namespace that cannot be kept under a new policy.
-
-    Like `check`, but it also reports names whose canonical form would change as `MOVED`, because
-    look-ups would no longer find them.
-
-    Args:
-        policy: The policy to check.
-        names: The canonical label and the displayed label of each name.
-    """
-    return _check(policy, ((canonical, original, True) for canonical, original in names))
-
-
-def _check(policy: Policy, names: Iterable[tuple[str, str, bool]]) -> Iterator[Finding]:
+def _check(policy: Policy, labels: Iterable[str]) -> Iterator[Finding]:
     judge = Judge(policy)
     first_by_key: dict[str, str] = {}
-    for name, original, held in names:
-        judged = judge.judge(original)
+    for name in labels:
+        judged = judge.judge(name)
         if isinstance(judged, Refusal):
             yield _refused(name, judged)
-        elif held and judged.canonical != name:
-            yield _moved(name, judged)
         elif first := _first_in_the_way(first_by_key, name, judged):
             yield _excluded(judge, name, judged, first)
 
@@ -112,11 +97,6 @@ def _refused(name: str, refusal: Refusal) -> Finding:
     reserved = refusal.reason is PolicyReason.RESERVED_WORD
     conflict = Conflict.RESERVED if reserved else Conflict.INVALID
     return Finding(conflict, name, refusal.word, refusal.message)
-
-
-def _moved(name: str, judged: Judged) -> Finding:
-    message = f"{shown(name)} would be stored as {shown(judged.canonical)}"
-    return Finding(Conflict.MOVED, name, judged.canonical, message)
 
 
 def _excluded(judge: Judge, name: str, judged: Judged, first: str) -> Finding:

@@ -55,8 +55,8 @@ class NamespacesServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def PutNamespace(self, request, context):
-        """Sets a namespace's policy. If existing names conflict with it, nothing changes, and the
-        response lists them (`accepted` = false).
+        """Sets a namespace's policy. It judges only new names. But if it would make existing names equal,
+        nothing changes, and the response lists them (`accepted` = false).
 
         Applying a policy to existing names can take minutes. Until then it is *pending*, and new names
         must satisfy both policies. The call returns when the policy is in force, or at the caller's

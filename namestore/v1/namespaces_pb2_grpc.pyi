@@ -36,8 +36,8 @@ class NamespacesStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> NamespacesAsyncStub: ...
     PutNamespace: _grpc.UnaryUnaryMultiCallable[_namespaces_pb2.PutNamespaceRequest, _namespaces_pb2.PutNamespaceResponse]
-    """Sets a namespace's policy. If existing names conflict with it, nothing changes, and the
-    response lists them (`accepted` = false).
+    """Sets a namespace's policy. It judges only new names. But if it would make existing names equal,
+    nothing changes, and the response lists them (`accepted` = false).
 
     Applying a policy to existing names can take minutes. Until then it is *pending*, and new names
     must satisfy both policies. The call returns when the policy is in force, or at the caller's
@@ -57,8 +57,8 @@ class NamespacesStub:
 class NamespacesAsyncStub(NamespacesStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     PutNamespace: _aio.UnaryUnaryMultiCallable[_namespaces_pb2.PutNamespaceRequest, _namespaces_pb2.PutNamespaceResponse]  # type: ignore[assignment]
-    """Sets a namespace's policy. If existing names conflict with it, nothing changes, and the
-    response lists them (`accepted` = false).
+    """Sets a namespace's policy. It judges only new names. But if it would make existing names equal,
+    nothing changes, and the response lists them (`accepted` = false).
 
     Applying a policy to existing names can take minutes. Until then it is *pending*, and new names
     must satisfy both policies. The call returns when the policy is in force, or at the caller's
@@ -81,8 +81,8 @@ class NamespacesServicer(metaclass=_abc_1.ABCMeta):
         request: _namespaces_pb2.PutNamespaceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_namespaces_pb2.PutNamespaceResponse, _abc.Awaitable[_namespaces_pb2.PutNamespaceResponse]]:
-        """Sets a namespace's policy. If existing names conflict with it, nothing changes, and the
-        response lists them (`accepted` = false).
+        """Sets a namespace's policy. It judges only new names. But if it would make existing names equal,
+        nothing changes, and the response lists them (`accepted` = false).
 
         Applying a policy to existing names can take minutes. Until then it is *pending*, and new names
         must satisfy both policies. The call returns when the policy is in force, or at the caller's

@@ -67,13 +67,14 @@ def test_a_rule_is_dropped_only_on_request(namestore: MemoryStore) -> None:
 
 
 def test_a_conflict_in_one_namespace_stops_all_policies(namestore: MemoryStore) -> None:
-    namestore.register_many(["user:paypal", "user:paypa1"])
+    namestore.register_many(["user:paypal", "user:PayPal"])
     with settings_with(POLICIES):
         output = apply()
-        assert "paypa1" in output
+        assert "PayPal" in output
         assert "exit 1" in output
         assert namestore.list_namespaces() == []
-        assert "exit" not in apply("--keep-look-alikes")
+        namestore.release("user:paypal", "")
+        assert "exit" not in apply()
         assert deployment_problems() == []
 
 

@@ -202,3 +202,26 @@ async def test_sign_ups_overtake_the_slow_checks_of_another_namespace(
                 for task in (writes, *checks):
                     task.cancel()
                 await asyncio.gather(writes, *checks, return_exceptions=True)
+
+
+def test_adopting_needs_the_right_override_or_evidence(
+    callers: dict[str, NameStore], name: str
+) -> None:
+    def adopt(token: str, database: str, **options: bool) -> list[str]:
+        rows = [(name, "a"), (name, "b"), (f"{name} jr", "c")]
+        return [each.outcome for each in callers[token].adopt(rows, database=database, **options)]
+
+    for dry_run in (True, False):
+        assert adopt("eu", "eu", dry_run=dry_run) == ["registered", "refused", "refused"]
+    assert adopt("staff", "eu") == ["present", "shared", "adopted"]
+    write_row(callers["eu"], "eu", "c", old_name=f"{name} jr")
+    assert adopt("us", "us") == ["present", "refused", "refused"]
+    assert adopt("eu", "eu") == ["present", "shared", "registered"]
+    with pytest.raises(PermissionDenied):
+        adopt("us", "eu")
+    with pytest.raises(PermissionDenied):
+        callers["us"].release(name, "b")
+    callers["staff"].adopt([(name, "d")], database="us")
+    write_row(callers["us"], "us", "d", names=[name.replace(":u", ":U")], old_name=name)
+    write_row(callers["us"], "us", "d", old_name=name)
+    assert [each.owner for each in callers["eu"].lookup(name).shared_with] == ["b"]

@@ -117,6 +117,7 @@ def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None
         names.release("user:bob", owner="b")
         names.register("post:missed", owner="c")
         names.release("post:missed", owner="c", reconciling=True)
+        names.adopt([("post:shared", "d"), ("post:shared", "e")], database="eu")
         original = content(names)
     assert run(tmp_path / "first", "create", there)[0] == 0
     restore(there, NEWEST, dev_config(tmp_path / "server"), "dev")
@@ -125,10 +126,13 @@ def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None
         created = CliRunner().invoke(cli, ("--endpoints", node.endpoint, "backup", "create", back))
         assert created.exit_code == 0
     code, (restored,) = run(tmp_path / "last", "restore", back)
-    assert (code, restored["names"]) == (0, 1)
+    assert (code, restored["names"]) == (0, 2)
     with embedded.open(tmp_path / "last") as names:
         assert content(names) == original
         names.cluster.open()
+        assert [each.name for each in names.list(shared=True)] == ["post:shared"]
+        names.release("post:shared", "d")
+        assert names.lookup("post:shared").owner == "e"
         for name in ("user:bob", "post:missed"):
             assert names.register(name, owner="x").refusal is Refusal.HELD_BACK
     code, (refused,) = run(tmp_path / "last", "restore", back)

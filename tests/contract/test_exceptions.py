@@ -119,26 +119,9 @@ def test_a_rename_with_override_still_holds_the_old_name_back(names: NameStore) 
     assert [each.override for each in names.history("user:support").holdings] == [True, False]
 
 
-def test_a_policy_can_keep_existing_look_alikes(names: NameStore) -> None:
-    """Later policies need no further exception for them."""
-    names.put_namespace("user", replace(USERNAME, look_alikes=False))
-    assert all(names.register_many(["user:Ian", "user:Lan"]))
-    version = names.get_namespace("user").policy_version
-    refused = names.put_namespace("user", USERNAME, expected_version=version)
-    assert [each.kind for each in refused.conflicts] == [ConflictKind.LOOK_ALIKE]
-    short = replace(USERNAME, length_min=4)
-    assert not names.put_namespace("user", short, expected_version=version, keep_look_alikes=True)
-    with names.watch("user:") as feed:
-        put = names.put_namespace("user", USERNAME, expected_version=version, keep_look_alikes=True)
-        assert (put.namespace.policy, next(feed).override) == (USERNAME, True)
-    assert names.register("user:1an").refusal is Refusal.CONFUSABLE
-    longer = replace(USERNAME, length_max=40)
-    assert names.put_namespace("user", longer, expected_version=put.namespace.policy_version)
-
-
-def test_keeping_look_alikes_does_not_keep_a_name_twice_in_a_group(names: NameStore) -> None:
+def test_a_new_policy_does_not_keep_a_name_twice_in_a_group(names: NameStore) -> None:
     grouped = Policy(exclusion_group="people")
     names.put_namespace("user", grouped)
     names.register_many(["user:ann", "login:ann"])
-    refused = names.put_namespace("login", grouped, keep_look_alikes=True)
+    refused = names.put_namespace("login", grouped)
     assert [each.kind for each in refused.conflicts] == [ConflictKind.EXCLUDED]

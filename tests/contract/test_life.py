@@ -156,7 +156,7 @@ async def test_a_refused_policy_lists_the_conflicting_names(names: aio.NameStore
     refused = await names.put_namespace("user", USERS)
     assert not refused
     kinds = {conflict.name: conflict.kind for conflict in refused.conflicts}
-    assert kinds == {"user:Alice": ConflictKind.MOVED, "user:a b": ConflictKind.INVALID}
+    assert kinds == {"user:Alice": ConflictKind.EQUAL}
     assert (await names.get_namespace("user")).policy is None
     for name in ("user:Alice", "user:a b"):
         await names.release(name, "me")

@@ -119,6 +119,10 @@ def life() -> RegistryDriver:
     registry.apply(Erase((keys.name_key("user:l0"),), b"e1", "cy", by="ops"))
     erased = tuple(filter(None, erasure.search(registry.view(), Erase((), b"e1", "cy"))))
     registry.apply(Erase(erased, b"e1", "cy"), Erase((), b"e1", "cy", purge=True))
+    old = Wanted("post:old", b"", "", database="eu", adopted=True, may_override=True)
+    owners = "ann", "bob", "eve"
+    registry.apply(register([replace(old, request_id=o.encode(), owner=o) for o in owners]))
+    registry.apply(release("r4", "post:old"))
     pending = PutNamespace(b"n4", "user", encode_policy(Policy(length_max=9)), version)
     registry.apply(
         pending, Restore(((keys.name_key("post:y"), b""),), encode_meta(StateMeta()), is_last=False)

@@ -65,7 +65,7 @@ def asked(request: Wanted | Command) -> object:
             options = request.override, request.skip_hold_back, request.skip_redirect
             return "claim", request.database, claims, request.follows, options
         case PutNamespace():
-            return replace(request, by="")
+            return replace(request, by="", needs_aliases=False)
         case Erase():
             return replace(request, rows=(), by="")
         case _:

@@ -76,8 +76,8 @@ class Driver:
         self._labels = sum(self._random.sample(LABELS, self._random.choice((1, 1, 2))), ())
         self.steps: list[tuple[object, ...]] = []
         self._policies: dict[str, Policy] = {}
-        # The policies that are being rolled out, each with whether it keeps look-alikes.
-        self._pending: dict[str, tuple[Policy, bool]] = {}
+        # The policies that are being rolled out.
+        self._pending: dict[str, Policy] = {}
         self._records: dict[str, NameRecord] = {}
         self._rows: dict[int, Row] = {}
         # By the id of its claim: each open transaction, and each ended one that is not settled.
@@ -88,6 +88,7 @@ class Driver:
         self._held_back: dict[str, NameRecord] = {}
         # Pairs of names that may look alike, and claims that may pass a limit when they commit.
         self._excepted: set[frozenset[str]] = set()
+        self._adopted: set[str] = set()
         self._older_claims: set[str] = set()
         self._may_pass_limits = False
         self._counts: Counter[tuple[str, str]] = Counter()
@@ -133,19 +134,18 @@ class Driver:
             "index_owners": choice((True, False)),
             "exclusion_group": choice(("", self._prefix + "group")),
         }
-        policy, keep = self._pending.get(space, (policy_from(values), self._chance(0.2)))
+        policy = self._pending.get(space, policy_from(values))
         self._allow_steps(choice((0, 1, 2, 100)))
         version = self._names.get_namespace(space).policy_version
-        self._call("put_namespace", space, policy, expected_version=version, keep_look_alikes=keep)
+        self._call("put_namespace", space, policy, expected_version=version)
         state = self._names.get_namespace(space)
         self._pending.pop(space, None)
         if state.pending_policy is not None:
-            self._pending[space] = policy, keep
+            self._pending[space] = policy
         elif state.policy_version != version:
             self._policies[space] = policy
             self._older_claims |= self._open.keys()
-            if keep:
-                self._excepted |= set(map(frozenset, combinations(self._records, 2)))
+            self._excepted |= set(map(frozenset, combinations(self._records, 2)))
 
     def _claim(self) -> None:
         choice = self._random.choice
@@ -240,6 +240,9 @@ class Driver:
     def _granted(self, record: NameRecord, *, override: bool = False) -> None:
         last = self._held_back.pop(record.name, record)
         assert override or last.owner == record.owner, f"{record.name} is held back"
+        if last is not record or record.name in self._records:
+            pairs = (frozenset((record.name, other)) for other in self._records)
+            self._excepted |= {pair for pair in pairs if pair & self._adopted}
         if override:
             self._may_pass_limits = True
             self._older_claims |= self._open.keys()
@@ -252,6 +255,8 @@ class Driver:
             if self._policies[namespace_of(name)].hold_back.minimum_s:
                 self._held_back[name] = last
         self._settled |= {name: each for name, each in self._records.items() if not each.pending}
+        # The last holder of a look-alike that a policy has kept can return.
+        self._adopted |= {name for name, each in self._records.items() if each.adopted}
         self._excepted = {pair for pair in self._excepted if pair <= self._records.keys()}
         for row in self._rows.values():
             record = self._records[row.name.lower()]

@@ -46,6 +46,7 @@ from namestore.core.values import Holding as Period
 from tests.properties.asking import Keys, asked, keys_of
 
 DAY_MS = 24 * 60 * 60 * 1000
+Row = tuple[str, str, str]
 _REFUSALS = ("TAKEN", "CONFUSABLE", "EXCLUDED", "NOT_OWNER", "STALE_FENCE")
 
 
@@ -63,6 +64,7 @@ class Holding(NamedTuple):
     expire_ms: int
     database: str = ""
     moving_from: str = ""
+    adopted: bool = False
 
 
 class Left(NamedTuple):
@@ -76,6 +78,8 @@ class Left(NamedTuple):
     held_ms: int = 0
     counts: bool = False
     reconciled: bool = False
+    row: tuple[str, str] = ("", "")  # its database and its spelling
+    adopted: bool = False
 
 
 class Space(NamedTuple):
@@ -86,7 +90,6 @@ class Space(NamedTuple):
     pending_version: int = 0
     pending: Policy | None = None
     cursor: str = ""
-    keeps_look_alikes: bool = False
     held_back_cursor: str = ""
 
     @property
@@ -216,6 +219,8 @@ class RegistryModel:
         self.claimed_after: dict[str, int] = {}
         # The new names of renames that have not committed.
         self.uncounted: set[str] = set()
+        # The other rows of each shared name: owner, database and spelling.
+        self.shared: dict[str, list[Row]] = {}
         self.time_ms = self.last_entry_ms = 1
 
     def space(self, name: str) -> Space:
@@ -352,15 +357,87 @@ class RegistryModel:
     # -- registers -------------------------------------------------------------------------------
 
     def _register(self, wanted: Wanted) -> Answer:
+        if wanted.adopted:
+            return self._adopt(wanted)
         holding = self.standing(wanted.name)
         if known := self._known(wanted, holding):
             return known
-        if not self._is_judged(wanted.name, wanted.judgements):
+        if not self._is_current(wanted):
             return self._say("POLICY_CHANGED")
         found = self._in_way(wanted, holding, {}, [])
         if found is None:
             return self._grant(wanted)
         return self._remember(_scoped(wanted.request_id, wanted.name), asked(wanted), found)
+
+    def _is_current(self, wanted: Wanted) -> bool:
+        name, judged = wanted.name, wanted.judgements
+        return self._is_judged(name, judged) and self._passes(name, judged, _row(wanted))
+
+    def _adopt(self, wanted: Wanted) -> Answer:
+        name, self.by = wanted.name, wanted.by
+        if not self._is_judged(name, wanted.judgements):
+            return self._say("POLICY_CHANGED")
+        if holding := self.standing(name):
+            return self._say(self._share(wanted, holding), self.held[name])
+        if _scoped(wanted.request_id, name) in self.memory:
+            return self._say("PENDING")
+        found: Answer | None = self._say("NOT_ALLOWED")
+        if self._is_current(wanted):
+            found = self._in_way(wanted, None, {}, [])
+        if found is None:
+            return self._grant(wanted)
+        if wanted.may_override:
+            self._grant(replace(wanted, override=True))
+            return found._replace(revision=self.revision)
+        return found
+
+    def _share(self, wanted: Wanted, holding: Holding) -> str:
+        name, owner = wanted.name, wanted.owner
+        request_id, others = _scoped(wanted.request_id, name), self.shared.get(name, [])
+        if holding.owner == owner:
+            return "PRESENT"
+        if any(row[0] == owner and wanted.database in ("", row[1]) for row in others):
+            return "SHARED"
+        if name in self.pending or holding.expire_ms or request_id in self.memory:
+            return "PENDING"
+        if not wanted.may_override:
+            return "TAKEN"
+        self.shared[name] = [*(row for row in others if row[:2] != (owner, "")), _row(wanted)]
+        if new := self._new_keys(name):
+            self._give_keys(name, (*self.keys_of[name], *new))
+            self.excepted.add(name)
+        self._replace(holding, "UPDATED", override=True)
+        return self._remember(request_id, asked(wanted), self._say("SHARED")).verdict
+
+    def rows_of(self, holding: Holding, owner: str | None = None) -> list[Row]:
+        """The rows with a name, without its claims: all, or those of one owner."""
+        places = [holding.moving_from] * bool(holding.moving_from) + [holding.database]
+        own = [(holding.owner, place, holding.display_name) for place in places]
+        return [row for row in own + self.shared.get(holding.name, []) if owner in (None, row[0])]
+
+    def _unshare(self, name: str, owner: str) -> None:
+        self.shared[name] = [row for row in self.shared.get(name, []) if row[0] != owner]
+
+    def _give_up(
+        self, old: Holding, owner: str, kind: str, to_name: str = "", skip: bool = False
+    ) -> None:
+        if owner == old.owner:
+            self._end(old, kind, to_name, skip=skip)
+        else:
+            self._unshare(old.name, owner)
+            self._replace(old, "UPDATED")
+
+    def _last(self, name: str, row: Row) -> Holding | Left | None:
+        """The evidence that a row had a name last."""
+        same, left = {row, (row[0], "", row[2])}, self.left.get(name)
+        if left and left.until_ms > self.time_ms:
+            return left if row[0] and (left.owner, *left.row) in same else None
+        skips = [m.claim.skip_hold_back and m.rows < 0 for m in self._marks(name)]
+        is_known = row[0] and skips and not any(skips) and same & {*self.rows_of(self.held[name])}
+        return self.held[name] if is_known else None
+
+    def _passes(self, name: str, judged: tuple[Judgement, ...], row: Row) -> bool:
+        return not any(each.is_refused for each in judged) or bool(self._last(name, row))
 
     def _register_together(self, many: list[Wanted], mode: Mode) -> list[Answer]:
         holdings = [self.standing(wanted.name) for wanted in many]
@@ -369,7 +446,7 @@ class RegistryModel:
         ]
         if any(known):
             return [answer or self._say("NOT_TRIED") for answer in known]
-        if not all(self._is_judged(wanted.name, wanted.judgements) for wanted in many):
+        if not all(self._is_current(wanted) for wanted in many):
             return [self._say("POLICY_CHANGED")] * len(many)
         if mode is Mode.FIRST:
             return self._register_first(many)
@@ -411,15 +488,15 @@ class RegistryModel:
         if known is not None and known.asked == asked(wanted):
             if known.answer.verdict != "GRANTED":
                 return known.answer
-            return self._first(known.answer.revision)
+            return self._first(known.answer.revision, known.answer.holding.adopted)
         if holding is not None and holding.request_id == wanted.request_id:
             if self.granted[holding.revision][0] == asked(wanted):
-                return self._first(holding.revision)
+                return self._first(holding.revision, holding.adopted)
             return self._say("REQUEST_ID_REUSED")
         return None if known is None else self._say("REQUEST_ID_REUSED")
 
-    def _first(self, revision: int) -> Answer:
-        return Answer("GRANTED", revision, self.granted[revision][1])
+    def _first(self, revision: int, adopted: bool) -> Answer:
+        return Answer("GRANTED", revision, self.granted[revision][1]._replace(adopted=adopted))
 
     def _in_way(
         self,
@@ -437,9 +514,9 @@ class RegistryModel:
             more.append((namespace, owner))
             found = self._in_group(name, self._keys(name))
         else:
-            passes = wanted.reconciling
+            passes = wanted.adopted
             found = self._waits(name, owner, passes) or self._twin(
-                name, owner, self._keys(name), "", passes
+                name, owner, self._keys(name), "", passes, row=_row(wanted)
             )
         if found is not None or not (space.version or space.pending_version):
             return found
@@ -472,6 +549,7 @@ class RegistryModel:
             self.time_ms,
             expire_ms,
             wanted.database,
+            adopted=wanted.adopted,
         )
         return self._say(
             "GRANTED", self._begin(holding, "REGISTERED", asked(wanted), wanted.override)
@@ -487,7 +565,7 @@ class RegistryModel:
             case Release():
                 if command.reconciling:
                     self._close(old.name)
-                self._end(old, "RELEASED", skip=command.skip_hold_back)
+                self._give_up(old, command.owner, "RELEASED", skip=command.skip_hold_back)
                 return self._say("RELEASED", old)
             case Confirm():
                 if old.expire_ms:
@@ -507,6 +585,7 @@ class RegistryModel:
                 if hands_over:
                     self._note_past(old, self.by)
                     self.overridden.discard(name)
+                    self._unshare(name, new_owner)
                     new = new._replace(owner=new_owner)
                     self.since[name], self.given_by[name] = self.time_ms, self.by
                     return self._say("UPDATED", self._replace(new, "HANDED_OVER"))
@@ -534,19 +613,27 @@ class RegistryModel:
         old = self._held(command)
         if isinstance(old, Answer):
             return old
-        keys = self._keys(to_name)
+        keys, row = self._keys(to_name), (owner, "", command.to_written or to_name)
+        if not self._passes(to_name, command.judgements, row):
+            return self._say("POLICY_CHANGED")
+        leaving = "" if self.shared.get(from_name) else from_name
         if there is not None:
             found: Answer | None = self._say("TAKEN", there)
         elif command.override:
-            found = self._in_group(to_name, keys, from_name)
+            found = self._in_group(to_name, keys, leaving)
         else:
-            found = self._waits(to_name, owner) or self._twin(to_name, owner, keys, from_name)
+            found = self._waits(to_name, owner) or self._twin(
+                to_name, owner, keys, leaving, row=row
+            )
             if found is None and to_name.partition(":")[0] != from_name.partition(":")[0]:
                 found = self._full(to_name, 0) or self._too_many(to_name, owner, 0)
         if found is not None:
             return found._replace(revision=self.revision)
-        self._end(old, "RENAMED_AWAY", to_name, skip=command.skip_hold_back)
-        new = old._replace(
+        own = _placed(old._replace(owner=owner), [row[:2] for row in self.rows_of(old)])
+        self._give_up(old, owner, "RENAMED_AWAY", to_name, command.skip_hold_back)
+        new = own._replace(
+            payload=old.payload if owner == old.owner else b"",
+            adopted=False,
             name=to_name,
             display_name=command.to_written or to_name,
             request_id=command.request_id,
@@ -566,12 +653,15 @@ class RegistryModel:
         found = (
             self._in_group(old.name, keys)
             if command.override
-            else self._twin(old.name, old.owner, keys)
+            else self._twin(old.name, command.owner, keys)
         )
         if found:
             return found
-        new = old._replace(display_name=command.to_written or command.name)
-        if new != old:
+        shown, owner = command.to_written or command.name, command.owner
+        new = old._replace(display_name=shown) if owner == old.owner else old
+        if any(row[2] != shown for row in self.rows_of(old, owner)):
+            others = self.shared.get(old.name, [])
+            self.shared[old.name] = [(*r[:2], shown) if r[0] == owner else r for r in others]
             self._give_keys(old.name, keys)
             new = self._replace(new, "UPDATED", override=command.override)
         return self._say("RENAMED", new)
@@ -628,21 +718,26 @@ class RegistryModel:
         if command.claim_id in self.claims:
             return self._say("REQUEST_ID_REUSED")
         needed = (self.standing(each.name) for each in allowed if each.must_be_held)
-        if any(each is None or each.owner != command.owner for each in needed):
+        if any(each is None or not self.rows_of(each, command.owner) for each in needed) or not all(
+            self._passes(each.name, each.judgements, _claimed(command, each)) for each in allowed
+        ):
             return self._say("POLICY_CHANGED")
         old = self.standing(command.old_name)
         if old is not None:
-            owners = [old.owner, *(mark.claim.owner for mark in self._marks(old.name))]
+            owners = [
+                *(row[0] for row in self.rows_of(old)),
+                *(mark.claim.owner for mark in self._marks(old.name)),
+            ]
             old = old if command.owner in owners and not old.expire_ms else None
         keeps = old is not None and old.name in [each.name for each in command.candidates]
         if old is not None:
-            rows = self._possible_rows(old, command)
+            rows = self._rivals(old, command)
             if _lacks(command, *([row[1] for row in rows] or [old.database, old.moving_from])):
                 if keeps:
                     return self._say("OUT_OF_REACH")
                 old = old if (command.owner, command.database) in rows else None
         if old is not None and keeps:
-            places = {database for _, database in self._possible_rows(old, command)}
+            places = {database for _, database in self._rivals(old, command)}
             if len({*places, command.from_database, command.database} - {""}) > 2:
                 return self._say("PENDING")
         refusals = []
@@ -652,7 +747,7 @@ class RegistryModel:
                 may_change = there.name.startswith(command.reach.changed)
                 if not may_change or _lacks(command, there.database, there.moving_from):
                     return self._say("OUT_OF_REACH")
-            refusal = self._refusal_of_claim(command, candidate.name, old)
+            refusal = self._refusal_of_claim(command, candidate, old)
             if isinstance(refusal, bool):
                 return self._grant_claim(command, candidate, old, adds=refusal)
             refusals.append(refusal)
@@ -660,25 +755,27 @@ class RegistryModel:
             return refusals[0]._replace(revision=self.revision)
         return self._grant_claim(command, None, old)
 
-    def _refusal_of_claim(self, command: Claim, name: str, old: Holding | None) -> Answer | bool:
+    def _refusal_of_claim(
+        self, command: Claim, new: Candidate, old: Holding | None
+    ) -> Answer | bool:
         """Returns the refusal, or else whether the owner gets one more name."""
-        owner = command.owner
+        owner, name = command.owner, new.name
         there = self.standing(name)
-        rows = self._possible_rows(old, command) if old else []
+        rows = self._rivals(old, command) if old else []
         owners = [row[0] for row in rows]
         is_reserved = there and there.expire_ms and owner and there.owner == owner
         is_copied = command.from_database and (owner, command.database) in rows
         if is_reserved or (old and old.name == name and {*owners} <= {owner} and not is_copied):
             keys = self._keys(name) if name in self.pending else self._new_keys(name)
-            return self._any_twin(command, name, keys) or False
+            return self._any_twin(command, new, keys) or False
         is_elsewhere = any(row[0] == owner and row[1] not in ("", command.database) for row in rows)
         if is_elsewhere or (old and old.name == name):
             old = None  # another row keeps it
         if there is not None and not self._is_vacated(there, command):
             return self._say("TAKEN", there)
-        leaving = old.name if old else ""
+        leaving = old.name if old and not self.shared.get(old.name) else ""
         found = None if command.override else self._waits(name, owner)
-        found = found or self._any_twin(command, name, self._keys(name), leaving)
+        found = found or self._any_twin(command, new, self._keys(name), leaving)
         ends = takewhile(lambda mark: mark.rows < 0, self._marks(name)[::-1])
         if found or old or {(end.claim.owner, end.to_name) for end in ends} == {(owner, "")}:
             return found or False
@@ -686,12 +783,19 @@ class RegistryModel:
             return True
         return self._full(name, -1 if there else 0) or self._too_many(name, owner, 0) or True
 
-    def _any_twin(self, command: Claim, name: str, keys: Keys, leaving: str = "") -> Answer | None:
+    def _any_twin(
+        self, command: Claim, new: Candidate, keys: Keys, leaving: str = ""
+    ) -> Answer | None:
         if command.override:
-            return self._in_group(name, keys, leaving)
-        return self._newest_twin(name, command.owner, keys, leaving) or self._held_twin(
-            name, keys, leaving, command
-        )
+            return self._in_group(new.name, keys, leaving)
+        row = _claimed(command, new)
+        return self._twin(new.name, command.owner, keys, leaving, row=row, claim=command)
+
+    def _rivals(self, there: Holding, command: Claim) -> list[tuple[str, str]]:
+        rows, owner = self._possible_rows(there, command), command.owner
+        if self.rows_of(there, owner) and owner in dict(rows):
+            return [row for row in rows if row[0] == owner or not self.rows_of(there, row[0])]
+        return rows
 
     def _worst(self, there: Holding, command: Claim) -> list[Mark]:
         return [
@@ -704,16 +808,14 @@ class RegistryModel:
 
     def _possible_rows(self, there: Holding, command: Claim) -> list[tuple[str, str]]:
         was_held = there.name not in self.pending or self.pending[there.name].was_held
-        return _rows(there, was_held, self._worst(there, command))
+        return _rows(self.rows_of(there) * was_held, self._worst(there, command))
 
     def _is_vacated(self, there: Holding, command: Claim) -> bool:
         marks = self._marks(there.name)
         if not marks:
             return False
         has_row = self._possible_rows(there, command)
-        period_ms = self.space(there.name).in_force.hold_back.period_ms(
-            self.time_ms - there.time_ms
-        )
+        period_ms = self.space(there.name).in_force.hold_back.period_ms(self._age_ms(there))
         redirects = self.space(there.name).in_force.redirect_after_rename
         before = self.interrupted[there.name]
         waits = redirects or period_ms > 0 or bool(before and before.until_ms > self.time_ms)
@@ -745,7 +847,10 @@ class RegistryModel:
                 self.excepted.add(name)
             self._give_keys(name, self._new_keys(name))
             holding = self.held[name]
-            return _placed(_taken_by(holding, mark), self._possible_rows(holding, claim))
+            new = _placed(_taken_by(holding, mark), self._possible_rows(holding, claim))
+            if claim.owner != holding.owner:
+                return new._replace(adopted=bool(self.rows_of(holding, claim.owner)))
+            return new
         self.pending[name] = Pending([mark], False, self.left.get(name))
         if not adds:
             self.uncounted.add(name)
@@ -836,11 +941,21 @@ class RegistryModel:
         if name not in self.held:
             return
         taken = [mark for mark in marks if mark.rows >= 0]
-        rows_now = _rows(holding, was_held, marks)
+        rows_now = _rows(self.rows_of(holding) * was_held, marks)
+        if marks and self.shared.get(name):
+            self._finish_shared(holding, marks, rows_now)
+            return
         if not rows_now:
             last, self.by = marks[-1], marks[-1].claim.by
             options: Any = {"skip": last.claim.skip_hold_back}
-            options["held_for"] = taken[-1].claim if taken else holding
+            options["held_for"] = (
+                _placed(
+                    _taken_by(holding, taken[-1]),
+                    [(taken[-1].claim.owner, taken[-1].claim.database)],
+                )
+                if taken
+                else holding
+            )
             if last.to_name and last.claim.owner == holding.owner and not last.claim.skip_redirect:
                 self._end(holding, "RENAMED_AWAY", last.to_name, last.to_revision, **options)
             else:
@@ -850,12 +965,34 @@ class RegistryModel:
         new = _placed(_taken_by(holding, taken[-1]) if taken else holding, rows_now)
         override = any(mark.claim.override for mark in taken if mark.claim.owner == new.owner)
         if new.owner != holding.owner:
+            new = new._replace(adopted=False)
             self.by = taken[-1].claim.by
             self._note_past(holding, self.by)
             (self.overridden.add if override else self.overridden.discard)(name)
             self.since[name], self.given_by[name] = self.time_ms, self.by
         kind = "CONFIRMED" if new.owner == holding.owner else "HANDED_OVER"
         self._replace(new, kind, override=override)
+
+    def _finish_shared(
+        self, holding: Holding, marks: list[Mark], now: list[tuple[str, str]]
+    ) -> None:
+        name, before = holding.name, self.shared[holding.name]
+        shown = {row[0]: row[2] for row in self.rows_of(holding)}
+        shown |= {mark.claim.owner: mark.display_name for mark in marks if mark.rows >= 0}
+        self.shared[name] = [(*row, shown[row[0]]) for row in now if row[0] != holding.owner]
+        self._give_keys(name, self.keys_of[name])
+        if holding.owner in dict(now):
+            kept = _placed(holding, now)._replace(display_name=shown[holding.owner])
+            self._replace(kept, "CONFIRMED")
+            return
+        if self.shared[name] != before:
+            holding = self._replace(holding, "UPDATED")
+        last = [m.claim for m in marks if m.claim.owner == holding.owner or not now][-1]
+        self.by = last.by
+        row = holding._replace(
+            owner=last.owner, database=last.database, display_name=shown.get(last.owner, name)
+        )
+        self._end(holding, "RELEASED", skip=last.skip_hold_back, held_for=row)
 
     # -- policies --------------------------------------------------------------------------------
 
@@ -874,11 +1011,8 @@ class RegistryModel:
             self._tell("POLICY_ACTIVE", namespace)
             self.spaces[namespace] = Space(self.revision, policy)
             return self._say("POLICY_ACTIVE")
-        keeps = command.keep_look_alikes
-        self._tell("POLICY_PENDING", namespace, override=keeps)
-        self.spaces[namespace] = Space(
-            space.version, space.policy, self.revision, policy, "", keeps
-        )
+        self._tell("POLICY_PENDING", namespace)
+        self.spaces[namespace] = Space(space.version, space.policy, self.revision, policy)
         return self._say("POLICY_PENDING")
 
     def _index(self, command: IndexNames) -> Answer:
@@ -897,18 +1031,16 @@ class RegistryModel:
                     self.spaces[namespace] = space._replace(cursor=cursor)
                     return self._say("POLICY_PENDING")
                 new = tuple(key for key in judged[name] if key not in self.keys_of[name])
-                keeps = space.keeps_look_alikes
-                twin = self._in_group(name, new) if keeps else self._twin(name, None, new)
+                twin = self._in_group(name, new)
                 if twin is not None:
                     self._abandon(namespace)
                     return twin._replace(
                         verdict="POLICY_ABANDONED", revision=self.revision, in_way=name, held_for=""
                     )
+                self._keep_look_alike(holding, new)
                 self._give_keys(name, new)
                 if space.pending and space.pending.names_per_owner_max is not None:
                     self.uncounted.discard(name)
-                if keeps:
-                    self.excepted.add(name)
             cursor = name
         space = space._replace(cursor=cursor)
         checked = {name: (canonical, keys) for name, canonical, keys in command.held_back}
@@ -923,6 +1055,13 @@ class RegistryModel:
         self.spaces[namespace] = Space(space.pending_version, space.pending)
         return self._say("POLICY_ACTIVE")
 
+    def _keep_look_alike(self, holding: Holding, new: Keys) -> None:
+        name = holding.name
+        if not holding.adopted and self._twin(name, None, new):
+            self._replace(holding._replace(adopted=True), "UPDATED", override=True)
+            self._give_keys(name, self.keys_of[name] if name in self.pending else ())
+            self.excepted.add(name)
+
     def held_back_in(self, namespace: str) -> list[str]:
         """The names that are held back, in byte order."""
         waiting = (name for name, left in self.left.items() if left.until_ms > self.time_ms)
@@ -933,7 +1072,9 @@ class RegistryModel:
     def _hold_back_as(self, name: str, canonical: str, keys: Keys) -> None:
         self._give_keys(name, tuple(key for key in keys if key not in self.keys_of[name]))
         plain = Left(self.left[name].owner, self.left[name].until_ms, 0, "", 0)
-        plain = plain._replace(reconciled=self.left[name].reconciled)
+        plain = plain._replace(
+            **{f: getattr(self.left[name], f) for f in ("reconciled", "row", "adopted")}
+        )
         is_held = self.standing(canonical) is not None
         hold_backs: Any = self.interrupted if is_held else self.left
         other = hold_backs.get(canonical)
@@ -968,8 +1109,12 @@ class RegistryModel:
         if kind == b"n":
             holding = self.held.get(rest.decode())
             is_free = holding and holding.name not in self.pending
-            if holding and is_free and _is_erased(command, holding.name, holding.owner):
-                self._end(holding, "ERASED")
+            if (
+                holding
+                and is_free
+                and any(_is_erased(command, holding.name, row[0]) for row in self.rows_of(holding))
+            ):
+                self._give_up(holding, command.owner, "ERASED")
                 return "RELEASED"
         elif kind == b"b":
             left = self.left.get(name := rest.decode())
@@ -1037,21 +1182,42 @@ class RegistryModel:
         return Answer("HELD_BACK", self.revision, until_ms=left.until_ms)
 
     def _twin(
-        self, name: str, owner: str | None, keys: Keys, leaving: str = "", reconciling: bool = False
+        self,
+        name: str,
+        owner: str | None,
+        keys: Keys,
+        leaving: str = "",
+        reconciling: bool = False,
+        *,
+        row: Row = ("", "", ""),
+        claim: Claim | None = None,
     ) -> Answer | None:
-        return self._newest_twin(name, owner, keys, leaving, reconciling) or self._held_twin(
-            name, keys, leaving
-        )
+        last = self._last(name, row)
+        found = self._newest_twin(name, owner, keys, leaving, reconciling, last=last)
+        return found or self._held_twin(name, keys, leaving, claim, last)
 
     def _newest_twin(
-        self, name: str, owner: str | None, keys: Keys, leaving: str, reconciling: bool = False
+        self,
+        name: str,
+        owner: str | None,
+        keys: Keys,
+        leaving: str,
+        reconciling: bool,
+        *,
+        last: Holding | Left | None,
     ) -> Answer | None:
         for key in keys:
             for other in takewhile(leaving.__ne__, self._names_with(name, key)):
-                if other != name and (holding := self.standing(other)) is not None:
+                if (
+                    other != name
+                    and (holding := self.standing(other))
+                    and not _coexist(last, holding)
+                ):
                     return self._say(_exclusion(name, other), holding)
                 left = self.left.get(other)
                 if not left or left.until_ms <= self.time_ms or (reconciling and left.reconciled):
+                    continue
+                if other != name and _coexist(last, left):
                     continue
                 if left.owner is None:
                     return Answer("HELD_BACK", self.revision, None, left.until_ms)
@@ -1064,12 +1230,21 @@ class RegistryModel:
         return None
 
     def _held_twin(
-        self, name: str, keys: Keys, leaving: str, claim: Claim | None = None
+        self,
+        name: str,
+        keys: Keys,
+        leaving: str,
+        claim: Claim | None = None,
+        last: Holding | Left | None = None,
     ) -> Answer | None:
         for key in keys:
             for other in self._names_with(name, key):
                 there = None if other in (name, leaving) else self.standing(other)
-                if there is not None and not (claim and self._is_vacated(there, claim)):
+                if (
+                    there
+                    and not _coexist(last, there)
+                    and not (claim and self._is_vacated(there, claim))
+                ):
                     return self._say(_exclusion(name, other), there)
         return None
 
@@ -1111,9 +1286,10 @@ class RegistryModel:
             return self._say("NAME_NOT_FOUND")
         if holding.request_id == command.request_id:
             return self._say("REQUEST_ID_REUSED")
-        if holding.owner != command.owner:
+        own = self.rows_of(holding, command.owner)
+        if holding.owner != command.owner and not (own and isinstance(command, Release | Rename)):
             return self._say("NOT_OWNER", holding)
-        if _lacks(command, holding.database, holding.moving_from):
+        if _lacks(command, *(row[1] for row in own)):
             return self._say("OUT_OF_REACH")
         if fence not in (0, holding.revision) or command.mod_revision not in (0, holding.changed):
             return self._say("STALE_FENCE", holding)
@@ -1131,6 +1307,10 @@ class RegistryModel:
         self.interrupted[name] = left if left and left.until_ms > self.time_ms else None
         for names in (self.overridden, self.excepted):
             (names.add if override else names.discard)(name)
+        if left and self.interrupted[name] and left.adopted and left.owner == holding.owner:
+            holding = holding._replace(adopted=True)
+        if holding.adopted:
+            self.excepted.add(name)
         self.keys_of[name] = ()
         self._give_keys(name, self._keys(name))
         self.held[name] = holding
@@ -1147,26 +1327,47 @@ class RegistryModel:
         to_revision: int = 0,
         *,
         skip: bool = False,
-        held_for: Holding | Left | Claim | None = None,
+        held_for: Holding | Left | None = None,
     ) -> None:
         name = holding.name
         del self.held[name]
         self.uncounted.discard(name)
         request_id = _scoped(holding.request_id, name)
-        if request_id not in self.memory:
+        if holding.request_id and request_id not in self.memory:
             granted = Answer("GRANTED", holding.revision, holding)
             what = self.granted[holding.revision][0]
             self.memory[request_id] = Memory(what, granted, self.time_ms)
         if kind != "ERASED":
             self._note_past(holding, "" if kind == "EXPIRED" else self.by, skip=skip)
         self._tell(kind, name, to_name, holding, override=skip)
-        if not skip:
-            owner = (held_for or holding).owner
-            self._leave(holding, owner, to_name, to_revision or self.revision + 1)
+        if others := self.shared.get(name):
+            self._pass_on(name, others)
+        elif not skip:
+            last = held_for or holding
+            row = last.row if isinstance(last, Left) else (last.database, last.display_name)
+            holding = holding._replace(database=row[0], display_name=row[1], adopted=last.adopted)
+            self._leave(holding, last.owner, to_name, to_revision or self.revision + 1)
+
+    def _pass_on(self, name: str, others: list[Row]) -> None:
+        owner, revision = others[0][0], self.revision + 1
+        shown = [row[2] for row in others if row[0] == owner][-1]
+        new = Holding(
+            name, shown, owner, b"", b"", revision, revision, self.time_ms, 0, adopted=True
+        )
+        self.held[name] = self.changed_to[revision] = _placed(new, [row[:2] for row in others])
+        self._unshare(name, owner)
+        self._give_keys(name, self.keys_of[name])
+        self.overridden.add(name)
+        self.excepted.add(name)
+        self.since[name], self.given_by[name] = self.time_ms, self.by
+        self._tell("REGISTERED", name, "", new, override=True)
+
+    def _age_ms(self, holding: Holding) -> int:
+        return 10**18 if holding.adopted else self.time_ms - holding.time_ms
 
     def _leave(self, holding: Holding, owner: str | None, to_name: str, to_revision: int) -> None:
         name, policy = holding.name, self.space(holding.name).in_force
-        held_ms, before = self.time_ms - holding.time_ms, self.interrupted[name]
+        held_ms, before = self._age_ms(holding), self.interrupted[name]
         period_ms = (
             0 if holding.expire_ms or name in self.pending else policy.hold_back.period_ms(held_ms)
         )
@@ -1189,6 +1390,8 @@ class RegistryModel:
                 held_ms,
                 most is not None,
                 reconciled,
+                (holding.database, holding.display_name),
+                holding.adopted,
             )
         counted = [
             other
@@ -1246,21 +1449,31 @@ def _lacks(command: Change | Claim, *databases: str) -> bool:
     return any(each and not {"", f"{each}:"} & {*command.reach.databases} for each in databases)
 
 
-def _rows(holding: Holding, was_held: bool, marks: list[Mark]) -> list[tuple[str, str]]:
+def _row(wanted: Wanted) -> Row:
+    return wanted.owner, wanted.database, wanted.display_name
+
+
+def _claimed(claim: Claim, new: Candidate) -> Row:
+    return claim.owner, claim.from_database or claim.database, new.written or new.name
+
+
+def _coexist(last: Holding | Left | None, twin: Holding | Left) -> bool:
+    """Whether a returning row may have its name beside a look-alike."""
+    return last is not None and last.adopted + twin.adopted > (last.owner == twin.owner)
+
+
+def _rows(before: list[Row], marks: list[Mark]) -> list[tuple[str, str]]:
     """The owners and databases of the rows with the name. A row's copy comes after it."""
-    places: dict[str, list[str]] = {}
-    if was_held:
-        places[holding.owner] = [holding.moving_from] * bool(holding.moving_from)
-        places[holding.owner].append(holding.database)
+    now = [row[:2] for row in before]
     for claim, change, *_ in marks:
-        own, source = places.setdefault(claim.owner, []), claim.from_database or claim.database
-        if change < 1 and "" in own:
-            own.remove("")  # the same row, imported without its database
-        if claim.database in own and (change < 0 or claim.from_database):
-            own.remove(claim.database)
-        for database in (source, claim.database) if change >= 0 else ():
-            own += [database] * (database not in own)
-    return [(owner, database) for owner, own in places.items() for database in own]
+        own, source = (claim.owner, claim.database), claim.from_database or claim.database
+        if change < 1 and (claim.owner, "") in now:
+            now.remove((claim.owner, ""))  # the same row, imported without its database
+        if own in now and (change < 0 or claim.from_database):
+            now.remove(own)
+        for row in ((claim.owner, source), own) if change >= 0 else ():
+            now += [row] * (row not in now)
+    return now
 
 
 def _placed(holding: Holding, rows_now: list[tuple[str, str]]) -> Holding:
@@ -1332,6 +1545,7 @@ def as_holding(record: Record | None) -> Holding | None:
         record.expire_time_ms,
         record.database,
         record.moving_from,
+        record.adopted,
     )
 
 

@@ -103,7 +103,12 @@ def _wanted(draw: st.DrawFn) -> Wanted:
     ttl_ms = draw(st.sampled_from((PERMANENT, PERMANENT, 0, 60_000, 10**12)))
     written = "" if shown == name else shown
     wanted = Wanted(name, b"", draw(_owners), payload, written, ttl_ms, override=draw(_rarely))
-    return replace(wanted, database="us", reconciling=True) if draw(_rarely) else wanted
+    if not draw(_rarely):
+        return wanted
+    row = Wanted(
+        name, b"", wanted.owner, written=written, database=draw(st.sampled_from(("eu", "us")))
+    )
+    return replace(row, adopted=True, may_override=not draw(_rarely))
 
 
 _one = st.lists(_wanted(), min_size=1, max_size=1)
@@ -297,12 +302,10 @@ def _settle(outcomes: list[tuple[int, bool]], database: str, reach: Reach = ALL_
     return make
 
 
-def _put(namespace: str, policy: Policy, right: bool, keep: bool = False) -> Make:
+def _put(namespace: str, policy: Policy, right: bool, any_version: bool = False) -> Make:
     def make(request_id: bytes, model: RegistryModel) -> Command:
-        version = None if right and keep else model.space(namespace).version + (not right)
-        return PutNamespace(
-            request_id, namespace, encode_policy(policy), version, _caller(model), keep
-        )
+        version = None if right and any_version else model.space(namespace).version + (not right)
+        return PutNamespace(request_id, namespace, encode_policy(policy), version, _caller(model))
 
     return make
 

@@ -1,8 +1,8 @@
 """The real registry against applications that follow the protocol of claims, under a full policy.
 
 `test_claims_protocol.py` explores every interleaving of a model. This test runs long random
-histories, with spellings, look-alikes, limits, moves and savepoints. It knows only the rows, and
-nothing of how the registry keeps claims.
+histories, with spellings, look-alikes, limits, moves, savepoints and adopted rows. It knows only
+the rows, and nothing of how the registry keeps claims.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from namestore.core import integrity, queries
-from namestore.core.commands import Candidate, Claim, PutNamespace, Settle
+from namestore.core.commands import Candidate, Claim, PutNamespace, Settle, Wanted, register
 from namestore.core.policy import HoldBack, Policy, Profile
 from namestore.core.values import Outcome, Verdict, encode_policy
 from namestore.server.service import policy_check
 from tests.support.registry_driver import RegistryDriver
 
 # The first four look alike. "Il" and "il" are spellings of one name, but only one looks like "ll".
-LABELS = ("ll", "l1", "1l", "Il", "il", "xy")
+LABELS = ("ll", "l1", "1l", "Il", "il", "xy", "x")  # only an adopted name can be as short as "x"
 # A database and an owner. The first two can move to the other database.
 ROWS = ("eu1", "us1", "eu2", "eu3", "us4")
 TWINS = {"eu1": "us1", "us1": "eu1"}
@@ -49,8 +49,15 @@ class Databases:
 
 
 class Applications(RuleBasedStateMachine):
-    @initialize(seconds=st.sampled_from((0, 3600)), look_alikes=st.booleans())
-    def begin(self, seconds: int, look_alikes: bool) -> None:
+    @initialize(
+        seconds=st.sampled_from((0, 3600)),
+        look_alikes=st.booleans(),
+        old=st.just({})
+        | st.dictionaries(
+            st.sampled_from(ROWS[1:]), st.sampled_from(("Il", "il", "ll", "x")), min_size=2
+        ),
+    )
+    def begin(self, seconds: int, look_alikes: bool, old: dict[str, str]) -> None:
         self.registry, self.databases, self.numbers = RegistryDriver(), Databases(), count()
         self.look_alikes = look_alikes
         policy = Policy(
@@ -59,9 +66,18 @@ class Applications(RuleBasedStateMachine):
             hold_back=HoldBack.fixed(seconds),
             redirect_after_rename=seconds > 0,
             names_per_owner_max=1,
+            length_min=2,
         )
         policy_check.compiled(encode_policy(policy))
         self.registry.decide(PutNamespace(b"put", "user", encode_policy(policy), 0))
+        self.databases.rows, self.old = dict(old), {row[2:]: each for row, each in old.items()}
+        for row, label in old.items():
+            name = f"user:{label}"
+            wanted = Wanted(
+                name, row.encode(), row[2:], database=row[:2], adopted=True, may_override=True
+            )
+            book = policy_check.rulebook(self.registry.view(), [name])
+            self.registry.decide(policy_check.check(book, register([wanted]), 0).command)
 
     @rule(
         transaction=st.sampled_from(TRANSACTIONS),
@@ -101,7 +117,11 @@ class Applications(RuleBasedStateMachine):
         )
         book = policy_check.rulebook(self.registry.view(), [claim.any_name])
         self.registry.clock_ms += 1
-        (outcome,) = self.registry.decide(policy_check.check(book, claim, 0).command)
+        checked, refused = policy_check.check(book, claim, 0)
+        if refused:
+            assert (label, copy_of) == ("x", "")
+            return
+        (outcome,) = self.registry.decide(checked)
         if outcome.verdict is Verdict.CLAIMED:
             own.append(Write(claim.claim_id, row, label, copy_of))
         else:
@@ -112,8 +132,12 @@ class Applications(RuleBasedStateMachine):
         if outcome.verdict is not Verdict.HELD_BACK and not self.registry.meta.claim_count:
             rows = self.databases.rows
             is_twice = TWINS.get(row) in rows and outcome.verdict is Verdict.OWNER_LIMIT
-            assert is_twice or any(
-                self._conflict(label, rows[each]) for each in rows if each != row
+            # A shared name keeps the keys of the spellings that its other rows had.
+            was_shared = "Il" in self.old.values() and outcome.verdict is Verdict.CONFUSABLE
+            assert (
+                is_twice
+                or was_shared
+                or any(self._conflict(label, rows[each]) for each in rows if each != row)
             )
 
     @rule(transaction=st.sampled_from(TRANSACTIONS), kept=st.integers(0, 3))
@@ -149,17 +173,23 @@ class Applications(RuleBasedStateMachine):
     @invariant()
     def rows_differ_and_settled_names_equal_them(self) -> None:
         rows, view = self.databases.rows, self.registry.view()
+        old = {row for row in rows if self.old.get(row[2:], "").lower() == rows[row].lower()}
+        assert {row for row in rows if rows[row] == "x"} <= old
         for one, other in combinations(rows, 2):
-            assert one[2:] == other[2:] or not self._conflict(rows[one], rows[other])
+            assert (
+                {one, other} <= old
+                or one[2:] == other[2:]
+                or not self._conflict(rows[one], rows[other])
+            )
         records = {record.name: record for record in queries.records(view, "")}
         assert {f"user:{label.lower()}" for label in rows.values()} <= records.keys()
         for record in records.values():
             if not record.pending:
                 own = {row for row in rows if f"user:{rows[row].lower()}" == record.name}
-                places = {record.database, record.moving_from} - {""}
-                assert own == {database + record.owner for database in places}
-                if not TWINS.keys() & own:  # else, it may have the spelling of a former twin
-                    assert record.display_name == f"user:{rows[own.pop()]}"
+                shown = {r.database + r.owner: r.written or record.name for r in record.rows}
+                assert own == shown.keys()
+                for row in own - TWINS.keys():  # these may have the spelling of a former twin
+                    assert shown[row] == f"user:{rows[row]}"
                 assert record.counts_for_owner
 
     @invariant()

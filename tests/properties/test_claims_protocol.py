@@ -39,6 +39,7 @@ class Rule(Enum):
     AN_OVERRIDE_NEVER_PASSES_A_ROW = auto()
     KEEP_THE_OPTIONS_WITH_THE_CLAIM = auto()
     GRANT_ALL_CLAIMS_OF_A_CALL_OR_NONE = auto()
+    RECORD_EVERY_ROW_THAT_SHARES_A_NAME = auto()
 
 
 # A row outside its condition has its value in upper case. These changes write only the condition.
@@ -74,6 +75,13 @@ MOVE = [Change("eu1", "", moved_to="us1")], [Change("us1", "a", copy_of="eu1")]
 TWO_NAMES = [Change("eu1", "a", with_next=True), Change("eu1'", "b")]
 RIVALS = Scenario({}, [TWO_NAMES, [Change("us3", "b", with_next=True), Change("us3'", "a")]])
 SCENARIOS = {
+    "adopted rows give up their shared name, and sign-up": Scenario(
+        {"eu1": "a", "us2": "a"}, [[Change("eu1", "b")], [Change("us2", "")], [Change("eu3", "a")]]
+    ),
+    "an adopted row leaves its shared name, and returns": Scenario(
+        {"eu1": "a", "eu2": "a"},
+        [[Change("eu1", LEAVE), Change("eu1", ENTER)], [Change("eu2", "")]],
+    ),
     "two sign-ups with the same two names": RIVALS,
     "sign-up with two names, deletion before its settle, and sign-up": Scenario(
         {},
@@ -427,9 +435,12 @@ class Model:
     def violation(self) -> str | None:
         """Explores all states. Returns the first broken promise."""
         rows = frozenset(self.scenario.rows.items())
+        adopted = rows
+        if Rule.RECORD_EVERY_ROW_THAT_SHARES_A_NAME not in self.rules:
+            adopted = frozenset(row for row in rows if row[0][2] == min(rows_with(rows, row[1]))[2])
         first = State(
-            Name(rows_with(rows, "a")),
-            Name(rows_with(rows, "b")),
+            Name(rows_with(adopted, "a")),
+            Name(rows_with(adopted, "b")),
             rows,
             (Transaction(),) * len(self.scenario.transactions),
         )
@@ -495,7 +506,8 @@ def broken_promise(s: State, scenario: Scenario) -> str | None:
     for label in "ab":
         name: Name = getattr(s, label)
         rows = rows_with(s.rows, label)
-        if len({row[2:] for row, has in s.rows if has == label}) > 1:
+        are_adopted = all(scenario.rows.get(row) == has for row, has in s.rows if has == label)
+        if len({row[2:] for row, has in s.rows if has == label}) > 1 and not are_adopted:
             return "two owners or columns have one name"
         if not (name.marks or rows) and name.left != dict(s.ends).get(label, Left()):
             return "a name has not ended as its options say"

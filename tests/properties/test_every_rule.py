@@ -33,6 +33,11 @@ def held(name: str, *, right: bool = True, fence: str = "none", policy: str = "r
 
 # Requests, hours that pass, and retries: `-n` repeats the n-th request before it, and with another
 # request it is only its request_id. A text is an owner to erase.
+def adopt(name: str, *owners: str) -> make.Make:
+    many = [Wanted(name, b"", o, database="eu", adopted=True, may_override=True) for o in owners]
+    return make._register(many, True, Mode.INDEPENDENT)
+
+
 SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     take("user:lo"),
     take("user:lo", owner="bob"),
@@ -98,7 +103,7 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     make._settle([(1, True)], "eu", Reach(changed=("post:",))),
     make._settle([(1, False), (0, True)], "eu"),
     take("post:b", override=True),
-    make._put("user", FEW, right=True, keep=True),
+    make._put("user", FEW, right=True, any_version=True),
     make._index("user", 9, right=True),
     take("user:l0", owner="bob", override=True),
     make._rename(held("user:y"), "user:b", title=False, override=True, skip_hold_back=True),
@@ -125,7 +130,7 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     make._owned(Release, held("user:r"), reconciling=True),
     "eve",
     take("user:r"),
-    make._register([Wanted("user:r", b"", "kim", reconciling=True)], True, Mode.INDEPENDENT),
+    make._register([Wanted("user:r", b"", "kim", adopted=True)], True, Mode.INDEPENDENT),
     take("mail:a"),
     make._update(held("mail:a"), None, None, ("us", "eu")),
     make._update(held("mail:a"), None, None, ("us", "")),
@@ -153,6 +158,12 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     make._with(make._claim(held("team:c"), [], "", follow=False), skip_hold_back=True),
     make._settle([(0, True), (1, True), (2, True)], "eu"),
     take("team:c", owner="bob"),
+    adopt("team:s", "ann", "ann", "bob", "eve", "kim"),
+    make._claim(held("team:s"), ["team:t"], "", follow=False),
+    adopt("team:s", "cem"),
+    make._settle([(0, True)], "eu"),
+    "kim",
+    make._owned(Release, held("team:s")),
 )
 
 
@@ -184,5 +195,5 @@ def test_every_rule_matches_the_model() -> None:
         machine.outcomes_are_listed_for_the_sweep()
     machine.teardown()
     # Names of other namespaces: see tests/contract/test_one_name_for_each.py.
-    assert set(Verdict) - seen == {Verdict.EXCLUDED, Verdict.CLOSED}
+    assert set(Verdict) - seen == {Verdict.EXCLUDED, Verdict.CLOSED, Verdict.NOT_ALLOWED}
     assert {told.kind for told in machine.model.told.values()} == set(EventKind.__members__)

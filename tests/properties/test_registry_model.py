@@ -129,6 +129,9 @@ class RegistryMachine(RuleBasedStateMachine):
         assert (view.meta.revision, view.meta.name_count) == (model.revision, len(model.held))
         for name, record in zip(NAMES, queries.lookup(view, NAMES), strict=True):
             assert as_holding(record) == self._held_at(name)
+            others = record.shared_with if record else ()
+            rows = [(row.owner, row.database, row.written or name) for row in others]
+            assert rows == model.shared.get(name, [])
             left, waits = model.left.get(name), queries.held_back(view, name)
             over = left is None or left.until_ms <= view.meta.time_ms
             assert (waits is None) == over

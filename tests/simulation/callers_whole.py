@@ -217,6 +217,7 @@ _WISHES = (
     (14, "register"),
     (22, "reserve"),
     (12, "many"),
+    (7, "adopt"),
     (14, "confirm"),
     (9, "release"),
     (12, "update"),
@@ -288,7 +289,7 @@ class Wishes:
 
     def repair(self) -> Wish:
         """Returns the next request of an operator, which a closed registry also applies."""
-        kinds = self._many, self._many, self._release, self._confirm, self._update, self._page
+        kinds = self._many, self._adopt, self._release, self._confirm, self._update, self._page
         wish = self._rng.choice(kinds)()
         if wish.method.writes:
             wish.request.repair = True
@@ -346,6 +347,15 @@ class Wishes:
             pb.RegisterManyRequest(requests=wanted, mode=mode, short_answer=len(wanted) % 2 == 1),
         )
 
+    def _adopt(self) -> Wish:
+        """Adopts rows, whose names are often held. The caller then acts for the last of them."""
+        rng = self._rng
+        names = [rng.choice([self._name(), self._held()[0]]) for _ in range(rng.randrange(1, 4))]
+        owners = rng.choices(_OWNERS, k=len(names))
+        self._known[names[-1]] = owners[-1], 0
+        request = pb.AdoptRequest(names=names, owners=owners, database=rng.choice(["eu", "us", ""]))
+        return Wish(methods.METHODS[pb.AdoptRequest], request)
+
     def _alike(
         self, names: list[str], mode: pb.RegisterManyRequest.Mode.ValueType
     ) -> pb.RegisterManyRequest:
@@ -360,7 +370,6 @@ class Wishes:
             mode=mode,
             short_answer=len(names) % 2 == 1,
             database=self._rng.choice(["", "us"]),
-            reconciling=self._rng.random() < 0.5,
         )
 
     def _wanted(self, name: str, reserved: float) -> pb.RegisterRequest:
@@ -482,7 +491,6 @@ class Wishes:
             rng = self._rng
             most, indexes = rng.choice((None, 1, 2)), rng.random() < 0.7
             policy = replace(policy, held_back_per_owner_max=most, index_owners=indexes)
-            request.keep_look_alikes = rng.random() < 0.3
         fill_policy(request.namespace.policy, policy)
         return Wish(methods.METHODS[ns.PutNamespaceRequest], request)
 

@@ -15,7 +15,14 @@ from typing import Any
 
 from namestore.client.values import NameEvent
 from namestore.core import queries
-from namestore.core.commands import AbandonPolicy, Expire, IndexNames, KeepEvents, claim_request_id
+from namestore.core.commands import (
+    AbandonPolicy,
+    Expire,
+    IndexNames,
+    KeepEvents,
+    claim_request_id,
+    rows,
+)
 from namestore.core.policy import Profile
 from namestore.core.values import encode_policy
 from namestore.errors import ChangeUnderWay, NamestoreError, PermissionDenied
@@ -157,6 +164,8 @@ class Judge:
             return self._problem_of_policy(each)
         if isinstance(each.request, pb.SettleRequest):
             return self._problem_of_settle(each)
+        if isinstance(each.request, pb.AdoptRequest):
+            return self._problem_of_adoption(each)
         if isinstance(each.request, pb.EraseRequest) and isinstance(each.heard, ChangeUnderWay):
             return ""  # a search found a pending name, at a revision that the answer does not have
         if self._is_erased(each):
@@ -195,6 +204,24 @@ class Judge:
             if getattr(decided.command, "items", ()) == items and is_same and is_in_time:
                 return ""
         return "no committed entry has this answer"
+
+    def _problem_of_adoption(self, each: Asked) -> str:
+        """Checks that the answer for each row is that of a committed attempt."""
+        request, heard = each.request, each.heard
+        if not isinstance(heard, pb.AdoptResponse):
+            return "an adoption has no such error"
+        logged = set()
+        for decided, has_changed in self._ledger.adoptions:
+            if self._committed_at[decided.index] <= each.returned:
+                (wanted,), verdict = rows(decided.command), decided.answers[0].verdict
+                plain = {"GRANTED": "REGISTERED", "PRESENT": "PRESENT", "SHARED": "SHARED"}
+                outcome = plain.get(verdict, "ADOPTED" if has_changed else "REFUSED")
+                logged.add((wanted.display_name, wanted.owner, wanted.database, outcome))
+        for name, owner, result in zip(request.names, request.owners, heard.results, strict=True):
+            outcome = pb.AdoptResponse.Outcome.Name(result.outcome)
+            if outcome != "PENDING" and (name, owner, request.database, outcome) not in logged:
+                return f"no committed entry has this answer for {name}"
+        return ""
 
     def _is_erased(self, each: Asked) -> bool:
         """Whether an erasure may have changed the remembered answer before it was repeated."""
@@ -381,6 +408,9 @@ class Judge:
         word = name.partition(":")[2] if heard.available else heard.in_way
         causes = self._refusals_by_policy(asked, revision, word)
         if heard.available:
+            left = self._ledger.stood(name, revision).left
+            if left and left.owner == owner and left.until_ms > time_ms:  # the last holder returns
+                causes, held = set(), [h for h in held if not (left.adopted or h.adopted)]
             permanent = [holding for holding in held if not holding.expire_ms]
             causes |= self._conflicts(name, owner, permanent, revision, is_sure=True)
             return f"{name} was refused then: {causes}" if causes else ""
@@ -567,6 +597,7 @@ def as_shown(holding: Holding | None) -> Shown | None:
         holding.expire_ms,
         holding.database,
         holding.moving_from,
+        holding.adopted,
     )
 
 
@@ -751,6 +782,11 @@ def _check_names(model: RegistryModel, view: Any) -> None:
     standing = [as_shown(holding) for holding in held.values() if holding is not None]
     seen = [shown(name_record(record)) for record in queries.records(view, "")]
     _differ("names", standing, seen)
+    shared = {
+        record.name: [(r.owner, r.database, r.written or record.name) for r in record.shared_with]
+        for record in queries.shared_records(view, "")
+    }
+    _differ("shared names", {name: each for name, each in model.shared.items() if each}, shared)
     for name in names:
         left, waits = model.left.get(name), queries.held_back(view, name)
         over = left is None or left.until_ms <= model.time_ms

@@ -68,7 +68,7 @@ _PUNCTUATION = str.maketrans("", "", "-_.")
 
 def spelled(policy: Policy | None, name: str) -> str:
     """Returns the canonical form of a name."""
-    small = policy is not None and policy.profile is Profile.SLUG and "_" not in name
+    small = policy is not None and policy.profile is Profile.SLUG
     return name.lower() if small else name
 
 
@@ -153,6 +153,7 @@ class Ledger:
     Attributes:
         decided: Results by request_id.
         settles: All Settle commands that were decided. They have no request_id.
+        adoptions: The same for each adopted row, with whether it has changed the registry.
         happened: All changes, in order.
         resumed: By each revision at which a closed registry continued, the index of its entry.
         repaired: The request_ids that the log contains as repairs.
@@ -168,6 +169,7 @@ class Ledger:
         self.model = _Model()
         self.decided: dict[bytes, Decided] = {}
         self.settles: list[Decided] = []
+        self.adoptions: list[tuple[Decided, bool]] = []
         self.happened: list[Happened] = []
         self.resumed: dict[int, int] = {}
         self.closed_at: set[int] = set()  # the revisions that a closed registry has had
@@ -235,6 +237,9 @@ class Ledger:
         answers = tuple(model.decide(Repair(command) if is_repair else command))  # type: ignore[arg-type]
         for revision in range(before + 1, model.revision + 1):
             self._happen(index, revision, model.told[revision])
+        if isinstance(command, Register) and any(command.adopted):
+            self.adoptions.append((Decided(index, command, answers), model.revision > before))
+            return
         own = getattr(command, "request_id", None)
         request_id = command.request_ids[0] if isinstance(command, Register) else own
         if is_repair and request_id is not None:
@@ -262,7 +267,7 @@ class Ledger:
             subject, holding = name.partition(":")[0] + ":", None
         elif event.kind not in ENDS:
             # A rollback can bring a reservation back, and end it at once.
-            holding = self.model.held.get(name) or self.model.changed_to[revision]
+            holding = self.model.changed_to.get(revision) or self.model.granted[revision][1]
             self._last[name] = holding
         time_ms = self.model.time_ms
         what = revision, event.kind, subject, event.other, index, time_ms, holding
@@ -502,7 +507,7 @@ class Asked:
     def request_ids(self) -> list[bytes]:
         """The request_ids that the log may contain. Empty for reads."""
         request = self.request
-        if not self.method.writes or isinstance(request, pb.SettleRequest):
+        if not self.method.writes or isinstance(request, pb.SettleRequest | pb.AdoptRequest):
             return []
         if isinstance(request, pb.ClaimRequest):
             return [claim_request_id(request.claim_id)]
@@ -521,7 +526,7 @@ def wishes(request: Any) -> dict[bytes, object]:
             return {request.requests[0].request_id: ("register all", names)}
         case pb.RegisterManyRequest():
             return {one.request_id: ("register", _wanted(one)) for one in request.requests}
-        case pb.SettleRequest():
+        case pb.SettleRequest() | pb.AdoptRequest():
             return {}
         case pb.ClaimRequest():
             claims = tuple(
@@ -559,7 +564,6 @@ def wishes(request: Any) -> dict[bytes, object]:
                 space.name,
                 policy_of(space.policy),
                 expected,
-                request.keep_look_alikes,
             )
         case _:
             raise TypeError(f"no write: {request!r}")
@@ -591,7 +595,7 @@ def wished(command: Command) -> object:
         case Claim():
             return asked(command)
         case PutNamespace(_, namespace, policy, expected):
-            return "policy", namespace, decode_policy(policy), expected, command.keep_look_alikes
+            return "policy", namespace, decode_policy(policy), expected
         case _:
             return None
 
@@ -627,6 +631,7 @@ class Shown(NamedTuple):
     expire_ms: int
     database: str
     moving_from: str
+    adopted: bool
 
 
 def shown(record: pb.NameRecord) -> Shown:
@@ -642,4 +647,5 @@ def shown(record: pb.NameRecord) -> Shown:
         milliseconds(record.expire_time) if record.HasField("expire_time") else 0,
         record.database,
         record.moving_from,
+        record.adopted,
     )

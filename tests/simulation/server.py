@@ -18,6 +18,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
+from msgspec import structs
+
 from namestore._config import ClusterConfig, HistoryConfig, LimitsConfig, NodeConfig
 from namestore._engine import BarrierDone
 from namestore.core.commands import ALL_RIGHTS, Reach
@@ -128,6 +130,12 @@ class NodeServer:
             host.node_id,
             clock=self.loop.time,
             wall_clock=lambda: host.clock() + host.skew_ms / 1000,
+        )
+        # The model has no aliases. So a policy that needs them is dropped, as after a race.
+        namespaces: Any = self.node._namespaces
+        propose = namespaces._propose
+        namespaces._propose = lambda put, end: propose(
+            structs.replace(put, needs_aliases=False), end
         )
         self.failures = self.loop.failures
         self._limit = config.limits.request_timeout_ms / 1000

@@ -158,6 +158,7 @@ def record_message(record: NameRecord) -> pb.NameRecord:
         mod_revision=record.mod_revision,
         database=record.database,
         moving_from=record.moving_from,
+        adopted=record.adopted,
     )
     message.create_time.FromDatetime(record.create_time)
     if record.expire_time is not None:

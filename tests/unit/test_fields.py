@@ -21,7 +21,7 @@ from namestore.cli.output import json_line
 from namestore.client.values import Holding, record_from, register_result_from
 from namestore.core.commands import PERMANENT, Change, Mode, Update, Wanted, register
 from namestore.core.policy import PolicyReason
-from namestore.core.values import Outcome, Record, Verdict
+from namestore.core.values import Outcome, Record, Row, Verdict
 from namestore.errors import NotImplementedYet
 from namestore.policy import judge
 from namestore.rpc import requests, responses
@@ -63,7 +63,10 @@ def _other(field: Any) -> Any:
     """A value that the messages above do not have."""
     if field.message_type is not None:
         is_time = field.message_type.name in ("Duration", "Timestamp")
-        inner = {"claim_id": "d", "old_name": "user:x"} if field.name == "others" else None
+        inner = {
+            "others": {"claim_id": "d", "old_name": "user:x"},
+            "shared_with": {"owner": "x"},
+        }.get(field.name)
         value: Any = {"seconds": 7} if is_time else inner or {"name": "user:x"}
     elif field.enum_type is not None:
         return 1
@@ -139,7 +142,9 @@ def test_every_field_of_a_record_is_returned() -> None:
     short = {"name", "display_name", "owner", "payload", "create_revision", "create_time"}
     for field in pb.NameRecord.DESCRIPTOR.fields:
         name = own.get(field.name, field.name)
-        value = {str: "other", bytes: b"other", int: 9, bool: True}[type(getattr(record, name))]
+        value = {str: "other", bytes: b"other", int: 9, bool: True, tuple: (Row("bob"),)}[
+            type(getattr(record, name))
+        ]
         changed = replace(record, **{name: value})
         assert responses.name_record(changed) != plain, field.name
         if field.name not in short:
@@ -147,6 +152,7 @@ def test_every_field_of_a_record_is_returned() -> None:
 
 
 _KEPT = [name for name in Wanted.__struct_fields__ if name in Record.__struct_fields__]
+_KEPT.remove("adopted")  # a repeated adoption has another answer
 
 
 @pytest.mark.parametrize("field", _KEPT)

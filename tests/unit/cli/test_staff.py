@@ -27,9 +27,7 @@ def test_a_table_with_look_alikes_can_be_moved_in_either_order(run: Run) -> None
         return run("import", "-", "--prefix", prefix, *more, stdin=b"paypal\npaypa1\n").exit_code
 
     assert load("a:") == 0
-    refused = run("namespace", "set", "a", "--preset", "username")
-    assert (refused.exit_code, "--keep-look-alikes" in refused.stderr) == (1, True)
-    assert run("namespace", "set", "a", "--preset", "username", "--keep-look-alikes").exit_code == 0
+    assert run("namespace", "set", "a", "--preset", "username").exit_code == 0
     assert run("namespace", "set", "b", "--preset", "username").exit_code == 0
     assert (load("b:"), load("b:", "--override")) == (1, 0)
 

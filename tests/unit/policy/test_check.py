@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 from namestore.core.policy import Policy, Profile
-from namestore.policy.check import Conflict, check, check_held
+from namestore.policy.check import Conflict, check
 
 USERS = Policy(profile=Profile.USERNAME, length_min=2, look_alikes=True, reserved=("admin", "x*"))
 
 
 def _found(policy: Policy, names: list[str]) -> list[tuple[Conflict, str, str]]:
     return [finding[:3] for finding in check(policy, names)]
-
-
-def _found_held(policy: Policy, names: list[tuple[str, str]]) -> list[tuple[Conflict, str, str]]:
-    return [finding[:3] for finding in check_held(policy, names)]
 
 
 def test_each_kind_of_conflict_is_found_once_and_with_the_other_name() -> None:
@@ -40,21 +36,6 @@ def test_squeezed_names_are_equal() -> None:
         *squeezed,
         (Conflict.LOOK_ALIKE, "f\u043eobar", "foo-bar"),
     ]
-
-
-def test_a_held_name_that_would_be_stored_as_another_is_found() -> None:
-    """Such a name would become unreachable."""
-    assert _found(USERS, ["Alice", "bob"]) == []
-    held = [("Alice", "Alice"), ("bob", "Bob"), ("zo\u00e9", "zoe\u0301")]
-    assert _found_held(USERS, held) == [(Conflict.MOVED, "Alice", "alice")]
-
-
-def test_held_names_are_judged_by_their_display_names() -> None:
-    held = [("alice", "Alice"), ("bob", "BOB"), ("admin", "ADMIN")]
-    assert _found_held(USERS, held) == [(Conflict.RESERVED, "admin", "admin")]
-    held = [("paypal", "paypal"), ("paypai", "paypaI"), ("foo", "foo")]
-    assert _found_held(USERS, held) == [(Conflict.LOOK_ALIKE, "paypai", "paypal")]
-    assert _found_held(USERS, held[::-1]) == [(Conflict.LOOK_ALIKE, "paypal", "paypai")]
 
 
 def test_names_that_share_a_key_of_the_group_are_found() -> None:

@@ -118,6 +118,10 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
         ("", {"names": ["user:c"], "mode": 1}, 400, {"field": "mode"}),
         ("", {"names": ["user:c"], "requests": [{}]}, 400, {"field": "names"}),
     ),
+    "POST /v1/names:adopt": (
+        ("", {"names": ["user:a", "user:c", "no namespace"], "owners": ["x", "y", "z"]}, 200, {}),
+        ("", {"names": ["user:c"], "owners": ["x", "y"]}, 400, {"field": "owners"}),
+    ),
     "POST /v1/names:check": (
         ("", {"names": ["user:new"]}, 200, {"results": [FREE | {"name": "user:new"}]}),
         ("", {"names": ["user:a", "no namespace"]}, 200, {"revision": "2"}),

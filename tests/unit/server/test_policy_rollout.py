@@ -11,8 +11,6 @@ import pytest
 from namestore import errors
 from namestore.core.commands import AbandonPolicy, decode_command
 from namestore.core.queries import namespace_state
-from namestore.core.values import Verdict
-from namestore.rpc import requests
 from namestore.server.service import policy_rollout
 from namestore.server.service.node import Node
 from namestore.server.service.policy_rollout import CONFLICTS_LISTED_MAX
@@ -71,21 +69,20 @@ async def test_an_accepted_policy_is_never_reported_as_not_applied(
 
 
 async def test_conflicting_names_refuse_the_policy(node: Node, fake: FakeEngine) -> None:
-    fill(fake, ["paypal", "paypa1", "Big", "two words"])
+    fill(fake, ["paypal", "paypa1", "Big", "big", "Two words", "two Words"])
     answer = await node.put_namespace(put(), WAIT)
     assert not answer.accepted
     assert {(item.name, item.other, item.kind) for item in answer.conflicts} == {
-        ("user:Big", "user:big", ns.PolicyConflict.MOVED),
-        ("user:paypal", "user:paypa1", ns.PolicyConflict.LOOK_ALIKE),
-        ("user:two words", "", ns.PolicyConflict.INVALID),
+        ("user:Big", "user:big", ns.PolicyConflict.EQUAL),
+        ("user:two Words", "user:Two words", ns.PolicyConflict.EQUAL),
     }
-    assert answer.conflict_count == 3
+    assert answer.conflict_count == 2
     assert fake.calls.proposals == []
     assert await stands(node) == ns.Namespace(name="user")
 
 
 async def test_the_list_of_conflicts_is_bounded(node: Node, fake: FakeEngine) -> None:
-    fill(fake, [f"Big{n}" for n in range(CONFLICTS_LISTED_MAX + 20)])
+    fill(fake, [f"{b}ig{n}" for b in "bB" for n in range(CONFLICTS_LISTED_MAX + 20)])
     answer = await node.put_namespace(put(), WAIT)
     assert len(answer.conflicts) == CONFLICTS_LISTED_MAX
     assert answer.conflict_count == CONFLICTS_LISTED_MAX + 20
@@ -148,45 +145,23 @@ async def test_a_pending_policy_is_reported_as_pending(node: Node, fake: FakeEng
 
 
 @pytest.mark.parametrize(
-    ("policy", "label", "names", "kind"),
+    ("old", "label", "names", "kind"),
     (
-        (USERNAME, "Bea", ("user:Bea", "user:bea"), ns.PolicyConflict.MOVED),
-        (USERNAME, "paypa1", ("user:paypal", "user:paypa1"), ns.PolicyConflict.LOOK_ALIKE),
-        (ns.Policy(look_alikes=True), GROWS, (f"user:{GROWS}", ""), ns.PolicyConflict.INVALID),
+        (GROWS, "Bea", ("user:Bea", "user:bea"), ns.PolicyConflict.MOVED),
+        ("Bea", "bea", ("user:Bea", "user:bea"), ns.PolicyConflict.EQUAL),
+        ("Bea", "BEA", ("user:Bea", "user:BEA"), ns.PolicyConflict.EQUAL),
     ),
 )
 async def test_a_conflicting_name_registered_after_the_check_drops_the_policy(
-    node: Node, fake: FakeEngine, policy: ns.Policy, label: str, names: Any, kind: int
+    node: Node, fake: FakeEngine, old: str, label: str, names: Any, kind: int
 ) -> None:
-    fill(fake, ["paypal"])
+    fill(fake, [old])
     fake.before = lambda: fill(fake, [label])
-    answer = await node.put_namespace(put(policy), WAIT)
+    answer = await node.put_namespace(put(), WAIT)
     assert not answer.accepted
     assert [(item.name, item.other, item.kind) for item in answer.conflicts] == [(*names, kind)]
     assert answer.namespace == ns.Namespace(name="user")
     assert not namespace_state(fake.registry.view(), "user").pending_version
-
-
-async def test_a_conflicting_hold_back_drops_the_policy(node: Node, fake: FakeEngine) -> None:
-    """A look-alike of an existing name is registered and released during the rollout. The conflict
-    lists both names."""
-    held_back = ns.HoldBack(minimum_s=3600, maximum_s=3600)
-    lives = ns.Policy(hold_back=held_back)
-    in_force = (await node.put_namespace(put(lives), WAIT)).namespace.policy_version
-    await node.register(pb.RegisterRequest(name="user:paypa1", owner="ann"), WAIT)
-    alike = ns.Policy(hold_back=held_back, look_alikes=True)
-    begun = requests.put_command(put(alike, expected_version=in_force))
-    assert fake.registry.decide(begun)[0].verdict is Verdict.POLICY_PENDING
-    taken = pb.RegisterRequest(name="user:paypal", owner="bob")
-    assert (await node.register(taken, WAIT)).registered
-    await node.release(pb.ReleaseRequest(name="user:paypal", owner="bob"), WAIT)
-    answer = await node.put_namespace(put(alike, expected_version=in_force), WAIT)
-    assert not answer.accepted
-    (conflict,) = answer.conflicts
-    assert (conflict.name, conflict.other) == ("user:paypa1", "user:paypal")
-    assert "held back" in conflict.message
-    assert answer.namespace.policy_version == in_force
-    assert not answer.namespace.pending_version
 
 
 async def test_a_draining_node_leaves_a_pending_policy_to_the_others(

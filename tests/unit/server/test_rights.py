@@ -266,7 +266,6 @@ _EXCEPTIONS = (
     ("claim", pb.ClaimRequest(names=["user:a"], override=True)),
     ("check", pb.CheckRequest(names=["user:a"], override=True)),
     ("claim", pb.ClaimRequest(old_name="user:a", skip_hold_back=True)),
-    ("put_namespace", namespaces_pb2.PutNamespaceRequest(namespace=_SPACE, keep_look_alikes=True)),
 )
 
 
@@ -283,7 +282,7 @@ async def test_an_exception_needs_the_right_override_for_its_name(call: str, req
 
 _FOR_RECONCILING = (
     ("release", pb.ReleaseRequest(name="user:a", reconciling=True), "list:user:"),
-    ("register_many", pb.RegisterManyRequest(names=["user:a"], reconciling=True), "list:user:"),
+    ("adopt", pb.AdoptRequest(names=["user:a"], owners=[""]), "list:user:"),
     ("register_many", pb.RegisterManyRequest(names=["user:a"], database="eu"), "claim:eu:"),
     ("update", pb.UpdateRequest(name="user:a", database="eu"), "claim:eu:"),
     ("update", pb.UpdateRequest(name="user:a", database="us", moving_from="eu"), "claim:eu:"),
