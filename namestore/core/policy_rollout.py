@@ -84,8 +84,7 @@ def index_names(txn: Transaction, command: IndexNames) -> Outcome:
     reached_end = len(names) < WALK_MAX
     for name in names:
         record = holder(txn, name)
-        # Names registered since were already checked under the pending policy.
-        if record is not None and record.create_revision < space.pending_version:
+        if record is not None and is_unchecked(record, space):
             if name not in checked:
                 reached_end = False
                 break
@@ -135,9 +134,16 @@ def _index_hold_backs(txn: Transaction, command: IndexNames, space: NamespaceSta
     return None if len(names) < WALK_MAX else names[-1]
 
 
+def is_unchecked(record: Record, space: NamespaceState) -> bool:
+    """Whether a name is older than the pending policy. A shared name passes on with no request."""
+    return record.create_revision < space.pending_version or not record.request_id
+
+
 def lacks_keys(left: HeldBack, space: NamespaceState, time_ms: int) -> bool:
-    """Whether a name is held back, and was granted before the pending policy was set."""
-    return left.until_ms > time_ms and left.create_revision < space.pending_version
+    """Whether a name is held back, and may be older than the pending policy."""
+    return left.until_ms > time_ms and (
+        left.adopted or left.create_revision < space.pending_version
+    )
 
 
 def abandon_policy(txn: Transaction, command: AbandonPolicy) -> Outcome:

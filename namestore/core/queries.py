@@ -28,7 +28,7 @@ from namestore.core.idempotency import (
 from namestore.core.keys import StateReader
 from namestore.core.lifecycle import holder, names_with
 from namestore.core.limits import BATCH_REQUESTS_MAX
-from namestore.core.policy_rollout import WALK_MAX, lacks_keys
+from namestore.core.policy_rollout import WALK_MAX, is_unchecked, lacks_keys
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     CHUNK_EVENTS_MAX,
@@ -375,7 +375,7 @@ def names_to_index(
     older = (
         record
         for record in records(view, f"{namespace}:", space.cursor)
-        if record.create_revision < space.pending_version
+        if is_unchecked(record, space)
     )
     return list(islice(older, count))
 

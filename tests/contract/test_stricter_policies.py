@@ -69,11 +69,9 @@ def test_a_policy_checks_the_spelling_that_a_claim_may_commit(names: NameStore) 
     put(names)
     names.register_many([("user:paypal", "ann"), ("user:paypai", "bob")])
     names.claims.claim("1", "eu", "bob", names=["user:paypaI"], old_name="user:paypai")
-    stricter = policy_from({"profile": "username", "look_alikes": True})
-    assert names.put_namespace("user", stricter, dry_run=True).conflict_count == 1
-    assert not put(names, look_alikes=True)
-    names.claims.settle("eu", rolled_back=["1"])
     assert put(names, look_alikes=True)
+    names.release("user:paypal", "ann", skip_hold_back=True)
+    assert names.register("user:paypal", "eve").refusal is Refusal.CONFUSABLE
 
 
 @pytest.mark.parametrize("outcome", ("committed", "rolled_back"))

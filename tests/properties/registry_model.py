@@ -1026,7 +1026,7 @@ class RegistryModel:
             if name <= cursor:
                 continue
             holding = self.standing(name)
-            if holding is not None and holding.revision < space.pending_version:
+            if holding and (holding.revision < space.pending_version or not holding.request_id):
                 if name not in judged:
                     self.spaces[namespace] = space._replace(cursor=cursor)
                     return self._say("POLICY_PENDING")
@@ -1045,7 +1045,8 @@ class RegistryModel:
         space = space._replace(cursor=cursor)
         checked = {name: (canonical, keys) for name, canonical, keys in command.held_back}
         for name in self.held_back_in(namespace):
-            if name > space.held_back_cursor and self.left[name].revision < space.pending_version:
+            is_older = self.left[name].adopted or self.left[name].revision < space.pending_version
+            if name > space.held_back_cursor and is_older:
                 if name not in checked:
                     self.spaces[namespace] = space
                     return self._say("POLICY_PENDING")

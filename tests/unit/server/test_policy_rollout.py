@@ -11,6 +11,8 @@ import pytest
 from namestore import errors
 from namestore.core.commands import AbandonPolicy, decode_command
 from namestore.core.queries import namespace_state
+from namestore.core.values import Verdict
+from namestore.rpc import requests
 from namestore.server.service import policy_rollout
 from namestore.server.service.node import Node
 from namestore.server.service.policy_rollout import CONFLICTS_LISTED_MAX
@@ -226,3 +228,14 @@ async def test_policies_cannot_be_set_or_read_without_a_majority(
     with pytest.raises(errors.ShuttingDown):
         await node.put_namespace(put(), WAIT)
     await asyncio.wait_for(node.drained(), 10)
+
+
+async def test_a_name_that_passes_on_during_a_rollout_gets_its_keys(
+    node: Node, fake: FakeEngine
+) -> None:
+    await node.adopt(pb.AdoptRequest(names=["user:paypal"] * 2, owners=["ann", "bob"]), WAIT)
+    assert fake.registry.decide(requests.put_command(put()))[0].verdict is Verdict.POLICY_PENDING
+    await node.release(pb.ReleaseRequest(name="user:paypal", owner="ann"), WAIT)
+    assert (await node.put_namespace(put(), WAIT)).accepted
+    alike = await node.register(pb.RegisterRequest(name="user:paypa1"), WAIT)
+    assert alike.refusal == pb.CONFUSABLE

@@ -759,11 +759,11 @@ async def test_labels_are_examined_only_where_they_decide_a_right() -> None:
 
 
 async def test_a_policy_shows_existing_names_only_to_callers_that_may_list(node: Node) -> None:
-    """Otherwise a dry run with a policy that refuses every name would list them."""
-    await node.register(pb.RegisterRequest(name="user:secret"), 5)
-    space = namespaces_pb2.Namespace(name="user", policy=namespaces_pb2.Policy(length_max=1))
+    """Otherwise a dry run would list some of them."""
+    await node.register_many(pb.RegisterManyRequest(names=["user:secret", "user:Secret"]), 5)
+    space = namespaces_pb2.Namespace(name="user", policy=namespaces_pb2.Policy(profile="SLUG"))
     request = namespaces_pb2.PutNamespaceRequest(namespace=space, dry_run=True)
-    for more, names in (("read", []), ("list:post:", []), ("list:user:", ["user:secret"])):
+    for more, names in (("read", []), ("list:post:", []), ("list:user:", ["user:Secret"])):
         answer = await guarded(node, "policy", more).put_namespace(request, 5)
         assert (answer.conflict_count, [each.name for each in answer.conflicts]) == (1, names)
     space.pending_through = "user:secret"
