@@ -14,9 +14,10 @@ import {
 } from "./errors.js";
 import { isPlain, matches, NameField, need, type Scoped, type Slug, withValue } from "./fields.js";
 import { keyOf, ownerOf, textOf } from "./keys.js";
-import { type Report, reconcile } from "./reconcile.js";
+import { type ReconcileOptions, reconcile } from "./reconcile.js";
+import type { Report } from "./report.js";
 import { slugCandidates } from "./slugs.js";
-import { type Change, GRACE_MS, type Plan, Stamps, type Swept } from "./stamps.js";
+import { type Change, GRACE_MS, type Plan, rowsOf, Stamps, type Swept } from "./stamps.js";
 import { type Document, type Guarded, type Key, STAMP, type Store } from "./store.js";
 import { checkKeys } from "./transport.js";
 
@@ -174,6 +175,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
 
   /**
    * Returns the document that has a name in any spelling, or null. It asks the registry.
+   * Of several documents that share the name, it prefers the one with exactly this spelling.
    *
    * @param name One name, and its scope if it has one, such as `{ email: "Ann@example.org" }`.
    */
@@ -186,13 +188,18 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     field.check(given);
     const [wanted, collection, stamps] = [field.nameIn(given), this.#collection, this.#stamps];
     const record = wanted === null ? undefined : await translated(stamps.lookUp(wanted));
-    const key = record && (await collection.keyFrom(record.owner));
-    const document = key && (await collection.store.read(key));
-    // The document decides: the record may be pending, or belong to the same key elsewhere.
-    const held = document && field.nameIn(collection.valuesOf(document));
-    if (!record || !held) return null;
-    if (held === record.displayName) return document;
-    return (await translated(stamps.lookUp(held)))?.name === record.name ? document : null;
+    if (!record) return null;
+    let first: Document | null = null;
+    for (const { owner } of rowsOf(record)) {
+      const key = await collection.keyFrom(owner);
+      const document = key && (await collection.store.read(key));
+      if (!document) continue;
+      // The document decides: the record may be pending, or belong to the same key elsewhere.
+      const held = field.nameIn(collection.valuesOf(document));
+      if (held === wanted) return document;
+      if (!first && (await translated(stamps.spells(record, held)))) first = document;
+    }
+    return first;
   }
 
   /**
@@ -237,22 +244,22 @@ export class UniqueNames<Field extends string, Other extends string = never> {
   }
 
   /**
-   * Compares all documents with the registry, and returns a report for each field. It holds their
-   * names in memory, and needs the right `list`. Repeating it is safe.
+   * Compares all documents with the registry, in pages, and returns a report for each field.
+   * Without `fix`, it predicts what `fix` would do, and keeps the missing names in memory for that.
    *
-   * @param options `fix` registers the missing names. This is also the first import. It stamps each
-   *   document that has names but no stamp, or that of a collection in `replaces`. With `fix`,
-   *   `release` releases this collection's names that no document has. They stay closed to other
-   *   owners for 30 days.
+   * It needs the right `list`, and `override` for names that are shared or against the policy.
+   * Repeating it is safe.
+   *
    * @throws {DocumentsSkipped} It could not handle some documents. `result` has the reports.
    */
-  async reconcile(
-    options: { fix?: boolean; release?: boolean } = {},
-  ): Promise<Record<Field, Report>> {
-    checkKeys(options, ["fix", "release"], InvalidRequest);
+  async reconcile(options: ReconcileOptions = {}): Promise<Record<Field, Report>> {
+    const callbacks = ["onDifference", "onProgress"] as const;
+    checkKeys(options, ["fix", "release", ...callbacks], InvalidRequest);
+    const field = callbacks.find((each) => options[each] && typeof options[each] !== "function");
+    if (field) throw new InvalidRequest(`${field} must be a function`, { field });
     const [fix, release] = [options.fix === true, options.release === true];
     if (release && !fix) throw new InvalidRequest("release needs fix", { field: "release" });
-    return translated(reconcile(this.#stamps, { fix, release }));
+    return translated(reconcile(this.#stamps, { ...options, fix, release }));
   }
 
   /** Asks the store for the collection's identity: 12 hexadecimal digits. */

@@ -25,6 +25,8 @@ const TIMEOUT_MS = 10_000;
 // With `promoteBuffers`, a UUID would arrive as bytes, which are another key.
 const PRIMARY = { readPreference: "primary", promoteBuffers: false } as const;
 const READ = { ...PRIMARY, readConcern: { level: "linearizable" }, maxTimeMS: TIMEOUT_MS } as const;
+// Small batches, because the server closes a cursor that is idle for ten minutes.
+const SCAN = { ...PRIMARY, readConcern: "majority", sort: { _id: 1 }, batchSize: 1000 } as const;
 const WRITE = { writeConcern: { w: "majority", journal: true, wtimeoutMS: TIMEOUT_MS } } as const;
 
 export interface MongoStore extends Store {
@@ -137,8 +139,7 @@ export function mongodb<Schema extends Document>(
     delete: async (key, stamp) =>
       (await collection.deleteOne(where(key, stamp), WRITE)).deletedCount > 0,
 
-    scan: (fields) =>
-      collection.find({}, { ...PRIMARY, readConcern: "majority", projection: only(fields) }),
+    scan: (fields) => collection.find({}, { ...SCAN, projection: only(fields) }),
 
     unfinished: (fields) => collection.find(UNFINISHED, { ...PRIMARY, projection: only(fields) }),
 

@@ -40,7 +40,7 @@ export interface Store {
   update(key: Key, stamp: string | null, values: Document): Promise<boolean>;
   /** Returns false if the condition failed. */
   delete(key: Key, stamp: string | null): Promise<boolean>;
-  /** Yields these fields of all documents. */
+  /** Yields these fields of all documents, in the order of their keys if the store has one. */
   scan(fields: readonly string[]): AsyncIterable<Document>;
   /** Yields these fields of the documents with `SIGN_UP`, if that is cheap. Others may be among them. */
   unfinished?(fields: readonly string[]): AsyncIterable<Document>;

@@ -13,6 +13,8 @@ export interface Row {
   database: string;
 }
 
+type Sharer = NameRecord["sharedWith"][number];
+
 /** What a claim does to one name. */
 interface Mark extends Row {
   claimId: string;
@@ -33,12 +35,14 @@ export class State {
   /** The requests that were answered, by their idempotency key. */
   readonly answered = new Map<string, { request: string; answer: object }>();
   readonly #holdings = new Map<string, Holding>();
+  /** The row that last gave each name up, with its spelling. */
+  readonly #former = new Map<string, Sharer>();
   #revision = 0;
 
   constructor(readonly policies: Policies) {}
 
   clear(): void {
-    for (const each of [this.claims, this.answered, this.#holdings]) each.clear();
+    for (const each of [this.claims, this.answered, this.#holdings, this.#former]) each.clear();
   }
 
   spell(text: string): Spelled {
@@ -63,6 +67,7 @@ export class State {
     const record: NameRecord = {
       ...{ name, displayName, owner: "", payload: "", database: "", movingFrom: "" },
       ...{ createRevision: revision, modRevision: revision, pending: false },
+      ...{ adopted: false, sharedWith: [] },
       createTime: new Date(now).toISOString(),
       ...(ttlMs && { expireTime: new Date(now + ttlMs).toISOString() }),
       ...fields,
@@ -82,6 +87,20 @@ export class State {
     this.#holdings.delete(name);
   }
 
+  /** Takes a name from one owner. It passes to the next row that shares it. */
+  giveUp(record: NameRecord, owner: string): void {
+    this.#leaveTo(
+      record,
+      [record, ...record.sharedWith].filter((row) => row.owner !== owner),
+    );
+  }
+
+  /** Returns whether a row was the last to have exactly this name. The policy then allows it. */
+  hadLast({ name, displayName }: Spelled, { owner, database }: Row): boolean {
+    const last = this.#former.get(name);
+    return last?.owner === owner && last.database === database && last.displayName === displayName;
+  }
+
   /** Returns whether a row may claim `name`, if it gives up `old` and these claims commit. */
   mayClaim(name: string, old: string, { owner }: Row, follows: readonly string[]): boolean {
     const record = this.record(name);
@@ -89,6 +108,7 @@ export class State {
     if (record.expireTime) return owner !== "" && record.owner === owner;
     const rows = possibleRows(this.#holding(name), follows);
     const isOwn = name === old && this.#mayGiveUp(old, owner);
+    if (record.sharedWith.length) return isOwn;
     return rows.every((row) => isOwn && row.owner === owner);
   }
 
@@ -138,10 +158,29 @@ export class State {
     const settled = { ...record, pending: false };
     if (before && !marks.length) {
       this.put({ ...settled, ...(before.expireTime && { expireTime: before.expireTime }) });
+    } else if (record.sharedWith.length) {
+      const spelling = ({ owner }: Row) =>
+        marks.findLast((mark) => mark.owner === owner && mark.takes)?.takes ??
+        (record.sharedWith.find((row) => row.owner === owner) ?? record).displayName;
+      this.#leaveTo(
+        settled,
+        rows.map((row) => ({ ...row, displayName: spelling(row) })),
+      );
     } else if (rows.length) {
       this.put(held(settled, last?.owner ?? record.owner, last?.takes ?? record.displayName, rows));
     } else {
+      this.#leaveTo(record, []);
+    }
+  }
+
+  #leaveTo(record: NameRecord, [first, ...sharedWith]: Sharer[]): void {
+    if (!first) {
+      this.#former.set(record.name, record);
       this.remove(record.name);
+    } else if (first.owner === record.owner) {
+      this.put({ ...record, displayName: first.displayName, sharedWith });
+    } else {
+      this.add(record, { ...first, adopted: true, sharedWith });
     }
   }
 
@@ -157,7 +196,8 @@ export class State {
   #mayGiveUp(name: string, owner: string): boolean {
     const record = this.record(name);
     if (!record || record.expireTime) return false;
-    return [record, ...this.#holding(name).marks].some((each) => each.owner === owner);
+    const rows = [record, ...record.sharedWith, ...this.#holding(name).marks];
+    return rows.some((each) => each.owner === owner);
   }
 
   #holding(name: string): Holding {
@@ -171,6 +211,7 @@ function possibleRows({ record, before, marks }: Holding, follows: readonly stri
   const databases = [...(record.movingFrom ? [record.movingFrom] : []), record.database];
   const wasHeld = first && !first.expireTime;
   let rows = wasHeld ? databases.map((database) => ({ owner: record.owner, database })) : [];
+  rows.push(...record.sharedWith);
   for (const { claimId, owner, database, takes, committed } of marks) {
     if (!takes && !committed && !follows.includes(claimId)) continue;
     const isSame = (row: Row) => row.owner === owner && row.database === database;
