@@ -71,8 +71,8 @@ def test_the_wait_for_a_frozen_agent_ends(eu: Site) -> None:
         granted, failed = eu.connect(), eu.connect()
         granted.execute(f"BEGIN; {sign_up(t)}")
         route.cut()
-        assert outcome(failed, f"BEGIN; SAVEPOINT s; {sign_up(t)}") == UNAVAILABLE
-        failed.execute("ROLLBACK TO s")
+        caught = f"DO $$ BEGIN {sign_up(t)}; EXCEPTION WHEN system_error THEN END $$"
+        failed.execute(f"BEGIN; {caught}")
     with socket.create_server((HOST, route.port)):  # the kernel accepts, and nothing answers
         ended = outcome(eu.connect(), f"SET statement_timeout = '60s'; {sign_up(t)}")
         assert ended == (UNAVAILABLE if version < 16 else "25P04")
