@@ -7,6 +7,7 @@ and that have not changed since they were shown.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from namestore.client.sync_client import NameStore
 from namestore.client.values import NameRecord
@@ -20,7 +21,7 @@ def without_rows(
     """Returns the records for which `compare` finds no row. It needs the right `override`."""
     names.check(f"{namespace}:a", override=True)  # fails without the right, before anyone is asked
     return [
-        record
+        replace(record, owner=each.other_owner or "")  # that owner may only share the name
         for each in compare().differences
         if each.kind is Kind.WITHOUT_ROW and not each.problem and (record := each.record)
     ]

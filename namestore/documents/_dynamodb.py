@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import cached_property
 from typing import Any, SupportsBytes
 
@@ -69,10 +69,11 @@ class DynamoStore(Store):
         item: Document | None = answer.get("Item")
         return item
 
-    async def scan(self, fields: Sequence[str]) -> list[Document]:
+    async def scan(self, fields: Sequence[str]) -> AsyncIterator[list[Document]]:
         """See `Store`."""
         pages = self._call(self._client.get_paginator("scan").paginate, **self._reading(fields))
-        return [item for page in pages for item in page["Items"]]
+        for page in pages:
+            yield page["Items"]
 
     def _reading(self, fields: Sequence[str] | None) -> dict[str, Any]:
         if fields is None:

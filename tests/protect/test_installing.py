@@ -53,31 +53,70 @@ def dump(site: Site, *options: str) -> str:
     return "\n".join(line for line in text.splitlines() if "restrict" not in line)  # it is random
 
 
-def test_conflicts_are_listed_until_each_is_resolved(names: NameStore, eu: Site, us: Site) -> None:
+def test_rows_keep_their_names_and_shared_ones_are_no_gap(
+    names: NameStore, eu: Site, us: Site
+) -> None:
     t = filled(eu, "alice", "paypal")
     run_cli("--endpoints", eu.endpoints, "namespace", "set", t, "--preset", "username")
     eu.protect(f"{t}.name")
     filled(us, "Alice", "paypa1", "admin", "support", "a b", "x" * 600, "bob", "bob", "", None, t=t)
 
-    ran = us.try_protect(f"{t}.name", "--json")
-    found = [json.loads(line) for line in ran.text.splitlines() if line.startswith("{")]
-    assert ran.code == 1
-    assert found.pop()["summary"] == {"rows": 8, "registered": 1, "fixed": 0, "conflicts": 7}
-    kinds = {each["name"].partition(":")[2][:7]: each["kind"] for each in found}
-    assert kinds == {"Alice": "WRONG_OWNER", "bob": "DUPLICATE"} | dict.fromkeys(
-        ("paypa1", "admin", "support", "a b", "xxxxxxx"), "MISSING"
-    )
-    assert "--override" in ran.text
-    assert [gap for gap in gaps(us) if t in gap]
-
-    us.run(f"DELETE FROM {t} WHERE id IN (1, 6, 8); UPDATE {t} SET name = 'anna' WHERE id = 5")
-    us.protect(f"{t}.name", "--override", "--where", "name <> 'admin'")
-    assert_agree(names, t, eu, us, where="name <> 'admin'")
-    exceptions = [
-        names.history(f"{t}:{each}").holdings[-1].override for each in ("support", "anna")
-    ]
-    assert exceptions == [True, False]
+    us.run(f"UPDATE {t} SET seen = 1 WHERE id = 7")  # the first bob is now the last on the disk
+    expected = {1: "SHARED", 6: "INVALID", 7: "MISSING", 8: "SHARED"}
+    expected |= dict.fromkeys((2, 3, 4, 5), "ADOPTED")
+    for options in (["--dry-run"], []):
+        ran = us.try_protect(f"{t}.name", "--json", *options)
+        found = [json.loads(line) for line in ran.text.splitlines() if line.startswith("{")]
+        summary = found.pop()["summary"]
+        assert (ran.code, summary["registered"], summary["conflicts"]) == (1, 5, 3)
+        assert {int(each["row_owner"][-1]): each["kind"] for each in found} == expected
     assert not [gap for gap in gaps(us) if t in gap]
+    assert "registered 0, conflicts 3" in us.try_protect(f"{t}.name").text
+
+    us.run(f"DELETE FROM {t} WHERE id IN (1, 6, 7)")
+    assert_agree(names, t, eu, us)
+    us.protect(f"{t}.name")
+    assert names.history(f"{t}:support").holdings[-1].override
+
+
+@pytest.mark.parametrize("key", ("PRIMARY KEY", ""))
+def test_rows_that_change_after_they_were_read_are_found_with_any_index(
+    names: NameStore, eu: Site, monkeypatch: pytest.MonkeyPatch, key: str
+) -> None:
+    t, get_namespace = table_name(), NameStore.get_namespace
+    eu.run(f"""
+        CREATE TABLE {t} (id integer {key}, name text, seen integer);
+        INSERT INTO {t} SELECT n, concat('"\\{{'' ', n) FROM generate_series(1, 2100) AS n""")
+
+    def after_reading(self: NameStore, namespace: str) -> Any:
+        eu.run(f"""
+            UPDATE {t} SET seen = 1 WHERE mod(id, 7) = 0; DELETE FROM {t} WHERE id = 1500;
+            UPDATE {t} SET name = 'renamed' WHERE id = 2""")
+        return get_namespace(self, namespace)
+
+    monkeypatch.setattr(NameStore, "get_namespace", after_reading)
+    assert "registered 2,098, conflicts 0" in eu.try_protect(f"{t}.name").text
+    assert_agree(names, t, eu)
+
+
+def test_new_agents_need_no_rows_unless_there_is_a_gap(new_site: NewSite) -> None:
+    site = new_site()
+    site.start_agents()
+    column = f"{(t := filled(site, 'ann'))}.name"
+    site.protect(column)
+    words = site.protect_words(column)
+    more = f"{words[words.index('--agent') + 1]},127.0.0.1:1"
+    assert "no row was read" in site.try_protect(column, "--agent", more).text
+    site.run(f"ALTER TABLE {t} DISABLE TRIGGER USER; INSERT INTO {t} (name) VALUES ('bob')")
+    assert "registered 1" in site.try_protect(column).text
+
+
+def test_a_row_does_not_share_its_name_with_its_former_prefix(names: NameStore, eu: Site) -> None:
+    t = filled(eu, "ann")
+    names.register_many([(f"{t}:ann", "eu.former.1")], database=eu.name)
+    assert "--owner-prefix 'eu.former.'" in eu.try_protect(f"{t}.name").text
+    assert not list(names.list(f"{t}:", shared=True))
+    eu.unprotect(f"{t}.name")
 
 
 def test_a_dry_run_changes_nothing(names: NameStore, new_site: NewSite) -> None:
@@ -174,14 +213,14 @@ def test_writers_pass_while_protect_waits_for_its_lock(names: NameStore, eu: Sit
 def test_a_row_cannot_give_up_a_name_that_is_being_registered(
     names: NameStore, eu: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    t, register_many, renames = filled(eu, "old"), NameStore.register_many, []
+    t, adopt, renames = filled(eu, "old"), NameStore.adopt, []
 
     def after_a_rename(self: NameStore, *arguments: Any, **options: Any) -> Any:
         renames.append(pool.submit(eu.connect().execute, f"UPDATE {t} SET name = 'new'"))
         eventually(lambda: renames[0].done() or eu.waits_for_lock(), "the rename ends or waits")
-        return register_many(self, *arguments, **options)
+        return adopt(self, *arguments, **options)
 
-    monkeypatch.setattr(NameStore, "register_many", after_a_rename)
+    monkeypatch.setattr(NameStore, "adopt", after_a_rename)
     with ThreadPoolExecutor() as pool:
         eu.protect(f"{t}.name")
     assert len(renames) == 1
@@ -216,7 +255,7 @@ def test_an_interrupted_protect_is_a_gap_until_it_is_repeated(
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(NameStore, "register_many", interrupt)
+        patch.setattr(NameStore, "adopt", interrupt)
         assert eu.try_protect(f"{t}.name").code == 130
     assert [gap for gap in gaps(eu) if t in gap]
     eu.protect(f"{t}.name")

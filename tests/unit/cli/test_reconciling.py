@@ -12,10 +12,9 @@ from typing import Any
 import pytest
 
 from namestore import NameStore, Refusal, testing
-from namestore import reconcile as reconciling
 from namestore.errors import InvalidRequest, NameTaken
 from namestore.policy import policy_from
-from namestore.reconcile import reconcile
+from namestore.reconcile import _run, reconcile
 from tests.support.observed_store import ObservedStore, observed_store
 from tests.unit.cli.conftest import Run, run_cli
 
@@ -44,21 +43,21 @@ def differences(stdout: str) -> dict[str, tuple[str, bool]]:
 
 @pytest.mark.parametrize(
     ("options", "fixed"),
-    (((), ()), (("--fix",), ("new",)), (RELEASE, ("new", "cy", "orphan"))),
+    (((), ()), (("--fix",), ("new", "admin")), (RELEASE, ("new", "admin", "cy", "orphan"))),
 )
 def test_only_the_requested_repairs_are_made(
     run: Run, store: ObservedStore, options: tuple[str, ...], fixed: tuple[str, ...]
 ) -> None:
     expected = store.owners
     result = run("--json", "reconcile", "user:", "-", *options, stdin=ROWS)
-    kinds = {"new": "MISSING", "admin": "MISSING", "bad\x01": "MISSING", "ann": "DUPLICATE"}
+    kinds = {"new": "MISSING", "admin": "ADOPTED", "bad\x01": "INVALID", "ann": "SHARED"}
     kinds |= {"cy": "WRONG_OWNER", "orphan": "WITHOUT_ROW"}
     assert differences(result.stdout) == {
         f"user:{label}": (kind, label in fixed) for label, kind in kinds.items()
     }
     assert result.exit_code == 1
     if "new" in fixed:
-        expected["user:new"] = "3"
+        expected |= {"user:new": "3", "user:admin": "5"}
     if "orphan" in fixed:
         expected["user:cy"] = "4"
         del expected["user:orphan"]
@@ -69,7 +68,7 @@ def test_a_copy_of_a_row_in_its_own_database_is_a_duplicate(run: Run) -> None:
     """Without a database, the two may be a moving row and its copy."""
     rows = "name,owner\nbob,2\nbob,2\n"
     assert "duplicate 1" in run("reconcile", "user", "-", "--database", "eu", stdin=rows).stdout
-    assert "duplicate 0" in run("reconcile", "user", "-", stdin=rows).stdout
+    assert "duplicate" not in run("reconcile", "user", "-", stdin=rows).stdout
 
 
 def test_an_export_of_the_registry_has_no_differences(run: Run) -> None:
@@ -113,7 +112,7 @@ def test_changes_during_the_run_are_not_differences(store: ObservedStore) -> Non
         names.release("user:brief", "9")
 
     report = reconcile(names, "user", rows, fix=True, release=True)
-    assert report.differences == []
+    assert not report.differences
     assert list(store.owners) == ["post:hello", "user:ann", "user:bob", "user:orphan", "user:young"]
 
 
@@ -122,7 +121,7 @@ def test_a_name_that_a_row_takes_after_the_comparison_stays(
     store: ObservedStore, monkeypatch: pytest.MonkeyPatch, rows: list[tuple[str, str]]
 ) -> None:
     """A rename and its reversal do not change the `create_revision`."""
-    names, correct = store.names, reconciling._correct
+    names, correct = store.names, _run._correct
 
     def late(*arguments: Any) -> None:
         names.claims.claim("1", "eu", "2", names=["user:bobby"], old_name="user:bob")
@@ -130,7 +129,7 @@ def test_a_name_that_a_row_takes_after_the_comparison_stays(
         names.claims.settle("eu", committed=["1", "2"])
         correct(*arguments)
 
-    monkeypatch.setattr(reconciling, "_correct", late)
+    monkeypatch.setattr(_run, "_correct", late)
     reconcile(names, "user", lambda: [("ann", "1"), *rows], fix=True, release=True)
     assert store.owners["user:bob"] == "2"
 
@@ -347,10 +346,13 @@ def test_adding_a_database_to_a_record_does_not_close_its_name(store: ObservedSt
 
 
 @pytest.mark.parametrize("label", ("o1", "ol"))
-def test_reconciling_passes_no_hold_back_of_a_policy(label: str) -> None:
+def test_a_hold_back_of_a_policy_is_passed_only_as_an_exception(label: str) -> None:
     with testing.registry() as names:
         names.put_namespace("user", policy_from({"look_alikes": True, "hold_back": 3600}))
         names.register("user:o1", "9")
         names.release("user:o1", "9")
         report = reconcile(names, "user", lambda: [(label, "7")], fix=True)
-        assert (len(report.remaining), names.lookup(f"user:{label}")) == (1, None)
+        assert [(each.kind.name, each.reason) for each in report.differences] == [
+            ("ADOPTED", "held_back")
+        ]
+        assert names.history(f"user:{label}").holdings[-1].override

@@ -1,0 +1,31 @@
+"""Says how far a long step has come."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from time import monotonic
+
+Say = Callable[[str], None]
+
+_EVERY_SECONDS = 5.0
+
+
+class Step:
+    """Counts the work of one step. With a total, it estimates the remaining time."""
+
+    def __init__(self, say: Say, title: str, total: int = 0) -> None:
+        self._say, self._title, self._total = say, title, total
+        self._start = self._said = monotonic()
+        self._done = 0
+
+    def advance(self, count: int) -> None:
+        """Adds finished work, and reports it every few seconds."""
+        self._done += count
+        if not self._done or (now := monotonic()) < self._said + _EVERY_SECONDS:
+            return
+        self._said, text = now, f"{self._title}: {self._done:,}"
+        if self._total >= self._done:
+            seconds = (now - self._start) * (self._total / self._done - 1)
+            left = f"{seconds:.0f} s" if seconds < 120 else f"{seconds / 60:.0f} min"
+            text += f" of {self._total:,}, about {left} left"
+        self._say(text)
