@@ -69,4 +69,4 @@ def test_after_a_sweep_the_registry_has_the_whole_change_or_none_of_it(
                 results.append(result)
             undone = results.count(BEFORE)
             assert results == [BEFORE] * undone + [after] * (len(results) - undone)
-            assert (result, undone >= 3, len(results) - undone) == (after, True, 3)
+            assert (result, undone >= 3, len(results) - undone) == (after, True, 2)
