@@ -485,8 +485,8 @@ class ErasureKeepsEvents(Planted):
     replaced = ((erasures, "search", _except_events),)
 
 
-def _any_holding(txn: Any, command: Any) -> Any:
-    return _held(txn, replace(command, create_revision=0))
+def _any_holding(txn: Any, command: Any, **options: bool) -> Any:
+    return _held(txn, replace(command, create_revision=0), **options)
 
 
 class FenceIgnored(Planted):
@@ -495,10 +495,10 @@ class FenceIgnored(Planted):
     replaced = ((lifecycle, "held", _any_holding), (register, "held", _any_holding))
 
 
-def _anybodys(txn: Any, command: Any) -> Any:
+def _anybodys(txn: Any, command: Any, **options: bool) -> Any:
     record = lifecycle.holder(txn, command.name)
     owner = command.owner if record is None else record.owner
-    return _held(txn, replace(command, owner=owner))
+    return _held(txn, replace(command, owner=owner), **options)
 
 
 class OwnerIgnored(Planted):
@@ -507,8 +507,8 @@ class OwnerIgnored(Planted):
     replaced = ((lifecycle, "held", _anybodys), (register, "held", _anybodys))
 
 
-def _first_owners(txn: Any, command: Any) -> Any:
-    record = _held(txn, command)
+def _first_owners(txn: Any, command: Any, **options: bool) -> Any:
+    record = _held(txn, command, **options)
     if not isinstance(record, Record) or not record.owner_time_ms:
         return record
     return Outcome(Verdict.NOT_OWNER, txn.revision, record)

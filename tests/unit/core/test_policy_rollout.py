@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from namestore.core import queries
-from namestore.core.commands import Judgement, Wanted
+from namestore.core.commands import AbandonPolicy, Judgement, Wanted
 from namestore.core.commands import register as register_command
 from namestore.core.policy import Policy
 from tests.support.lives import Life
@@ -43,7 +43,8 @@ def test_keys_left_by_an_abandoned_policy_block_no_name() -> None:
     for name in ("user:10", "user:lo"):
         life.take(name)
     life.put(LOOKS)
-    life.index("user:10", "user:lo")
+    life.index("user:10")
+    life.registry.decide(AbandonPolicy(b"drop", "user", _space(life)[1]))
     life.registry.decide(release("gone", "user:10"))
     assert not [key for key in life.registry.state.content if key[:1] == b"k"]
     assert life.put(LOOKS) == "POLICY_PENDING"
