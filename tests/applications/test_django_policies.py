@@ -84,7 +84,7 @@ def test_a_change_after_the_comparison_is_not_overlooked(
 ) -> None:
     def put_late(*arguments: Any, **options: Any) -> Any:
         if not options["dry_run"] and meanwhile == "name":
-            namestore.register("user:<script>")
+            namestore.register_many(["user:ann", "user:Ann"])
         elif not options["dry_run"]:
             put("user", PRESETS["slug"])
         return put(*arguments, **options)

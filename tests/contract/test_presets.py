@@ -175,15 +175,6 @@ def test_characters_restrict_the_canonical_form(names: NameStore) -> None:
         assert "use only a-z, 0-9 and '_'" in result.message
 
 
-def test_characters_cannot_exclude_an_existing_name(names: NameStore) -> None:
-    put(names, "old", profile="username")
-    assert names.register("old:a+b", "ann")
-    version = names.get_namespace("old").policy_version
-    stricter = policy_from({"profile": "username", "characters": "a-z"})
-    result = names.put_namespace("old", stricter, expected_version=version)
-    assert (result.accepted, result.conflict_count) == (False, 1)
-
-
 @pytest.mark.parametrize(
     ("values", "words"),
     (

@@ -159,8 +159,8 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
     ),
     "PUT /v1/namespaces/{name}": (
         ("post", {"policy": {"profile": "SLUG"}}, 200, {"accepted": True}),
-        ("user?dry_run=true", {"policy": {"lengthMin": 2}}, 200, {"accepted": False}),
-        ("user", {"policy": {"lengthMin": 2}}, 409, {"conflictCount": "2"}),
+        ("user?dry_run=true", {"policy": {"profile": "SLUG"}}, 200, {"accepted": False}),
+        ("user", {"policy": {"profile": "SLUG"}}, 409, {"conflictCount": "1"}),
         ("user", {"policy": {"preset": "name"}}, 400, {"field": "policy.preset"}),
         ("user?dry_run=1", {"policy": {}}, 400, {"field": "dry_run"}),
     ),
@@ -188,6 +188,8 @@ async def test_every_operation_answers(
     operation: str, client: httpx.AsyncClient, fake: FakeEngine
 ) -> None:
     verb, path = operation.partition("{")[0].split(" ")
+    if operation == "PUT /v1/namespaces/{name}":
+        await client.put("/v1/names/user:A", json=ANN)
     for rest, body, status, expected in reversed(EXAMPLES[operation]):  # a yes changes something
         answer = await client.request(verb, path + rest, json=body)
         said = answer.json()

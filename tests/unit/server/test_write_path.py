@@ -17,6 +17,7 @@ from namestore.core.commands import (
     Mode,
     PutNamespace,
     Register,
+    Release,
     Wanted,
     decode_command,
     names_asked,
@@ -258,13 +259,14 @@ async def together(node: Node, *names: str) -> list[Any]:
 async def test_a_claim_does_not_bring_back_a_reserved_word_that_ends_after_its_check(
     node: Node, fake: FakeEngine
 ) -> None:
-    govern(fake, USERNAME)
+    version = govern(fake, USERNAME)
     await node.register(wish("user:admin", override=True), WAIT)
-    release = pb.ReleaseRequest(name="user:admin", owner="ann", skip_hold_back=True)
+    release = Release(b"end", "user:admin", "ann", policy_version=version, skip_hold_back=True)
     claim = pb.ClaimRequest(
         claim_id="1", database="eu", owner="ann", names=["user:admin"], old_name="user:admin"
     )
-    _, answer = await asyncio.gather(node.release(release, WAIT), node.claim(claim, WAIT))
+    fake.before = lambda: fake.registry.decide(release)
+    answer = await node.claim(claim, WAIT)
     assert answer.refusal == pb.RESERVED_WORD
 
 
