@@ -29,11 +29,6 @@ class Scope:
     shared: bool
     source: RowSource
 
-    def concerns(self, record: NameRecord) -> bool:
-        """Returns False if a record belongs only to other databases."""
-        labels = {*(places(record) or [""]), *(each.database for each in record.shared_with)}
-        return self.databases is None or not labels.isdisjoint({"", *self.databases})
-
     def has(self, owner: str, databases: Iterable[str]) -> bool:
         """Returns True if the rows of this owner in these databases are read."""
         is_read = self.databases is None or self.databases.issuperset(databases)

@@ -58,10 +58,9 @@ class Run:
     def read(self) -> None:
         """Reads the records before the rows, so that each record is older than the rows."""
         own, step = self._scope.databases, self._step("listing names")
-        # The registry cannot select the names that have no database.
-        for label in sorted(own) if own is not None and self._scope.shared else [""]:
-            records = self._names.list(self._prefix, database=label)
-            for page in pages(filter(self._scope.concerns, records)):
+        labels = [None] if own is None else sorted(own if self._scope.shared else {*own, ""})
+        for label in labels:
+            for page in pages(self._names.list(self._prefix, database=label)):
                 self._scratch.add_records(page)
                 self._comparison.note_ages(page)
                 step.advance(len(page))

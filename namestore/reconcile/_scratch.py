@@ -25,9 +25,10 @@ _TABLES = """
     CREATE TABLE unsorted (name, owner, database, place);
     -- Each owner of each record, from before the rows were read. Only a holder has a spelling, and
     -- only a settled one has a database. `row` is the only row that agrees with all of that.
-    CREATE TABLE held (name, owner, spelling, database, revision, row);
+    -- Without its type, SQLite would not use its index to find a rowid.
+    CREATE TABLE held (name, owner, spelling, database, revision, row INTEGER);
     CREATE INDEX held_names ON held (name);
-    CREATE TABLE queues (queue, row, PRIMARY KEY (queue, row)) WITHOUT ROWID;
+    CREATE TABLE queues (queue, row INTEGER, PRIMARY KEY (queue, row)) WITHOUT ROWID;
     CREATE TABLE answers (
         row INTEGER PRIMARY KEY, outcome, stored, reason, detail, other_name, other_owner);
     -- What the earlier rows of a dry run would have taken.

@@ -28,6 +28,7 @@ TOKENS = {
     "staff": ["*"],
     "eu": [*_APPLICATION, "claim:eu:"],
     "us": [*_APPLICATION, "claim:us:"],
+    "auditor": ["read:user:", "list:user:"],
     "forum": ["register:forum:"],
     "sign-up": ["register:user:", "claim:eu:"],
 }
@@ -225,3 +226,17 @@ def test_adopting_needs_the_right_override_or_evidence(
     write_row(callers["us"], "us", "d", names=[name.replace(":u", ":U")], old_name=name)
     write_row(callers["us"], "us", "d", old_name=name)
     assert [each.owner for each in callers["eu"].lookup(name).shared_with] == ["b"]
+
+
+def test_reconciling_adopts_and_shares_only_with_the_right_override(
+    callers: dict[str, NameStore], name: str
+) -> None:
+    rows = [(name[5:], "1"), (name[5:].upper(), "2"), (f"{name[5:]} x", "3")]
+
+    def kinds(token: str, *, fix: bool) -> list[str]:
+        report = reconcile(callers[token], "user", lambda: rows, fix=fix, databases=["us"])
+        return [each.kind.value for each in report.differences if each.row_owner]
+
+    assert kinds("auditor", fix=False) == kinds("us", fix=True) == ["missing", "refused", "refused"]
+    assert kinds("staff", fix=True) == ["shared", "adopted"]
+    assert kinds("us", fix=True) == ["shared"]

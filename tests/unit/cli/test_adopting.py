@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sqlite3
 import threading
 import tracemalloc
 from functools import partial
@@ -102,3 +103,35 @@ def test_commands_warn_before_they_import_without_a_policy(run: Run, namespace: 
     for number, words in enumerate((("import", "-"), ("reconcile", namespace, "-", "--fix"))):
         result = run(*words, "--owner", str(number), stdin=f"{namespace}:ann{number}\n")
         assert ("Alice and alice" in result.stderr) == (namespace == "plain")
+
+
+def test_the_work_grows_in_proportion_to_the_rows(
+    store: ObservedStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It counts the steps of SQLite, where a query without an index would be quadratic."""
+    connect, steps = sqlite3.connect, list[int]()
+
+    def counting(*arguments: Any, **options: Any) -> Any:
+        db = connect(*arguments, **options)
+        db.set_progress_handler(lambda: steps.append(1), 100)
+        return db
+
+    def work(count: int) -> int:
+        steps.clear()
+        for start, fix in ((0, True), (count // 2, False), (count // 2, True)):
+            rows = [(f"n{key}", str(key)) for key in range(start, start + count)]
+            reconcile(store.names, f"of{count}", rows.copy, databases=["eu"], fix=fix)
+        return len(steps)
+
+    monkeypatch.setattr(sqlite3, "connect", counting)
+    assert work(400) < 5 * work(100)
+
+
+def test_only_the_names_of_its_own_database_and_of_none_are_listed(
+    names: NameStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_progress, "_EVERY_SECONDS", 0)
+    names.register("user:imported", "1")
+    said: list[str] = []
+    reconcile(names, "user", list, databases=["eu"], say=said.append)
+    assert [line for line in said if line.startswith("listing")] == ["listing names: 1"]
