@@ -140,7 +140,7 @@ def adopt_under_writes(
 
 
 @pytest.mark.parametrize(
-    "entrance", ["protect", "django", "sqlalchemy", "command_line", "documents", "javascript"]
+    "entrance", ("protect", "django", "sqlalchemy", "command_line", "documents", "javascript")
 )
 def test_a_forum_keeps_all_its_users(entrances: Entrances, entrance: str) -> None:
     regions: dict[Region, dict[str, str]] = {}
