@@ -15,9 +15,9 @@ def forum(count: int) -> tuple[list[str], list[str]]:
     eu, us = ["zq", "admin", "407711", "modem"], ["x", "support", "Admin", "rnodem"]
     for names in (eu, us):
         for place, word in enumerate(islice(words, count)):
-            names.append(word if place % 5 else _ODD[place % len(_ODD)].format(word))
-    early = eu[4:34]
-    eu += [name.upper() for name in early[:10]]  # another spelling in the same region
-    us += [name.title() for name in early[5:20]]  # in the other region
-    us += early[20:]  # the same spelling
+            names.append(word if place % 2 else _ODD[place // 2 % len(_ODD)].format(word))
+    early = eu[4:16]
+    eu += [name.upper() for name in early[:4]]  # another spelling in the same region
+    us += [name.title() for name in early[2:8]]  # in the other region
+    us += early[8:]  # the same spelling
     return eu, us

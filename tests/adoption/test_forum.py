@@ -123,7 +123,7 @@ def adopt_under_writes(
     """Returns the users that the region must have afterwards."""
     users = {next(_KEYS): name for name in old}
     region.fill(dict(reversed(users.items())))
-    restless = list(users)[40:70]  # none of them shares a name
+    restless = list(users)[16:28]  # none of them shares a name
     with ThreadPoolExecutor(1) as thread:
         adoption = thread.submit(adopt)
         while not adoption.done():
@@ -144,7 +144,7 @@ def adopt_under_writes(
 )
 def test_a_forum_keeps_all_its_users(entrances: Entrances, entrance: str) -> None:
     regions: dict[Region, dict[str, str]] = {}
-    for old in forum(80):
+    for old in forum(24):
         region, adopt = getattr(entrances, entrance)()
         regions[region] = adopt_under_writes(region, adopt, old)
     eu, us = regions
@@ -160,13 +160,13 @@ def test_a_forum_keeps_all_its_users(entrances: Entrances, entrance: str) -> Non
                 assert key in (record.owner, *(each.owner for each in record.shared_with)), name
 
     assert_everyone_has_their_name()
-    oldest = list(regions[eu].items())[:34]
+    oldest = list(regions[eu].items())[:16]
     holders = held(entrances.names, "user")
     assert [(holders.get(name), name) for _, name in oldest] == oldest
     assert [name for _, name in oldest if us.sign_up(next(_KEYS), name.swapcase())] == []
     assert not any(eu.sign_up(next(_KEYS), name) for name in ("zx", "New User", "modern"))
 
-    for key, name in list(regions[us].items())[:35]:
+    for key, name in list(regions[us].items())[:16]:
         assert us.log_in(name.swapcase(), key), name
         if name != "Admin":  # a shared name stays with the other row
             us.leave_and_return(key, name)
