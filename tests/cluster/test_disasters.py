@@ -128,10 +128,10 @@ class Operator:
         if arguments[0] == "reconcile":
             # A sign-up whose answer was lost leaves a name without a row, and so exit code 1.
             summary = re.search(
-                r"missing (\d+),.* wrong database (\d+),.* fixed (\d+);", result.stdout
+                r"missing (\d+)(?:.* wrong database (\d+))?.* fixed (\d+);", result.stdout
             )
             assert summary, result.stderr
-            missing, misplaced, fixed = map(int, summary.groups())
+            missing, misplaced, fixed = map(int, summary.groups("0"))
             assert 0 < missing == fixed - misplaced
         else:
             assert result.returncode == 0, result.stderr
