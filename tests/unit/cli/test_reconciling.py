@@ -356,3 +356,11 @@ def test_a_hold_back_of_a_policy_is_passed_only_as_an_exception(label: str) -> N
             ("ADOPTED", "held_back")
         ]
         assert names.history(f"user:{label}").holdings[-1].override
+
+
+@pytest.mark.parametrize(
+    "rows", ("username,owner\n pad ,8\n", '{"username": " pad ", "owner": 8}\n')
+)
+def test_spaces_around_a_name_are_part_of_it(run: Run, store: ObservedStore, rows: str) -> None:
+    run("reconcile", "user:", "-", "--fix", stdin=rows)
+    assert [name for name, owner in store.owners.items() if owner == "8"] == ["user: pad "]
