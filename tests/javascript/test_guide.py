@@ -132,9 +132,7 @@ def test_documents_in_nodejs(project: Path, node: ServedNode, mongodb: Any) -> N
     users.database.create_collection("pages")
     variables = {"NAMESTORE_URLS": node.http, "MONGODB_URL": url_of(mongodb, users)}
     users.insert_many([{"_id": 1, "username": "Bobby"}, {"_id": 2, "username": "admin"}])
-    assert GUIDE.run(project, "set-up.mjs", **variables) == (
-        "missing user:admin int:2 'admin' is a reserved word; choose another.\n"
-    )
+    assert "adopted (reserved_word) 1, fixed 1" in GUIDE.run(project, "set-up.mjs", **variables)
     with NameStore(node.endpoint, timeout=60) as names:
         assert [(each.name, each.owner) for each in names.list("user:")] == [
             ("user:bobby", "int:1")
