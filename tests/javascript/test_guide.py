@@ -135,7 +135,8 @@ def test_documents_in_nodejs(project: Path, node: ServedNode, mongodb: Any) -> N
     assert "adopted (reserved_word) 1, fixed 1" in GUIDE.run(project, "set-up.mjs", **variables)
     with NameStore(node.endpoint, timeout=60) as names:
         assert [(each.name, each.owner) for each in names.list("user:")] == [
-            ("user:bobby", "int:1")
+            ("user:admin", "int:2"),
+            ("user:bobby", "int:1"),
         ]
     with pytest.raises(WriteError):
         users.insert_one({"username": "Bobby"})
