@@ -160,6 +160,7 @@ class Pending(NamedTuple):
     was_held: bool
     left: Left | None = None
     reserved_until_ms: int = 0
+    keys: Keys = ()
 
 
 def _copied(value: Any, depth: int) -> Any:
@@ -875,7 +876,9 @@ class RegistryModel:
     def _mark(self, name: str, mark: Mark) -> None:
         if name not in self.pending:
             until_ms = self.held[name].expire_ms
-            self.pending[name] = Pending([], not until_ms, reserved_until_ms=until_ms)
+            self.pending[name] = Pending(
+                [], not until_ms, reserved_until_ms=until_ms, keys=self.keys_of[name]
+            )
             self._replace(self.held[name]._replace(expire_ms=0), "UPDATED")
         self.pending[name].marks.append(mark)
 
@@ -921,7 +924,11 @@ class RegistryModel:
 
     def _finish(self, holding: Holding) -> None:
         name = holding.name
-        marks, was_held, left, reserved_until_ms = self.pending[name]
+        marks, was_held, left, reserved_until_ms, keys = self.pending[name]
+        before = self.interrupted[name]
+        is_closed = before and before.reconciled and before.until_ms > self.time_ms
+        if (was_held or reserved_until_ms) and not (marks or holding.moving_from or is_closed):
+            self.keys_of[name] = keys  # without those of the claims that rolled back
         if not marks and reserved_until_ms:
             del self.pending[name]
             self._give_keys(name, self.keys_of[name])
@@ -1038,6 +1045,8 @@ class RegistryModel:
                         verdict="POLICY_ABANDONED", revision=self.revision, in_way=name, held_for=""
                     )
                 self._keep_look_alike(holding, new)
+                if claims := self.pending.get(name):
+                    self.pending[name] = claims._replace(keys=(*claims.keys, *judged[name]))
                 self._give_keys(name, new)
                 if space.pending and space.pending.names_per_owner_max is not None:
                     self.uncounted.discard(name)
