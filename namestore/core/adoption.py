@@ -1,7 +1,8 @@
 """Adopts the name of a row that exists already, even against the policy or beside another row.
 
 Invariants: adopting takes nothing from another row. Without the right `override`, it grants only
-what a claim would get, and names that reconciling has freed. It never changes a pending name.
+what a claim would get, names that reconciling has freed, and those of `_may_pass`. It never changes
+a pending name.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 from namestore.core import keys
 from namestore.core.commands import Wanted
 from namestore.core.conflicts import Wish, conflict, holder_in_way, is_checked, keys_of
-from namestore.core.evidence import is_allowed
+from namestore.core.evidence import had_name, is_allowed
 from namestore.core.idempotency import remember_refusal
 from namestore.core.lifecycle import change, holder
 from namestore.core.policy import FOREVER_MS, KeyKind
@@ -43,7 +44,7 @@ def adopt(
         refusal = Outcome(Verdict.NOT_ALLOWED, txn.revision)
     if refusal is None:
         return grant(txn, wanted)
-    if not wanted.may_override:
+    if not _may_pass(txn, wanted):
         return refusal
     grant(txn, replace(wanted, override=True))
     return replace(refusal, revision=txn.revision, is_overridden=True)
@@ -57,7 +58,7 @@ def _join(txn: Transaction, wanted: Wanted, record: Record) -> Verdict:
         return Verdict.SHARED
     if record.pending or record.expire_time_ms or _is_late_copy(txn, wanted):
         return Verdict.PENDING
-    if not wanted.may_override:
+    if not _may_pass(txn, wanted):
         return Verdict.TAKEN
     own_keys = keys_of(txn.namespace_of(record.name), wanted.judgements)
     new = replace(record, keys=tuple(sorted({*record.keys, *own_keys})))
@@ -70,6 +71,17 @@ def _join(txn: Transaction, wanted: Wanted, record: Record) -> Verdict:
         change(txn, record, new, EventKind.UPDATED, wanted.by, override=True)
         remember_refusal(txn, wanted, Outcome(Verdict.SHARED, txn.revision))
     return Verdict.SHARED
+
+
+def _may_pass(txn: Transaction, wanted: Wanted) -> bool:
+    """Whether a row keeps its name in spite of a refusal."""
+    if wanted.may_override:
+        return True
+    if not wanted.identity:  # its database may be a copy
+        return False
+    if txn.closure and not any(each.is_refused for each in wanted.judgements):
+        return True  # a change that the registry has lost may have removed the conflict
+    return had_name(txn, wanted.name, wanted.row)
 
 
 def _is_late_copy(txn: Transaction, wanted: Wanted) -> bool:

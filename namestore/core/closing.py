@@ -5,7 +5,8 @@ the writes of applications until an operator has registered those names with `Re
 `Open`. It also skips every revision that the lost changes can have had. Old fences then match no
 new holding, and feeds cannot continue across the loss.
 
-Invariant: a closed registry grants a name only through `Repair`.
+Invariants: a closed registry grants a name only through `Repair`. It opens only after each known
+database has compared its rows, or a person has given up on that database.
 """
 
 from __future__ import annotations
@@ -22,16 +23,23 @@ from namestore.core.commands import (
     Open,
     PutNamespace,
     Repair,
+    ReplaceDatabase,
+    ReportDatabase,
     SetTime,
     Settle,
 )
+from namestore.core.databases import awaited
 from namestore.core.transaction import Transaction
-from namestore.core.values import Cause, EventChunk, Outcome, Restored, StateMeta, Verdict, encode
-
-# No registry keeps up a million changes per second. So one that continues at the microseconds since
-# the epoch is ahead of the original, and of all earlier restores. These revisions stay below 2**53,
-# which JavaScript can represent, until the year 2255.
-_REVISIONS_PER_MS = 1000
+from namestore.core.values import (
+    REVISIONS_PER_MS,
+    Cause,
+    EventChunk,
+    Outcome,
+    Restored,
+    StateMeta,
+    Verdict,
+    encode,
+)
 
 # Each completes the sentence "the cluster is closed, because".
 CAUSES = {
@@ -59,6 +67,8 @@ _WHILE_CLOSED = (
     AbandonPolicy,
     KeepEvents,
     SetTime,
+    ReportDatabase,
+    ReplaceDatabase,
 )
 
 
@@ -80,7 +90,7 @@ def close(txn: Transaction, cause: Cause) -> Outcome:
     missing_after = txn.meta.time_ms, txn.revision
     if before is not None and before.is_closed:  # what was missing then still is
         missing_after = before.missing_after_ms, before.missing_after_revision
-    revision = max((txn.time_ms + txn.set_back_ms) * _REVISIONS_PER_MS, txn.revision + 1)
+    revision = max((txn.time_ms + txn.set_back_ms) * REVISIONS_PER_MS, txn.revision + 1)
     skipped = 0 if before is None else before.skipped
     txn.restored = Restored(revision, *missing_after, skipped, is_closed=True, cause=cause)
     return Outcome(Verdict.ACCEPTED, txn.revision)
@@ -106,7 +116,7 @@ def was_lost(meta: StateMeta, revision: int) -> bool:
     if (restored := meta.restored) is None:
         return False
     # `close` may have run several times in a row, and none continued below this.
-    skipped_to = restored.missing_after_ms * _REVISIONS_PER_MS
+    skipped_to = restored.missing_after_ms * REVISIONS_PER_MS
     return restored.missing_after_revision < revision < skipped_to
 
 
@@ -115,5 +125,11 @@ def reopen(txn: Transaction, command: Open) -> Outcome:
     if txn.restored is not None and txn.restored.is_closed:
         if 0 < command.revision < txn.restored.revision:
             return Outcome(Verdict.STALE_FENCE, txn.revision)
+        if waiting := [
+            f"{label} ({', '.join(namespaces)})"
+            for label, namespaces in awaited(txn).items()
+            if label not in command.without
+        ]:
+            return Outcome(Verdict.NOT_COMPARED, txn.revision, in_way=", ".join(waiting))
         txn.restored = txn.restored._replace(is_closed=False)
     return Outcome(Verdict.ACCEPTED, txn.revision)

@@ -3,6 +3,9 @@
 A policy judges only new names. A name is not new to the row that has just given it up, so that row
 can take it back without the right `override`.
 
+A database can also lose the commit with which a row gave a name up. So the feed notes such rows, and
+while it keeps that event, `had_name` lets an adoption give the name back.
+
 Invariant: the evidence comes from the state, never from the caller. Staff remove it together with
 the hold-back.
 """
@@ -43,3 +46,8 @@ def is_allowed(txn: Transaction, name: str, judgements: Iterable[Judgement], row
     """Whether the policies allow a name as a new one, or the row had it last."""
     is_refused = any(each.is_refused for each in judgements)
     return not is_refused or last_holding(txn, name, row) is not None
+
+
+def had_name(txn: Transaction, name: str, row: Row) -> bool:
+    """Whether the feed knows that a row had a name, even if other owners have had it since."""
+    return bool(row.owner and row.database and txn.get(keys.evidence_key(name, row)))

@@ -15,10 +15,14 @@ BATCH_REQUESTS_MAX = 1000
 SMALL_CALL_NAMES_MAX = 32
 PAGE_SIZE_MAX = 1000
 CANDIDATES_MAX = 100
+# The names that a reset shows.
+EXAMPLES_MAX = 5
 # The claims in one request. Together, they can have as many candidates as a batch has names.
 CLAIMS_MAX = 100
 # The form of a claim's id, and of the name of a database.
 CLAIM_LABEL = re.compile(r"[A-Za-z0-9._-]{1,64}")
+# The identity of a database, perhaps with that of its server.
+IDENTITY = re.compile(r"[A-Za-z0-9._:-]{1,128}(?:/[A-Za-z0-9._:-]{1,128})?")
 
 # How many events the feed keeps by default, and for how long.
 EVENTS_KEPT_MAX = 5_000_000

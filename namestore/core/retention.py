@@ -144,6 +144,11 @@ def _remove_chunk(txn: Transaction, first: int) -> int:
         if kind in ENDS_HOLDING:
             name = decode_record(chunk.records[place]).name
             txn.changes[keys.holding_key(name, first + place)] = None
+    noted = {keys.evidence_key(name, row): first + place for place, name, row in chunk.rows}
+    txn.prefetch(noted)
+    for key, revision in noted.items():
+        if txn.get(key) == keys.number(revision):
+            txn.put(key, None)
     if chunk.skipped and txn.restored is not None:
         txn.restored = txn.restored._replace(skipped=txn.restored.skipped - chunk.skipped)
     return first + len(chunk.kinds) + chunk.skipped

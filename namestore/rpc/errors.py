@@ -57,6 +57,8 @@ STATUS_OF_ERROR: dict[type[errors.NamestoreError], Code] = {
     errors.NameNotFound: Code.NOT_FOUND,
     errors.NotOwner: Code.FAILED_PRECONDITION,
     errors.StaleFence: Code.FAILED_PRECONDITION,
+    errors.WrongDatabase: Code.FAILED_PRECONDITION,
+    errors.NotCompared: Code.FAILED_PRECONDITION,
     errors.OwnerLimit: Code.FAILED_PRECONDITION,
     errors.ChangeUnderWay: Code.FAILED_PRECONDITION,
     errors.RevisionCompacted: Code.OUT_OF_RANGE,

@@ -39,7 +39,7 @@ def test_every_result_type_is_exported() -> None:
             assert getattr(namestore, name) is kind
 
 
-@pytest.mark.parametrize("kind", ("NameStore", "ClusterCalls", "ClaimCalls"))
+@pytest.mark.parametrize("kind", ("NameStore", "ClusterCalls", "ClaimCalls", "DatabaseCalls"))
 def test_both_clients_have_the_same_methods_and_parameters(kind: str) -> None:
     blocking, awaited = public(getattr(namestore, kind)), public(getattr(async_client, kind))
     assert blocking.keys() == awaited.keys()
