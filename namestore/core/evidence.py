@@ -3,8 +3,8 @@
 A policy judges only new names. A name is not new to the row that has just given it up, so that row
 can take it back without the right `override`.
 
-A database can also lose the commit with which a row gave a name up. So the feed notes such rows, and
-while it keeps that event, `had_name` lets an adoption give the name back.
+A database can also lose the commit with which a row gave a name up. So the feed notes such rows,
+and while it keeps that event, `had_name` lets an adoption give the name back.
 
 Invariant: the evidence comes from the state, never from the caller. Staff remove it together with
 the hold-back.

@@ -111,7 +111,9 @@ def test_a_row_gets_back_only_the_name_that_it_had(names: NameStore) -> None:
 
 
 def test_a_reserved_word_comes_back_unless_staff_took_it(names: NameStore) -> None:
-    names.put_namespace("user", replace(PRESETS["email"], profile=PRESETS["username"].profile, reserved=("admin",)))
+    names.put_namespace(
+        "user", replace(PRESETS["email"], profile=PRESETS["username"].profile, reserved=("admin",))
+    )
     write(names, EU, "ann", "", "user:admin", override=True)
     write(names, EU, "ann", "user:admin", "")
     assert give_back(names, "user:admin", "ann") == "adopted"
@@ -153,7 +155,9 @@ def test_changes_come_in_pages(names: NameStore) -> None:
     assert changed(names, 3) + changed(names, first.position) == rows[3:]
 
 
-def test_a_reset_frees_only_what_the_label_has(names: NameStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reset_frees_only_what_the_label_has(
+    names: NameStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(databases, "_READ_MAX", 2)
     names.put_namespace("user", PRESETS["username"])
     names.adopt([("user:alice", "1"), ("user:bobby", "2"), ("user:bobby", "3")], **EU)

@@ -35,7 +35,11 @@ from namestore.core.commands import (
     Release,
     Rename,
     Repair,
+    ReplaceDatabase,
+    ReportDatabase,
+    ResetDatabase,
     Restore,
+    ServerState,
     SetTime,
     Settle,
     Update,
@@ -48,6 +52,7 @@ from namestore.core.policy import HoldBack, Policy, Profile
 from namestore.core.queries import due_expirations
 from namestore.core.values import (
     STATE_FORMAT,
+    Comparison,
     StateMeta,
     encode_decision,
     encode_meta,
@@ -129,6 +134,15 @@ def life() -> RegistryDriver:
     )
     registry.apply(Close(), release("r3", "post:c"), Repair(register_each("b4", "post:f")))
     registry.apply(Open())
+    server = ServerState(7, 2, "db/0", "a:5432", ("a:5432", "b:5432"), 1000)
+    compared = (("post", Comparison(3, 9, 6, 1, 2)),)
+    report = ReportDatabase("eu", "db/1", swept=True, uses=(("post", ("eu.",)),), server=server)
+    registry.apply(report, ReplaceDatabase(b"d1", "eu", "new/1"), report)
+    registry.apply(
+        replace(report, identity="new/1", compared=compared, forgets=("user",), position=5),
+        Release(b"r5", "post:old", "eve", database="eu", identity="new/1", lost=True),
+        ResetDatabase((keys.name_key("post:b"),), "us", 9, 0, "ops"),
+    )
     registry.apply(SetTime(registry.meta.time_ms - 500, 0))
     return registry
 

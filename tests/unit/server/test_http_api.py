@@ -118,6 +118,28 @@ EXAMPLES: dict[str, tuple[Example, ...]] = {
         ("", {"names": ["user:c"], "mode": 1}, 400, {"field": "mode"}),
         ("", {"names": ["user:c"], "requests": [{}]}, 400, {"field": "names"}),
     ),
+    "GET /v1/databases": (("", None, 200, {}), ("?database=a+b", None, 400, {"field": "database"})),
+    "GET /v1/databases:changes": (
+        ("?database=eu", None, 200, {"hasMore": False}),
+        ("?database=eu&after=999", None, 410, {}),
+    ),
+    "POST /v1/databases:report": (
+        (
+            "",
+            {"database": "ap", "identity": "db", "uses": [{"name": "user"}]},
+            200,
+            {"label": "ap"},
+        ),
+        ("", {"database": "ap", "identity": "a/b/c"}, 400, {"field": "identity"}),
+    ),
+    "POST /v1/databases:replace": (
+        ("", {"database": "ap", "identity": "db"}, 200, {"identity": "db"}),
+        ("", {"database": "ap"}, 400, {"field": "identity"}),
+    ),
+    "POST /v1/databases:reset": (
+        ("", {"database": "ap"}, 200, {"names": 0}),
+        ("", {"database": "ap", "pageToken": "x"}, 400, {"field": "page_token"}),
+    ),
     "POST /v1/names:adopt": (
         ("", {"names": ["user:a", "user:c", "no namespace"], "owners": ["x", "y", "z"]}, 200, {}),
         ("", {"names": ["user:c"], "owners": ["x", "y"]}, 400, {"field": "owners"}),

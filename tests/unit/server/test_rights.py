@@ -65,6 +65,11 @@ NEEDS = {
     "Claim": "*",  # it needs several; see test_a_claim_needs_the_rights_for_its_database_and_names
     "Settle": "claim",
     "ListClaims": "claim",
+    "ReportDatabase": "claim",
+    "ListDatabaseChanges": "claim",
+    "ListDatabases": "claim list operate",
+    "ReplaceDatabase": "operate",
+    "ResetDatabase": "operate",
     "Erase": "erase",
     "List": "list",
     "Export": "list",
@@ -83,6 +88,8 @@ NEEDS = {
 }
 # They concern more than the names of one prefix.
 GLOBAL = {
+    "ReplaceDatabase",
+    "ResetDatabase",
     "ListNamespaces",
     "AddMember",
     "RemoveMember",
@@ -168,7 +175,7 @@ def requests(method: str, namespace: str) -> Iterator[Message]:
             yield make(database=namespace, names=["user:b"])
             yield make(database="user", names=["user:b", name])
             yield make(database="user", names=["user:b"], old_name=name)
-        case "Settle" | "ListClaims":
+        case "Settle" | "ListClaims" | "ReportDatabase" | "ListDatabaseChanges" | "ListDatabases":
             yield make(database=namespace)
         case "List" | "Export" | "Watch":
             yield make(prefix=f"{namespace}:")
@@ -187,9 +194,9 @@ def requests(method: str, namespace: str) -> Iterator[Message]:
 
 def has_prefixes(verb: str, method: str) -> bool:
     """Whether a right with a prefix can allow a call. `*:user:` is not for a database `user`."""
-    return method not in GLOBAL and not (
-        verb == "*" and method in ("Claim", "Settle", "ListClaims")
-    )
+    if "claim" in NEEDS[method]:
+        return verb == "claim"
+    return method not in GLOBAL and not (verb == "*" and method == "Claim")
 
 
 @pytest.mark.full
