@@ -106,11 +106,10 @@ tests:
           - {labels: '{alertname="NamestoreVoterNotReplaced", job="monitor-namestore-stuck"}', value: 1}
           - {labels: '{alertname="NamestoreHostsFail", job="monitor-namestore-stuck"}', value: 1}
 
-  - name: agents that are down or unreachable, do not sweep or find a gap raise their alerts
+  - name: agents that are down or unreachable, or find a gap, raise their alerts
     interval: 1m
     input_series:
       - {series: 'up{job="agent-namestore-down", instance="a1"}', values: 0x30}
-      - {series: 'namestore_agent_last_sweep_timestamp_seconds{job="agent-namestore-stuck"}', values: 0x30}
       - {series: 'namestore_agent_gaps{job="agent-namestore-gap"}', values: 1x30}
       - {series: 'namestore_agent_routes{job="agent-namestore-cut", state="working"}', values: 0x30}
       - {series: 'namestore_agent_routes{job="agent-namestore-cut", state="broken"}', values: 2x30}
@@ -120,7 +119,6 @@ tests:
       - {series: 'namestore_agent_routes{job="agent-namestore-new", state="broken"}', values: 0x30}
       - {series: 'up{job="agent-namestore-eu", instance="a1"}', values: 0x30}
       - {series: 'up{job="agent-namestore-eu", instance="a2"}', values: 1x30}
-      - {series: 'namestore_agent_last_sweep_timestamp_seconds{job="agent-namestore-eu"}', values: 0+60x30}
       - {series: 'namestore_agent_gaps{job="agent-namestore-eu"}', values: 0x25 1x5}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
@@ -128,5 +126,26 @@ tests:
         exp_samples:
           - {labels: '{alertname="NamestoreAgentsDown", job="agent-namestore-down"}', value: 1}
           - {labels: '{alertname="NamestoreAgentsUnreachable", job="agent-namestore-cut"}', value: 1}
-          - {labels: '{alertname="NamestoreAgentsDoNotSweep", job="agent-namestore-stuck"}', value: 1}
           - {labels: '{alertname="NamestoreProtectionGap", job="agent-namestore-gap"}', value: 1}
+
+  - name: a neglected database, a copy and a newly shared name raise their alerts; a node that lags does not
+    interval: 1m
+    input_series:
+      - {series: 'namestore_label_last_sweep_timestamp_seconds{job="namestore", database="eu", instance="n1"}', values: 0+60x90}
+      - {series: 'namestore_label_last_sweep_timestamp_seconds{job="namestore", database="eu", instance="n2"}', values: 0x90}
+      - {series: 'namestore_label_last_sweep_timestamp_seconds{job="namestore", database="us"}', values: 0x90}
+      - {series: 'namestore_label_last_comparison_timestamp_seconds{job="namestore", database="eu"}', values: -604800x90}
+      - {series: 'namestore_label_last_comparison_timestamp_seconds{job="namestore", database="us"}', values: -700000x90}
+      - {series: 'namestore_label_refused_copies{job="namestore", database="eu"}', values: 0x90}
+      - {series: 'namestore_label_refused_copies{job="namestore", database="us"}', values: 1x90}
+      - {series: 'namestore_shared_names{job="namestore"}', values: 7x30 5x30 6x30}
+      - {series: 'namestore_shared_names{job="namestore-old", instance="n1"}', values: 7x90}
+      - {series: 'namestore_shared_names{job="namestore-old", instance="n2"}', values: 0x30 7x60}
+    promql_expr_test:
+      - expr: count by (alertname, job, database) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples:
+          - {labels: '{alertname="NamestoreSweepMissing", job="namestore", database="us"}', value: 1}
+          - {labels: '{alertname="NamestoreComparisonOld", job="namestore", database="us"}', value: 1}
+          - {labels: '{alertname="NamestoreCopyRefused", job="namestore", database="us"}', value: 1}
+          - {labels: '{alertname="NamestoreNameShared", job="namestore"}', value: 1}

@@ -175,7 +175,12 @@ def test_no_name_gets_two_rows_if_the_guide_is_followed(tmp_path: Path, disaster
                 archived.rename(backups)
 
                 operator = Operator(cluster, url, application)
-                for heading in (disaster, "Bring the nodes back", "Open the cluster"):
+                for heading in (
+                    disaster,
+                    "Bring the nodes back",
+                    "Compare an export",
+                    "Open the cluster",
+                ):
                     operator.follow(heading)
                 application.wait_for_rows(20)
             assert isinstance(following.exception(SERVE_SECONDS), errors.RevisionCompacted)

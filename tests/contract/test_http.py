@@ -14,7 +14,7 @@ import httpx
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from namestore import NameStore
+from namestore import Comparison, NameStore, errors
 from namestore._config import (
     CallersConfig,
     CertificateConfig,
@@ -154,6 +154,29 @@ def test_a_metric_shows_the_age_of_the_oldest_pending_name(node: ServedNode) -> 
         assert metrics_of(node)[count] == 1
         names.claims.settle("eu", rolled_back=["c1"])
         eventually(lambda: metrics_of(node)[age] == 0, "no name is pending")
+
+
+def test_metrics_show_the_sweeps_comparisons_and_copies_of_a_label(node: ServedNode) -> None:
+    """The namespace with the oldest comparison counts."""
+
+    def metric(name: str) -> float:
+        return metrics_of(node)[named(f"namestore_label_{name}", database="eu")]
+
+    swept, compared = "last_sweep_timestamp_seconds", "last_comparison_timestamp_seconds"
+    with NameStore(node.endpoint, timeout=30) as names:
+        report = names.databases.report
+        created = report("eu", "a", uses={"user": [], "email": []}).create_time.timestamp()
+        assert metric(swept) == metric(compared) == pytest.approx(created, abs=0.001)
+        eventually(
+            lambda: report("eu", "a", swept=True) and metric(swept) > created + 0.002, "a sweep"
+        )
+        report("eu", "a", compared=[Comparison("user", 0, 9, 6, missing=1, differences=2)])
+        assert metric(compared) < metric(swept)
+        report("eu", "a", compared=[Comparison("email", 0, 0, 0)])
+        assert metric(compared) >= metric(swept)
+        with pytest.raises(errors.WrongDatabase):
+            report("eu", "b")
+        assert (metric("differences"), metric("refused_copies")) == (3, 1)
 
 
 def test_only_known_callers_read_metrics(authority: Authority, tmp_path: Path) -> None:

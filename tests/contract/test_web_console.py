@@ -16,7 +16,7 @@ from typing import Any
 import httpx
 import pytest
 
-from namestore import NameStore, aio
+from namestore import Comparison, NameStore, aio, errors
 from namestore._config import CallersConfig, ClusterConfig, IssuerConfig, NodeConfig, TokenConfig
 from namestore.localcluster import LocalCluster
 from namestore.policy import Policy, Profile
@@ -41,6 +41,7 @@ VIEWS = {
     "name/user:joining": "Pending for",
     "policies": "Another namespace",
     "policies/user": "Try names",
+    "databases": "Refused copies",
     "changes": "Pause",
 }
 
@@ -72,6 +73,11 @@ def guarded(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> I
                 assert names.register("user:paypal", owner="account-17")
                 assert names.register("post:al\u200bice", owner="account-18")
                 names.claims.claim("c1", "eu", "account-19", names=["user:joining"])
+                compared = [Comparison("user", 1, rows=1200, matching=1199, missing=1)]
+                uses: dict[str, list[str]] = {"user": [], "email": []}
+                names.databases.report("us", "first", swept=True, uses=uses, compared=compared)
+                with pytest.raises(errors.WrongDatabase):
+                    names.databases.report("us", "staging")
                 names.register_many([f"page:{each}" for each in range(60)])
                 assert names.register("post:first", owner="account-17")
                 assert names.rename("post:first", "post:second", "account-17")
@@ -398,6 +404,16 @@ def test_the_console_is_accessible(page: Any, tmp_path: Path) -> None:
     page.evaluate("location.hash = '#/name/user:paypal'")
     page.get_by_role("button", name="Release…").click()
     check("a dialog")
+
+
+def test_the_console_shows_databases_and_their_copies(page: Any) -> None:
+    sign_in(page, "operator")
+    page.get_by_role("link", name="Databases").click()
+    row = page.get_by_role("table", name="Databases").get_by_role("row").filter(has_text="first")
+    for text in ("email: never compared", "user: compared", "1,200 rows, 1 difference"):
+        row.get_by_text(text).wait_for()
+    assert (row.locator(".good").count(), row.locator(".warning").count()) == (1, 2)
+    page.get_by_role("table", name="Refused copies").get_by_text("staging").wait_for()
 
 
 def test_the_console_shows_a_pending_first_policy(page: Any) -> None:

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from namestore import errors
+from namestore import Comparison, errors
 from namestore.client.values import EndpointStatus, NamespaceState, NodeRole, PeerState
 from namestore.policy import HoldBack, Policy, Profile
 from tests.support.observed_store import (
@@ -88,6 +88,9 @@ CASES: dict[str, tuple[tuple[str, ...], bytes, int]] = {
     "watch": (("watch", "--from-revision", "4", "--count", "10"), b"", 0),
     "claims_list": (("claims", "list"), b"", 0),
     "claims_settle": (("claims", "settle", "eu", "--all", "--rolled-back"), b"", 0),
+    "databases_list": (("databases", "list"), b"", 0),
+    "databases_replace": (("databases", "replace", "eu", "--identity", "dump", "--yes"), b"", 0),
+    "databases_reset": (("databases", "reset", "eu", "--yes"), b"", 0),
     "usage": (("lookup",), b"", 2),
 }
 
@@ -170,6 +173,12 @@ def test_json_output_matches_the_golden_files(
             "c1", "eu", "account-17", names=["user:alina"], old_name="user:alice"
         )
         store.names.claims.claim("c2", "us", "o", names=["user:bob"])
+    if case.startswith("databases"):
+        store.names.claims.claim("c1", "eu", "o", names=["user:bob"], identity="first")
+        compared = [Comparison("user", 1, rows=5, matching=4, missing=1)]
+        store.names.databases.report("eu", "first", swept=True, compared=compared)
+        with pytest.raises(errors.WrongDatabase):
+            store.names.databases.report("eu", "dump")
     drawn = iter(range(1, 100))
     draws = "namestore.client.async_client.draw_request_id"
     monkeypatch.setattr(draws, lambda: bytes([next(drawn)]) * 16)

@@ -4,6 +4,7 @@ import { hasToken, may, onSignedOut, signIn, signOut } from "./api.js";
 import { announce, h, sentence } from "./dom.js";
 import { showChanges } from "./changes.js";
 import { showCluster } from "./cluster.js";
+import { showDatabases } from "./databases.js";
 import { showName, showNames } from "./names.js";
 import { showPolicies, showPolicy } from "./policies.js";
 import { askWho, tokenFromProvider } from "./sign-in.js";
@@ -16,6 +17,7 @@ const PAGES = [
   { path: "", label: "Cluster", isShown: () => true },
   { path: "names", label: "Names", isShown: () => may("list") },
   { path: "policies", label: "Policies", isShown: () => may("policy", "") || may("list", "") },
+  { path: "databases", label: "Databases", isShown: () => may("claim") || may("operate") || may("list", "") },
   { path: "changes", label: "Changes", isShown: () => may("watch") },
 ];
 
@@ -50,6 +52,7 @@ async function show() {
     else if (page === "policies" && value) await showPolicy(place, value, signal);
     else if (page === "policies") await showPolicies(place, signal);
     else if (page === "changes") await showChanges(place, parameters.get("begin") ?? "", signal);
+    else if (page === "databases") await showDatabases(place, signal);
     else await showCluster(place, signal);
   } catch (error) {
     if (signal.aborted) return;

@@ -1,0 +1,92 @@
+"""`databases replace` and `databases reset` change nothing on a guess, or without a yes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from namestore import errors
+from tests.support.observed_store import ObservedStore, observed_store, run_cli
+
+
+@pytest.fixture
+def store(monkeypatch: pytest.MonkeyPatch) -> Iterator[ObservedStore]:
+    """The databases `eu` and `us` have one name each. Commands have a terminal."""
+    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
+    with observed_store() as made:
+        for label, name in (("eu", "user:ann"), ("us", "user:bob")):
+            made.names.claims.claim(label, label, name, names=[name], identity=f"{label}-1")
+            made.names.claims.settle(label, committed=[label], identity=f"{label}-1")
+        yield made
+
+
+def refuse(store: ObservedStore, *identities: str) -> None:
+    for identity in identities:
+        with pytest.raises(errors.WrongDatabase):
+            store.names.claims.claim("c2", "eu", "o", names=["user:new"], identity=identity)
+
+
+def holder(store: ObservedStore) -> str | None:
+    database = store.names.databases.get("eu")
+    return None if database is None else database.identity
+
+
+def test_the_list_shows_each_label_and_its_refused_copies(store: ObservedStore) -> None:
+    refuse(store, "staging")
+    listed = run_cli(store, "databases", "list").stdout
+    for text in ("eu-1", "us-1", "last sweep never", "user: never compared", "refused: staging"):
+        assert text in listed
+    assert "staging" not in run_cli(store, "databases", "list", "us").stdout
+    assert run_cli(store, "databases", "list", "ap").exit_code == 1
+
+
+def test_the_only_copy_becomes_the_successor_after_a_yes(store: ObservedStore) -> None:
+    """Its fields and its agents count as one copy."""
+    refuse(store, "", "dump", "dump/server")
+    declined = run_cli(store, "databases", "replace", "eu", stdin="n\n")
+    assert (declined.exit_code, holder(store)) == (1, "eu-1")
+    assert "dump/server" in declined.stderr
+    assert run_cli(store, "databases", "replace", "eu", stdin="y\n").exit_code == 0
+    assert holder(store) == "dump/server"
+
+
+@pytest.mark.parametrize(
+    ("copies", "options", "code"),
+    (
+        ((), (), 1),
+        (("dump", "staging"), (), 1),
+        (("dump",), ("--identity", "dumb"), 1),
+        (("staging",), ("--yes",), 2),
+    ),
+)
+def test_a_successor_is_never_guessed(
+    store: ObservedStore, copies: tuple[str, ...], options: tuple[str, ...], code: int
+) -> None:
+    refuse(store, *copies)
+    result = run_cli(store, "databases", "replace", "eu", *options, stdin="y\n")
+    assert (result.exit_code, holder(store)) == (code, "eu-1")
+
+
+def test_a_replacement_can_be_repeated_and_undone(store: ObservedStore) -> None:
+    refuse(store, "dump", "staging")
+    for successor, former in (("dump", "eu-1"), ("dump", "eu-1"), ("eu-1", "dump")):
+        result = run_cli(store, "databases", "replace", "eu", "--identity", successor, "--yes")
+        assert (result.exit_code, holder(store)) == (0, successor)
+        refuse(store, former)
+
+
+def test_a_reset_shows_the_names_and_asks_first(store: ObservedStore) -> None:
+    for options, code in (((), 1), (("--dry-run", "--yes"), 0)):
+        result = run_cli(store, "databases", "reset", "eu", *options, stdin="n\n")
+        assert "user:ann" in result.output
+        assert (result.exit_code, len(store.owners), holder(store)) == (code, 2, "eu-1")
+    for _ in range(2):
+        assert run_cli(store, "databases", "reset", "eu", stdin="y\n").exit_code == 0
+        assert ([*store.owners], holder(store)) == (["user:bob"], None)
+
+
+def test_an_operator_settles_the_claims_of_a_known_database(store: ObservedStore) -> None:
+    store.names.claims.claim("c2", "eu", "o", names=["user:new"], identity="eu-1")
+    assert run_cli(store, "claims", "settle", "eu", "--all", "--rolled-back").exit_code == 0
+    assert "user:new" not in store.owners
