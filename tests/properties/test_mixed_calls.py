@@ -14,7 +14,7 @@ import pytest
 from namestore import NameStore
 from namestore.core.values import Outcome, Verdict
 from namestore.errors import NamestoreError
-from namestore.server.service import background, policy_rollout
+from namestore.server.service import background, pending, policy_rollout
 from tests.properties.mixed_calls import Driver
 from tests.support.postgres import Postgres
 from tests.support.served_node import registry
@@ -74,6 +74,7 @@ def both(tmp_path: Path, postgres: Postgres, monkeypatch: pytest.MonkeyPatch) ->
 
     monkeypatch.setattr(policy_rollout, "take", take_if_allowed)
     monkeypatch.setattr(policy_rollout, "STEP_NAMES_MAX", 1)
+    monkeypatch.setattr(pending, "_PATIENCE_S_MAX", 0.01)  # no settle is on its way
     monkeypatch.setattr(background.Housekeeping, "_continue_rollouts", AsyncMock(return_value=1))
     with registry(tmp_path, "") as raft, registry(tmp_path, postgres.new_database()) as database:
         made = Both(raft, database)
