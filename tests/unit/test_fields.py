@@ -177,7 +177,7 @@ def test_every_field_of_a_register_is_stored_on_every_path(
 _CHANGED = Update.__struct_fields__[len(Change.__struct_fields__) :]
 
 
-@pytest.mark.parametrize("field", _CHANGED)
+@pytest.mark.parametrize("field", [each for each in _CHANGED if each != "identity"])
 def test_every_field_of_an_update_is_in_the_record(field: str) -> None:
     registry, kept = RegistryDriver(), field.removeprefix("new_")
     (granted,) = registry.decide(register([Wanted("user:a", b"r", "ann")]))

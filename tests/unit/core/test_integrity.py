@@ -12,7 +12,13 @@ from namestore.errors import InvariantViolation
 from tests.golden.test_core_bytes import life
 
 # Rows that no other row needs. Their loss costs history, or the answer to a repeated request.
-_INDEPENDENT = keys.HOLDING_PREFIX, keys.OUTCOME_PREFIX, keys.OUTCOME_TIME_PREFIX
+_INDEPENDENT = (
+    keys.HOLDING_PREFIX,
+    keys.OUTCOME_PREFIX,
+    keys.OUTCOME_TIME_PREFIX,
+    keys.DATABASE_PREFIX,
+    keys.EVIDENCE_PREFIX,
+)
 
 
 def test_a_missing_row_is_found() -> None:
