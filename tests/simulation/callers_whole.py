@@ -44,7 +44,7 @@ from tests.simulation.callers import Caller, Client
 from tests.simulation.names_model import Asked, milliseconds, ttl_of
 from tests.simulation.plan import Lives, Plan
 from tests.simulation.watch import Violation
-from tests.simulation.wire import lookup_response, register_response
+from tests.simulation.wire import LABEL, lookup_response, register_response
 from tests.simulation.world import World
 from tests.support.batches import member_results
 
@@ -133,7 +133,9 @@ class Repairer(WholeCaller):
 
         def look() -> None:
             if any(host.leads and host.state.meta.closure for host in self._hosts):
-                self._client.run(self._client.names.cluster.open, lambda _: self._open_later())
+                without = [LABEL] * (self.stopped or self._rng.random() < 0.6)
+                opening = partial(self._client.names.cluster.open, without=without)
+                self._client.run(opening, lambda _: self._open_later())
             else:
                 self._open_later()
 

@@ -27,7 +27,7 @@ from namestore.v1.cluster_pb2 import OpenClusterRequest
 from tests.simulation.names_model import Asked
 from tests.simulation.plan import LineFaults, Plan
 from tests.simulation.server import ENDED, Call, Conversation, Outpour
-from tests.simulation.wire import Fields, StatedError, asked, heard_each, is_plain
+from tests.simulation.wire import Fields, StatedError, asked, heard_each, is_plain, uses_label
 from tests.simulation.world import World
 from tests.support.history import Operation, Said
 
@@ -122,7 +122,7 @@ class Lines:
             operations = asked(request)
             note = self.echo(operations)
             return lambda heard: note(heard_each(request, heard, len(operations)))
-        if isinstance(request, OpenClusterRequest):  # the model finds it in the log
+        if isinstance(request, OpenClusterRequest) or uses_label(request):  # the log shows these
             return lambda _: None
         late = Asked("late", method, request, self.world.now, late=True)
         self.late.append(late)

@@ -25,6 +25,7 @@ from namestore.client.streams import ChangeFeed
 from namestore.core import (
     batch,
     claims,
+    closing,
     conflicts,
     erasure,
     keys,
@@ -900,6 +901,18 @@ class GrantsWhileClosed(Planted):
     replaced = ((state_machine, "is_refused", lambda txn, command: False),)
 
 
+class CopiesPass(Planted):
+    """The claims and repairs of a copy are applied."""
+
+    replaced = ((state_machine, "fence", lambda *_: None),)
+
+
+class OpensUncompared(Planted):
+    """A closed registry opens before its databases have compared their rows."""
+
+    replaced = ((closing, "awaited", lambda txn: {}),)
+
+
 class EveryWriteRepairs(Planted):
     """The server lets the writes of applications pass a closed registry as repairs."""
 
@@ -961,6 +974,8 @@ HUNTED_WITH: dict[str, dict[str, Any]] = {
     "StepsWithTheClocks": _CLOCKS,
     "EveryWriteRepairs": _CLOSING,
     "FeedsCrossClosing": _CLOSING,
+    "CopiesPass": _CLOSING,
+    "OpensUncompared": _CLOSING,
     "GrantsWhileClosed": _CLOSING,
     "ConditionsIgnored": _MONITORED,
     "ReplicasCommit": {"monitors": 0, "spares": 2, "every.replicate": 0.5, "every.depose": 2.0},

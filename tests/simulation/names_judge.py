@@ -751,6 +751,7 @@ def check_end(ledger: Ledger, state: Any) -> None:
     """Raises `Violation` unless the state of a replica equals the model's."""
     with state.view() as view:
         _check_names(ledger.model, view)
+        ledger.model.check_label(view)
         _check_spaces(ledger.model, view)
         _check_feed(ledger.model, view)
         _check_pasts(ledger.model, view)

@@ -54,9 +54,11 @@ from namestore.storage.interfaces import LogEntry
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.properties.asking import Keys, asked, singles, written
-from tests.properties.registry_model import Answer, Holding, Left, RegistryModel, Space, Told
+from tests.properties.registry_model import Answer, Holding, Left, Space, Told
 from tests.simulation.clocks import ClockWatch
+from tests.simulation.databases import LabelModel
 from tests.simulation.watch import Violation, Watch
+from tests.simulation.wire import uses_label
 from tests.support.batches import member_requests, member_results
 from tests.support.registry_driver import RegistryDriver
 
@@ -90,7 +92,7 @@ def _own_keys(policy: Policy, label: str) -> Keys:
     return ((int(KeyKind.SQUEEZED), squeezed),) if policy.squeeze else ()
 
 
-class _Model(RegistryModel):
+class _Model(LabelModel):
     def _keys(self, name: str) -> Keys:
         space = self.space(name)
         policies = [policy for policy in (space.policy, space.pending) if policy is not None]
@@ -154,6 +156,7 @@ class Ledger:
         decided: Results by request_id.
         settles: All Settle commands that were decided. They have no request_id.
         adoptions: The same for each adopted row, with whether it has changed the registry.
+        of_label: The index, the command and the verdict for all that `Rivals` have sent.
         happened: All changes, in order.
         resumed: By each revision at which a closed registry continued, the index of its entry.
         repaired: The request_ids that the log contains as repairs.
@@ -170,6 +173,7 @@ class Ledger:
         self.decided: dict[bytes, Decided] = {}
         self.settles: list[Decided] = []
         self.adoptions: list[tuple[Decided, bool]] = []
+        self.of_label: list[tuple[int, Command, str]] = []
         self.happened: list[Happened] = []
         self.resumed: dict[int, int] = {}
         self.closed_at: set[int] = set()  # the revisions that a closed registry has had
@@ -237,6 +241,9 @@ class Ledger:
         answers = tuple(model.decide(Repair(command) if is_repair else command))  # type: ignore[arg-type]
         for revision in range(before + 1, model.revision + 1):
             self._happen(index, revision, model.told[revision])
+        if uses_label(command):
+            self.of_label.append((index, command, answers[0].verdict))
+            return
         if isinstance(command, Register) and any(command.adopted):
             self.adoptions.append((Decided(index, command, answers), model.revision > before))
             return

@@ -34,6 +34,7 @@ from tests.simulation.names_judge import FollowJudge, Judge, check_end, unfinish
 from tests.simulation.names_model import Asked, Ledger, NamesWatch
 from tests.simulation.network import Network
 from tests.simulation.plan import DiskFaults, Plan
+from tests.simulation.rivals import Rivals
 from tests.simulation.tcp import Wires
 from tests.simulation.watch import Violation, Watch
 from tests.simulation.wire import with_owners
@@ -111,6 +112,7 @@ class Run:
             Follower(self.world, self._client(f"watcher {n}"), plan, n)
             for n in range(plan.lives.watchers)
         ]
+        self.rivals = [Rivals(self.world, self._client("rivals"), plan)] if whole else []
         self.site = Site()
         self.signups = [
             SignUp(self.world, partial(self._client, f"sign-up {n}"), self.site, plan, n)
@@ -119,6 +121,7 @@ class Run:
         self.clients: list[Caller] = [
             *self._callers(),
             *self.whole,
+            *self.rivals,
             *self.followers,
             *self.signups,
         ]
@@ -191,6 +194,7 @@ class Run:
             check_end(ledger, self._sound_state())
             self.site.judge(ledger.model)
             self.watch.counts.update(closings=len(ledger.resumed), repairs=len(ledger.repaired))
+            self.watch.counts.update(label_commands=len(ledger.of_label))
         return self._result()
 
     def _result(self) -> Result:
@@ -329,6 +333,8 @@ class Run:
         ledger = watch.ledger()
         others = [bytes.fromhex(o.request_id) for o in self.record if o.request_id]
         Judge(ledger, watch.committed_at).judge(self._asked, others)
+        for rivals in self.rivals:
+            rivals.judge(ledger.of_label, watch.committed_at)
         for follower in self.followers:
             follower.note()
             FollowJudge(ledger, watch.committed_at).judge(follower.feeds)

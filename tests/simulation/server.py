@@ -35,7 +35,7 @@ from namestore.server.service.node import Node
 from namestore.v1 import registry_pb2 as pb
 from tests.simulation.plan import Plan
 from tests.simulation.watch import Violation
-from tests.simulation.wire import StatedError
+from tests.simulation.wire import StatedError, uses_label
 from tests.simulation.world import SimulatedLoop
 
 _ROUNDING_S = 0.001
@@ -319,7 +319,7 @@ async def _settle_with_rights(
     settle: Any, request: Any, timeout: float, by: str = "", reach: Reach = ALL_RIGHTS
 ) -> Any:
     """Gives a third of the calls the rights of a caller that may not give up every name."""
-    if len(request.committed) % 3 == 1:
+    if len(request.committed) % 3 == 1 and not uses_label(request):
         reach = Reach(changed=("life:",))
     return await settle(request, timeout, by, reach)
 
@@ -329,7 +329,10 @@ async def _change_with_rights(
 ) -> Any:
     """Gives a quarter of the requests the rights of a caller with one database, or with none."""
     is_claim = hasattr(request, "claim_id")
-    if sum(request.claim_id.encode() if is_claim else request.request_id) % 4 == 0:
+    if (
+        not uses_label(request)
+        and sum(request.claim_id.encode() if is_claim else request.request_id) % 4 == 0
+    ):
         own = (f"{request.database}:",) if is_claim else ()
         reach = Reach(changed=("life:",), databases=own)
     return await change(request, timeout, by, reach)

@@ -181,6 +181,15 @@ def asked(request: Message) -> list[Operation]:
     return [Operation("again", ask, request.name, request.owner, identity, 0.0)]
 
 
+LABEL = "ap"
+
+
+def uses_label(asked: object) -> bool:
+    """Whether a request or a command comes from `rivals`."""
+    own = getattr(asked, "label", ""), getattr(asked, "database", "")
+    return LABEL in (*own, *getattr(asked, "databases", ()))
+
+
 def is_plain(request: Message) -> bool:
     """Whether the request only concerns names that simple callers use."""
     match request:

@@ -1,0 +1,111 @@
+"""The parts of labels that need a clock or a restore: silence, opening, and the age of evidence."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from namestore.core import keys
+from namestore.core.commands import (
+    KeepEvents,
+    Open,
+    Release,
+    Repair,
+    ReportDatabase,
+    ServerState,
+    Wanted,
+    register,
+)
+from namestore.core.values import Comparison, Outcome, Verdict
+from tests.support.registry_driver import RegistryDriver
+from tests.unit.core.test_closing import restored
+
+
+def report(registry: RegistryDriver, identity: str, ticket: int) -> Outcome:
+    return registry.decide(ReportDatabase("eu", identity, server=ServerState(ticket)))[0]
+
+
+def compare(registry: RegistryDriver, identity: str, **counts: int) -> None:
+    found = Comparison(**{"revision": registry.meta.revision, "rows": 0, "matching": 0} | counts)
+    registry.decide(ReportDatabase("eu", identity, compared=(("user", found),)))
+
+
+def row(owner: str, identity: str = "db/1", database: str = "eu") -> Wanted:
+    return Wanted(
+        "user:a", owner.encode(), owner, database=database, adopted=True, identity=identity
+    )
+
+
+@pytest.fixture
+def registry() -> RegistryDriver:
+    registry = RegistryDriver()
+    registry.decide(register([row("ann")]))
+    return registry
+
+
+def test_a_restarted_server_waits_for_silence_and_a_clone_waits_in_vain(
+    registry: RegistryDriver,
+) -> None:
+    cloned = report(registry, "db/1", 0).until_ms
+    registry.clock_ms += 5000
+    newest = report(registry, "db/1", cloned).until_ms
+    report(registry, "db/1", newest)
+    registry.clock_ms += 14_999
+    assert report(registry, "db/2", newest).verdict is Verdict.WRONG_SERVER
+    registry.clock_ms += 1
+    assert report(registry, "db/clone", cloned).verdict is Verdict.WRONG_SERVER
+    assert report(registry, "db/clone", newest + 1).verdict is Verdict.WRONG_SERVER  # never given
+    assert report(registry, "db/2", newest).verdict is Verdict.ACCEPTED
+
+
+@pytest.mark.parametrize(
+    ("identity", "counts"),
+    (
+        ("dump/1", {}),
+        ("db", {}),  # fields do not see the protected columns
+        ("db/1", {"revision": 1}),
+        ("db/1", {"revision": 2**60}),
+        ("db/1", {"rows": 3}),
+        ("db/1", {"rows": 3, "matching": 2, "missing": 1}),
+    ),
+)
+def test_a_restored_registry_opens_only_on_evidence(
+    registry: RegistryDriver, identity: str, counts: Any
+) -> None:
+    registry = restored(registry, registry.clock_ms + 1000)
+    compare(registry, identity, **counts)
+    assert registry.decide(Open(without=("us",)))[0].in_way == "eu (user)"
+    compare(registry, "db/1")
+    registry.decide(Open())
+    assert registry.meta.closure is None
+
+
+def test_the_comparison_of_a_former_primary_does_not_count(registry: RegistryDriver) -> None:
+    registry = restored(registry, registry.clock_ms + 10**6)
+    assert report(registry, "db/clone", 3).verdict is Verdict.WRONG_SERVER  # no silence yet
+    assert report(registry, "db/1", 5).until_ms == 5
+    compare(registry, "db/1")
+    report(registry, "db/2", 9)
+    assert registry.decide(Open())[0].verdict is Verdict.NOT_COMPARED
+    registry.clock_ms += 15_000
+    assert report(registry, "db/1", 5).verdict is Verdict.WRONG_SERVER
+    assert report(registry, "db/2", 9).verdict is Verdict.ACCEPTED
+    assert registry.decide(Open(without=("eu",)))[0].verdict is Verdict.ACCEPTED
+
+
+def test_a_closed_registry_records_the_rows_of_known_databases(registry: RegistryDriver) -> None:
+    """A node can join the requests of several callers in one command."""
+    registry = restored(registry, registry.clock_ms + 1000)
+    many = register([row("bob", "dump"), row("cy"), row("di", "", "us")])
+    verdicts = [each.verdict for each in registry.decide(Repair(many))]
+    assert verdicts == [Verdict.WRONG_DATABASE, Verdict.SHARED, Verdict.TAKEN]
+
+
+def test_evidence_ends_with_its_event(registry: RegistryDriver) -> None:
+    key = keys.evidence_key("user:a", row("ann").row)
+    registry.decide(Release(b"r", "user:a", "ann"))
+    assert key in registry.state.content
+    registry.pass_hours(1)
+    registry.decide(KeepEvents(b"k", 1000, 1000))
+    assert key not in registry.state.content
