@@ -73,6 +73,15 @@ def normalized_name(text: str) -> str:
     return f"{namespace}:{canonical_label(label)}"
 
 
+def is_name(text: str) -> bool:
+    """Whether a registry can store `text`, whatever its policies allow."""
+    try:
+        normalized_name(text)
+    except InvalidName:
+        return False
+    return True
+
+
 def namespace_problem(text: str) -> str:
     """Returns why a text is not a namespace, or "" if it is one."""
     if NAMESPACE.fullmatch(text):

@@ -15,6 +15,8 @@ class Stored(NamedTuple):
         values: `Column.values` for the row `new`. None: the table or a column is gone.
         definition: The statements that created its triggers. None: writes may have got past them.
         is_in_doubt: Its table or a column is gone, or may have been swapped for another.
+        away: `Column.away`. None: it has no home, or `values` is None.
+        former_prefix: That of the owners which UUIDs are replacing. Empty: there are none.
     """
 
     table: Table
@@ -26,6 +28,11 @@ class Stored(NamedTuple):
     values: str | None
     definition: str | None
     is_in_doubt: bool
+    home: str | None
+    away: str | None
+    is_subscribed: bool
+    has_uuid_owner: bool
+    former_prefix: str
 
     def __str__(self) -> str:
         return f"{self.table.schema}.{self.table.name}.{self.columns[0]}"
@@ -38,7 +45,10 @@ def read(db: Connection) -> list[Stored]:
         SELECT rules.tab::oid, schema_name, table_name, id, columns, namespace, owner_prefix,
             condition, CASE WHEN array_position(attnums, NULL) IS NULL
                 THEN format('(SELECT %s FROM (SELECT %s) AS new)', values_sql, renaming) END,
-            CASE WHEN problem(id) IS NULL THEN definition END, is_in_doubt(id)
+            CASE WHEN problem(id) IS NULL THEN definition END, is_in_doubt(id),
+            home, CASE WHEN array_position(attnums, NULL) IS NULL AND home IS NOT NULL
+                THEN format('(SELECT %s FROM (SELECT %s) AS new)', away_sql, renaming) END,
+            is_subscribed(rules.tab), has_uuid_owner, former_prefix
         FROM rules JOIN places() ON rule = id ORDER BY id
         """
     )
@@ -65,22 +75,32 @@ def find(db: Connection, column: Column, namespace: str) -> Stored | None:
 
 
 def add(
-    db: Connection, number: int, rule: Rule, column: Column, prefix: str, definition: str
+    db: Connection,
+    number: int,
+    rule: Rule,
+    column: Column,
+    prefix: str,
+    definition: str,
+    *,
+    former_prefix: str,
 ) -> None:
     """Stores a rule whose triggers were just created. It is a gap until it is marked complete."""
     db.execute(
         """
         INSERT INTO rules (
             id, tab, namespace, owner_prefix, is_scoped, condition, condition_sql, values_sql,
+            home, away_sql, has_uuid_owner, former_prefix,
             definition, seal, seen_table, seen_columns, aliases, numbers)
-        SELECT id, tab, %s, %s, %s, %s, %s, %s, %s, seal(id, tab), %s, used, used, ARRAY(
+        SELECT id, tab, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s,
+            seal(id, tab), %s, used, used, ARRAY(
             SELECT attnum FROM generate_subscripts(used, 1) AS nth
             JOIN pg_attribute ON attrelid = tab AND attname = used[nth] ORDER BY nth)
         FROM (SELECT %s::integer, %s::oid, %s::text[]) AS given (id, tab, used)
         """,
         [
             *(rule.namespace, prefix, len(column.names) > 2, rule.where),
-            *(column.condition, column.values("new"), definition),
+            *(column.condition, column.values("new"), rule.home or None, column.away()),
+            *(column.has_uuid_owner, former_prefix, definition),
             *([column.table.schema, column.table.name], number, column.table.oid, column.used),
         ],
     )

@@ -155,7 +155,9 @@ class Run:
     def _guarded(self, each: Difference) -> Difference:
         """Keeps a name from being taken away if a row of an unknown database has it."""
         if each.kind in _TAKING and self._scratch.is_doubtful(*_recorded_row(each)):
-            each.problem = "A schema with its own table of claims has a row with this name."
+            each.problem = (
+                "A row with this name has another home, or a schema with its own table of claims."
+            )
         return each
 
     def _without_changed_rows(self, found: Differences) -> Differences:

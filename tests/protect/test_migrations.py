@@ -146,7 +146,7 @@ def test_one_protect_closes_the_gap(names: NameStore, eu: Site, migration: str) 
     "migration",
     (
         "ALTER TABLE {t} ALTER name TYPE text USING name || 'e'",
-        "ALTER TABLE {t} ALTER id DROP DEFAULT, ALTER id TYPE uuid USING gen_random_uuid()",
+        "ALTER TABLE {t} ALTER id TYPE bigint USING id + 100",
         (
             f"INSERT INTO {{t}} VALUES (2, 'bob'); {'; '.join(SWAPS['table'])} WHERE id = 1; "
             "DROP TABLE {t}; ALTER TABLE {t}_former RENAME TO {t}"
