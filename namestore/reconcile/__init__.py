@@ -52,6 +52,8 @@ def reconcile(
     need `operate`. To adopt a name against the policy, or to record a shared one, it needs
     `override`.
 
+    It reports the result to the registry for each of `databases`. `cluster open` waits for that.
+
     Args:
         names: The client.
         namespace: Such as "user".
@@ -80,8 +82,9 @@ def reconcile(
 
     Raises:
         InvalidRequest: `as_of`, its zone or `fix` is missing, `databases` or a row is one `str`, or
-            `release` would take names away although no row matches, or the cluster's time was set
-            after `as_of`. Nothing was changed.
+            names would be taken away although no row matches, or the cluster's time was set after
+            `as_of`. Nothing was changed.
+        WrongDatabase: The rows are in another database than the one that has their label.
         NamestoreError: As for other calls. Some differences may be fixed; it is safe to repeat.
     """
     is_live = rows.is_live if isinstance(rows, RowSource) else callable(rows)
@@ -107,6 +110,10 @@ def reconcile(
             run.repair(release=release)
         else:
             run.predict()
+    if run.has_current_rows:
+        run.labels.report(prefix[:-1], run.report, say or _log.warning, fix=fix)
+    else:
+        (say or _log.warning)("warning: the rows are older than the restore; export them again")
     return run.report
 
 

@@ -18,6 +18,7 @@ from typing import TypeVar
 from namestore.client.sync_client import NameStore
 from namestore.client.values import Adoption, NameRecord
 from namestore.errors import PermissionDenied
+from namestore.reconcile._labels import Labels
 from namestore.reconcile._progress import Step
 from namestore.reconcile._report import Difference, Kind
 from namestore.reconcile._scratch import Answer, Scratch
@@ -25,6 +26,8 @@ from namestore.reconcile._source import Row, RowSource, pages
 
 T = TypeVar("T")
 
+# The timeout of a call while rows are locked.
+LOCKED_SECONDS = 10.0
 # Enough to keep a registry on another continent busy. Each page may keep its rows locked.
 _PAGES_AT_ONCE = 4
 # What some policy may ignore: an international domain, the tag of an address, and punctuation.
@@ -48,7 +51,7 @@ def in_pages(
     with ThreadPoolExecutor(_PAGES_AT_ONCE) as threads:
         for _, its_rows in groupby(rows, source.part_of):
             for page in pages(its_rows):
-                forms = _rough_forms(page)
+                forms = set(rough_form("\n".join(row.name for row in page)).split("\n"))
                 while len(sent) == _PAGES_AT_ONCE or any(forms & each[1] for each in sent):
                     yield oldest()
                 sent.append((threads.submit(send, page), forms, len(page)))
@@ -56,14 +59,19 @@ def in_pages(
             yield oldest()
 
 
-def _rough_forms(rows: Sequence[Row]) -> set[str]:
+def rough_form(name: str) -> str:
     """Names that a policy makes equal have the same rough form. So do a few others."""
-    text = unicodedata.normalize("NFKD", "\n".join(row.name for row in rows)).casefold()
-    return set(_IGNORED.sub("", text).split("\n"))
+    return _IGNORED.sub("", unicodedata.normalize("NFKD", name).casefold())
 
 
 def adopt(
-    names: NameStore, rows: Sequence[Row], *, dry_run: bool, timeout: float | None = None
+    names: NameStore,
+    labels: Labels,
+    rows: Sequence[Row],
+    *,
+    may_override: bool,
+    dry_run: bool,
+    timeout: float | None = None,
 ) -> list[tuple[Row, Adoption]]:
     """Sends a page. Returns each row with its result."""
     if not rows:
@@ -71,6 +79,8 @@ def adopt(
     results = names.adopt(
         [(row.name, row.owner or "") for row in rows],
         database=rows[0].database,
+        identity=labels.identity(rows[0].database),
+        may_override=may_override,
         dry_run=dry_run,
         repair=not dry_run,
         timeout=timeout,

@@ -57,6 +57,7 @@ class Comparison:
         self.is_closed = closure is not None
         # No row changes its name while the cluster is closed, so these rows are up to date.
         self._knows_owners = closure is not None and (not as_of or closure.missing_after < as_of)
+        self.has_current_rows = self._knows_owners or not self.is_closed
         # All changes up to this revision precede `as_of`. After a restore, the feed begins there.
         self._old_revision = closure.missing_after_revision if closure and self._knows_owners else 0
 
@@ -100,7 +101,9 @@ class Comparison:
             if heir:
                 verdict.differences.append(_differs(heir, Kind.WRONG_OWNER, record))
             return heir
-        if heir and self._knows_owners and self._scope.source.covers(record.owner):
+        # Only a person takes a name from another database. Otherwise, the rows share it.
+        places_read = () if self._scope.source.may_adopt else recorded
+        if heir and self._knows_owners and self._scope.has(record.owner, places_read):
             # The cluster may have lost the change that took the name, even from another database.
             problem = "The name is pending; sweep first." if record.pending else ""
             verdict.differences.append(_differs(heir, Kind.WRONG_OWNER, record, problem))

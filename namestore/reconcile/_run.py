@@ -18,8 +18,16 @@ from functools import partial
 from namestore.client.sync_client import NameStore
 from namestore.client.values import Adoption, NameRecord
 from namestore.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, Refused, Unavailable
-from namestore.reconcile._adoption import Prediction, adopt, answer_in, difference_of, in_pages
+from namestore.reconcile._adoption import (
+    LOCKED_SECONDS,
+    Prediction,
+    adopt,
+    answer_in,
+    difference_of,
+    in_pages,
+)
 from namestore.reconcile._comparison import Comparison, Scope
+from namestore.reconcile._labels import Labels
 from namestore.reconcile._progress import Say, Step
 from namestore.reconcile._report import Difference, Differences, Kind, Report, places
 from namestore.reconcile._scratch import Queue, Scratch
@@ -27,10 +35,10 @@ from namestore.reconcile._source import Row, RowSource, pages
 
 # For the questions and repairs that need a call for each name.
 _CALLS_AT_ONCE = 32
-# The timeout of a call while rows are locked.
-_LOCKED_SECONDS = 10.0
 # How often a page is sent. Its rows are unlocked in between.
 _ATTEMPTS = 6
+# If none of this many rows and names match, that is hardly a coincidence.
+_MANY = 3
 _TAKING = (Kind.WITHOUT_ROW, Kind.WRONG_OWNER)
 _BUSY = "The name is pending or reserved, or another transaction keeps the row locked."
 
@@ -52,7 +60,10 @@ class Run:
         self._names, self._prefix, self._source = names, prefix, source
         self._scope, self._scratch, self._as_of = scope, scratch, as_of
         self._step = partial(Step, say)
+        self.labels = Labels(names, source, scope.databases)
+        self._adopt = partial(adopt, names, self.labels, may_override=source.may_adopt)
         self._comparison = Comparison(names, scope, as_of)
+        self.has_current_rows = self._comparison.has_current_rows
         self.report = Report()
 
     def read(self) -> None:
@@ -101,14 +112,32 @@ class Run:
                 "fix the other differences first",
                 field="rows",
             )
+        has_match = report.matching or any(having(Kind.WRONG_DATABASE))
+        if is_closed and not has_match and not self._source.locks:
+            self._refuse_other_rows(having(*_TAKING))
         step = self._step("correcting records", len(found))
-        self._apply(_correct, having(*taking), step)  # first: they can prevent missing names
+        correct = partial(_correct, self.labels)
+        self._apply(correct, having(*taking), step)  # first: they can prevent missing names
         self._apply(_confirm, having(Kind.MISSING), step)
-        self._apply(_correct, having(Kind.WRONG_DATABASE), step)
+        self._apply(correct, having(Kind.WRONG_DATABASE), step)
         for each in found:
             if each.problem or each.kind not in (*taking, Kind.MISSING, Kind.WRONG_DATABASE):
                 report.add(each)
         self._register("add")
+
+    def _refuse_other_rows(self, unmatched: Iterable[Difference]) -> None:
+        """A restore loses the latest changes. If no row matches, the rows are probably wrong."""
+        for count, each in enumerate(unmatched, 1):
+            lacks_prefix = each.row_owner and str(each.other_owner).endswith(f".{each.row_owner}")
+            if lacks_prefix or min(count, self.report.rows) >= _MANY:
+                raise InvalidRequest(
+                    f"nothing was changed, because no row matches a name in {self._prefix} and its "
+                    f"owner. For example, {each.name!r} belongs to {each.other_owner!r}. Check the "
+                    "columns of the names and the owners. A protected table needs no file: its "
+                    "agents compare it. If the rows are right, first repair one of them with "
+                    "namestore-cli reconcile --fix, without --database",
+                    field="rows",
+                )
 
     # -- comparing ---------------------------------------------------------------------------------
 
@@ -143,7 +172,7 @@ class Run:
     def _ask(self, step: Step, *, predicts: bool) -> None:
         """Only the registry knows the stored form of a name."""
         prediction = Prediction(self._names, self._prefix, self._scratch)
-        send = partial(adopt, self._names, dry_run=True)
+        send = partial(self._adopt, dry_run=True)
         for results in in_pages(self._source, self._scratch.take("ask"), send, step):
             for row, result in results:
                 answer = prediction.answer(row, result) if predicts else answer_in(result)
@@ -218,10 +247,10 @@ class Run:
         self, rows: Sequence[Row], *, is_retry: bool, attempts: int = _ATTEMPTS
     ) -> tuple[list[tuple[Row, Adoption]], Sequence[Row], int]:
         """Returns the results, the rows to try again, and the number of rows that are gone."""
-        timeout = _LOCKED_SECONDS if self._source.locks else None
+        timeout = LOCKED_SECONDS if self._source.locks else None
         try:
             with self._source.locked(rows, is_retry=is_retry) as (present, busy):
-                results = adopt(self._names, present, dry_run=False, timeout=timeout)
+                results = self._adopt(present, dry_run=False, timeout=timeout)
         except (Unavailable, OutcomeUnknown):
             if timeout is None or attempts == 1:  # without locks, the client has waited itself
                 raise
@@ -252,7 +281,7 @@ def _recorded_row(difference: Difference) -> tuple[str, str | None]:
     return spellings.get(owner or "", record.display_name), owner
 
 
-def _correct(names: NameStore, difference: Difference) -> None:
+def _correct(labels: Labels, names: NameStore, difference: Difference) -> None:
     """Releases a name, or gives it its row's owner and database, unless it has changed since.
 
     A row can give a name up and take it again without changing its `create_revision`.
@@ -262,13 +291,24 @@ def _correct(names: NameStore, difference: Difference) -> None:
     name, owner, fence = record.name, difference.other_owner or "", record.mod_revision
     try:
         if difference.kind is Kind.WITHOUT_ROW:
-            names.release(name, owner, mod_revision=fence, reconciling=True, repair=True)
+            label = {e.owner: e.database for e in record.shared_with}.get(owner, record.database)
+            identity = labels.identity(label)
+            names.release(
+                name,
+                owner,
+                database=label if identity else "",
+                identity=identity,
+                mod_revision=fence,
+                reconciling=True,
+                repair=True,
+            )
         else:  # also an unknown database: the former owner's would release the name
             names.update(
                 name,
                 owner,
                 new_owner=difference.row_owner,
                 database=difference.row_database,
+                identity=labels.identity(difference.row_database),
                 moving_from=difference.other_database,
                 mod_revision=fence,
                 repair=True,
