@@ -125,7 +125,7 @@ def life() -> RegistryDriver:
     erased = tuple(filter(None, erasure.search(registry.view(), Erase((), b"e1", "cy"))))
     registry.apply(Erase(erased, b"e1", "cy"), Erase((), b"e1", "cy", purge=True))
     old = Wanted("post:old", b"", "", database="eu", adopted=True, may_override=True)
-    owners = "ann", "bob", "eve"
+    owners = "ann", "bob", "eve", "fay"
     registry.apply(register([replace(old, request_id=o.encode(), owner=o) for o in owners]))
     registry.apply(release("r4", "post:old"))
     pending = PutNamespace(b"n4", "user", encode_policy(Policy(length_max=9)), version)

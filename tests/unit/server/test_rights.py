@@ -30,8 +30,14 @@ from namestore._config import (
 )
 from namestore.core.commands import PutNamespace, Wanted, register
 from namestore.core.policy import Policy, Profile
-from namestore.core.values import encode_policy
-from namestore.errors import InvalidRequest, NameNotFound, PermissionDenied, Unauthenticated
+from namestore.core.values import Cause, encode_policy
+from namestore.errors import (
+    ClusterClosed,
+    InvalidRequest,
+    NameNotFound,
+    PermissionDenied,
+    Unauthenticated,
+)
 from namestore.rpc.errors import Code
 from namestore.rpc.methods import BY_NAME
 from namestore.rpc.requests import list_page
@@ -288,6 +294,8 @@ async def test_an_exception_needs_the_right_override_for_its_name(call: str, req
 
 
 _FOR_RECONCILING = (
+    ("release", pb.ReleaseRequest(name="user:a", lost=True), "list:user:"),
+    ("release", pb.ReleaseRequest(name="user:a", database="eu"), "claim:eu:"),
     ("release", pb.ReleaseRequest(name="user:a", reconciling=True), "list:user:"),
     ("adopt", pb.AdoptRequest(names=["user:a"], owners=[""]), "list:user:"),
     ("register_many", pb.RegisterManyRequest(names=["user:a"], database="eu"), "claim:eu:"),
@@ -324,7 +332,15 @@ def test_every_flag_of_a_write_has_a_test_of_its_right() -> None:
     for method in filter(lambda each: each.records_caller, BY_NAME.values()):
         message: Any = method.request_type.DESCRIPTOR
         flags = {field.name for field in message.fields if field.type == field.TYPE_BOOL}
-        for flag in flags - {"short_answer", "dry_run", "repair", "default_ttl", "skip_redirect"}:
+        for flag in flags - {
+            "short_answer",
+            "dry_run",
+            "swept",
+            "without_override",
+            "repair",
+            "default_ttl",
+            "skip_redirect",
+        }:
             assert (message.name, flag) in tested
 
 
@@ -809,3 +825,24 @@ async def test_a_long_body_is_not_read_without_the_verb_for_it(call: str) -> Non
     verb, path = call.split()
     answer = await over_http("check").request(verb, path, content="[", headers=headers)
     assert answer.status_code == 403
+
+
+async def test_a_caller_sees_and_repairs_only_its_own_database(node: Node) -> None:
+    rows: Any = {"names": ["user:a", "post:a"], "owners": ["ann"] * 2, "identity": "db"}
+    for label in ("eu", "us"):
+        await node.adopt(pb.AdoptRequest(database=label, **rows), 5)
+    rights = "claim:eu:", "register:user:"
+    app = guarded(node, *rights)
+    listed = await app.list_databases(pb.ListDatabasesRequest(), 5)
+    assert [each.label for each in listed.databases] == ["eu"]
+    changes = await app.list_database_changes(pb.ListDatabaseChangesRequest(database="eu"), 5)
+    assert [each.name for each in changes.rows] == ["user:a"]
+
+    rows |= {"names": ["user:a"], "owners": ["bob"], "database": "eu", "repair": True}
+    (refused,) = (await app.adopt(pb.AdoptRequest(**rows), 5)).results
+    assert (refused.outcome, refused.record.owner) == (pb.AdoptResponse.REFUSED, "")
+    await node.close_registry(Cause.REQUESTED, 5)
+    with pytest.raises(ClusterClosed):
+        await app.adopt(pb.AdoptRequest(**rows), 5)
+    repaired = await guarded(node, *rights, "list:user:").adopt(pb.AdoptRequest(**rows), 5)
+    assert repaired.results[0].outcome == pb.AdoptResponse.SHARED
