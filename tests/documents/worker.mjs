@@ -57,10 +57,10 @@ async function connectMongoose() {
   };
 }
 
-/** Returns a client that binds no database to a collection. */
+/** Returns a client that reports nothing, so that many labels can share a collection. */
 function unbound(claims) {
-  const nothing = async () => null;
-  return { claims, lookup: nothing, register: nothing, policy: nothing };
+  const report = async () => ({ replaced: [] });
+  return { claims, databases: { report }, policy: async () => null };
 }
 
 function usersOf(database) {
@@ -70,7 +70,7 @@ function usersOf(database) {
   return instances.get(database);
 }
 
-/** Many tenants share the collection. So each has no binding, and sees only its own sign-ups. */
+/** Many tenants share the collection. So each declares no fields, and sees only its own sign-ups. */
 function forTenant(database, shared, claims) {
   async function* unfinished(wanted) {
     for await (const each of shared.unfinished?.(wanted) ?? []) {
@@ -78,7 +78,8 @@ function forTenant(database, shared, claims) {
     }
   }
   const client = unbound(claims);
-  return new UniqueNames({ client, store: { ...shared, unfinished }, database, fields });
+  const store = { ...shared, unfinished, positions: undefined }; // healing could hide a fault
+  return new UniqueNames({ client, store, database, fields });
 }
 
 async function run({ job, database, call, names, stepwise }, key) {
@@ -111,7 +112,7 @@ async function run({ job, database, call, names, stepwise }, key) {
   const claims = stepping(client.claims, ["settle", "list"], unknown);
   claims.claimAll = (...args) => step("claim", () => client.claims.claimAll(...args), unknown);
   // The test chooses its moment: the fault "delay" sends it after the sign-up's answer.
-  claims.settleSoon = (label, committed) => claims.settle(label, { committed });
+  claims.settleSoon = (label, committed, identity) => claims.settle(label, { committed, identity });
   const steps = ["origin", "read", "insert", "update", "delete"];
   let users;
   if (!stepwise) users = usersOf(database);

@@ -129,7 +129,6 @@ class Site:
             if field in user
         ]
         held = [(each.name, each.owner, each.pending) for each in self.names.list()]
-        held = [each for each in held if not each[0].startswith("namestore:")]
         assert sorted(stored) == sorted(held)
 
 

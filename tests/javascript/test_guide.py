@@ -237,7 +237,9 @@ def test_sign_ups_in_workerd(
                 ]
                 eventually(lambda: not names.claims.list(), "waitUntil has settled the sign-up")
                 identity = item["namestore_stamp"].partition(".")[0]
-                names.claims.claim(f"{identity}.0", "edge-users", "gone", names=["user:bobby"])
+                names.claims.claim(
+                    f"{identity}.0", "edge-users", "gone", names=["user:bobby"], identity=identity
+                )
                 swept = httpx.get(f"http://{address}", timeout=60).json()
                 assert swept == {"committed": 0, "rolledBack": 1, "open": 0}
                 assert [(r.name, r.owner) for r in names.list("user:")] == [

@@ -7,6 +7,7 @@
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
 import { type NameField, valueAt } from "./fields.js";
 import { hex, keyFrom, keyOf, ownerOf } from "./keys.js";
+import type { Label } from "./label.js";
 import { type Document, type Key, SIGN_UP, STAMP, type Store } from "./store.js";
 
 const IDENTITY_DIGITS = 12;
@@ -37,11 +38,10 @@ export class Collection {
   /** The dotted paths of the names, scopes and titles. */
   readonly paths: readonly string[];
 
-  /** `replaces` has the identities of former collections. */
   constructor(
     readonly store: Store,
     readonly fields: readonly NameField[],
-    readonly replaces: readonly string[],
+    readonly label: Label,
   ) {
     const paths = fields.flatMap(({ path, scope, title }) => [path, scope ?? path, title ?? path]);
     this.paths = [...new Set(paths)];
@@ -62,6 +62,11 @@ export class Collection {
     return this.#known ?? this.identify();
   }
 
+  /** Call it before a change. It asks the registry only once. */
+  async bind(): Promise<void> {
+    await this.label.announce((await this.known()).identity);
+  }
+
   /** Returns the id for a claim. */
   async newId(): Promise<string> {
     return `${(await this.known()).identity}.${randomDigits()}`;
@@ -72,14 +77,16 @@ export class Collection {
     return `${signUp ? `${signUp} ` : ""}${await this.newId()}`;
   }
 
-  /** Returns whether an id is one of this collection, whose identity is given. */
+  /** Returns whether an id is one of this collection. A successor inherits all ids. */
   owns(id: string, identity: string): boolean {
-    return [identity, ...this.replaces].some((each) => id.startsWith(`${each}.`));
+    return id.startsWith(`${identity}.`) || this.label.successor === identity;
   }
 
   /** Asks the store again, and throws `WrongCollection` if one of the ids is not its own. */
   async confirm(ids: readonly string[], what: string): Promise<void> {
     const { identity } = await this.identify();
+    if (ids.every((id) => this.owns(id, identity))) return;
+    await this.label.report(identity, { dryRun: true });
     const foreign = ids.find((id) => !this.owns(id, identity));
     if (foreign !== undefined) throw wrongCollection(what, foreign, identity);
   }
@@ -186,7 +193,6 @@ export function wrongCollection(what: string, id: string, identity: string): Wro
   const other = id.split(".")[0];
   return new WrongCollection(
     `${what} comes from the collection with the identity ${other}, but this one has ${identity}; ` +
-      "connect to the right collection, and give each collection its own database name. If this " +
-      `one has replaced the other, as after a restore, set replaces: ["${other}"]`,
+      "check the connection, the key and the label, and give a copy its own registry",
   );
 }

@@ -14,7 +14,8 @@ import {
 } from "./errors.js";
 import { isPlain, matches, NameField, need, type Scoped, type Slug, withValue } from "./fields.js";
 import { keyOf, ownerOf, textOf } from "./keys.js";
-import { type ReconcileOptions, reconcile } from "./reconcile.js";
+import { Label } from "./label.js";
+import { heal, type ReconcileOptions, reconcile } from "./reconcile.js";
 import type { Report } from "./report.js";
 import { slugCandidates } from "./slugs.js";
 import { type Change, GRACE_MS, type Plan, rowsOf, Stamps, type Swept } from "./stamps.js";
@@ -37,8 +38,6 @@ export interface UniqueNamesOptions<Field extends string, Other extends string =
    * `{ namespace, scope }`.
    */
   fields: Record<Field, string | Scoped<Other> | Slug<Other>>;
-  /** The identities of collections that this one has replaced, as after a restore. */
-  replaces?: readonly string[] | undefined;
 }
 
 /**
@@ -48,9 +47,10 @@ export interface UniqueNamesOptions<Field extends string, Other extends string =
  * once a minute. `create`, `set` and `delete` take `NameOptions`.
  * A `key` is the value of the key's only field, or an object with all, such as the document.
  *
- * Besides its own errors, each method can throw `RegistryUnavailable`, `WrongCollection`,
- * `InconsistentStore`, `DocumentBusy`, `InvalidRequest` and `AccessDenied`. Errors of the store's
- * driver pass through unchanged. After those, read the document to learn whether it has changed.
+ * Besides its own errors, each method can throw `RegistryUnavailable`, `WrongDatabase`,
+ * `WrongCollection`, `InconsistentStore`, `DocumentBusy`, `InvalidRequest` and `AccessDenied`.
+ * Errors of the store's driver pass through unchanged. After those, read the document to learn
+ * whether it has changed.
  */
 export class UniqueNames<Field extends string, Other extends string = never> {
   /** The fields with names, each with its `path`, `namespace`, `scope`, `title` and `isSlug`. */
@@ -61,13 +61,11 @@ export class UniqueNames<Field extends string, Other extends string = never> {
 
   /** @throws {ConfigError} An option is invalid. */
   constructor(options: UniqueNamesOptions<Field, Other>) {
-    checkKeys(options, ["client", "store", "database", "fields", "replaces"], ConfigError);
-    const { client, store, database, fields, replaces = [] } = options;
+    checkKeys(options, ["client", "store", "database", "fields"], ConfigError);
+    const { client, store, database, fields } = options;
     need(client?.claims, "client", "a Client");
     need(store?.origin, "store", "a store, such as mongodb(collection)");
     need(matches(database, /^[\w.-]{1,64}$/), "database", "1 to 64 of A-Z a-z 0-9 . _ -");
-    const areIdentities = Array.isArray(replaces) && replaces.every((id) => matches(id, IDENTITY));
-    need(areIdentities, "replaces", "a list of identities, each of 12 hexadecimal digits");
     const entries = Object.entries<string | Scoped>(fields ?? {});
     need(entries.length, "fields", 'an object such as { username: "user" }');
     this.fields = entries.map(([path, value]) => new NameField(path, value));
@@ -76,7 +74,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       need(same.length === 1, path, "in its own namespace");
       need(!scope || !Object.hasOwn(fields, scope), path, "given a scope that is not a name");
     }
-    this.#collection = new Collection(store, this.fields, replaces);
+    this.#collection = new Collection(store, this.fields, new Label(client, database, this.fields));
     this.#stamps = new Stamps(client, this.#collection, database);
   }
 
@@ -116,7 +114,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     const plan = (now: Snapshot) => this.#plan(now, wanted);
     const hasNames = Object.values(wanted).some((each) => each !== null);
     if (!this.#hasCheckedStore) await this.#checkStore();
-    await translated(this.#stamps.binding.check(true));
+    await translated(this.#collection.bind());
     const { stored, inserted } = await this.#insert(rest, hasNames ? newSignUp() : null);
     try {
       const change = this.#stamps.change(inserted.key, plan, { ...options, inserted });
@@ -229,18 +227,18 @@ export class UniqueNames<Field extends string, Other extends string = never> {
 
   /**
    * Settles the claims that crashed writers have left, and deletes the documents of their sign-ups.
-   * Any number of sweeps can run at any time.
+   * After a restore, it gives documents their names back. Any number of sweeps can run at once.
    *
    * @param options Writers that began less than `graceMs` (10,000) ago are not disturbed.
    * @throws {DocumentsSkipped} It could not handle some documents. All others were swept.
-   * @throws {WrongCollection} This `database` belongs to another collection.
+   * @throws {WrongDatabase} This `database` belongs to another collection.
    */
   async sweep(options: { graceMs?: number } = {}): Promise<Swept> {
     checkKeys(options, ["graceMs"], InvalidRequest);
     const { graceMs = GRACE_MS } = options;
     if (!(graceMs >= 0))
       throw new InvalidRequest("graceMs must be at least 0", { field: "graceMs" });
-    return translated(this.#stamps.sweep(graceMs));
+    return translated(this.#stamps.sweep(graceMs, heal));
   }
 
   /**
@@ -373,8 +371,6 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
   }
 }
-
-const IDENTITY = /^[0-9a-f]{12}$/;
 
 /** Refuses unknown options, and a value such as "false", which would count as true. */
 function checkOptions(options: NameOptions, ...more: string[]): void {

@@ -66,6 +66,7 @@ export function mongodb<Schema extends Document>(
     throw new ConfigError(message, { field: "key" });
   }
   const where = (key: Key, stamp: string | null) => ({ ...key, [STAMP]: stamp });
+  const state = collection.db.collection<{ _id: string; value: string | null }>("namestore_state");
   let bson: Bson | undefined;
   const known = () => {
     if (bson) return bson;
@@ -151,6 +152,19 @@ export function mongodb<Schema extends Document>(
       const { options: present } = await describe(collection);
       await setRules(collection, fields, { present, seal: known().seal, write: WRITE });
       if (fields) await collection.createIndex(...UNFINISHED_INDEX);
+    },
+
+    positions: {
+      get: async (_id) => (await state.findOne({ _id }, PRIMARY))?.value ?? null,
+
+      async move(_id, before, value) {
+        const options = { ...WRITE, upsert: before === null };
+        try {
+          await state.updateOne({ _id, value: before }, { $set: { value } }, options);
+        } catch (error) {
+          if (Object(error).code !== DUPLICATE_KEY) throw error; // another sweep was faster
+        }
+      },
     },
 
     decode: (type, text) => new (known()[type === "oid" ? "ObjectId" : "UUID"])(text),

@@ -48,6 +48,12 @@ export interface Store {
   checkOptional?(paths: readonly string[]): Promise<void>;
   /** Makes the store refuse other writers of these fields. Null undoes that for all fields. */
   protect?(fields: readonly Guarded[] | null): Promise<void>;
+  /** If a restore can keep the origin: where sweeps store a text that a restore takes back, too. */
+  positions?: {
+    get(key: string): Promise<string | null>;
+    /** Does nothing if the stored text differs from `before`. */
+    move(key: string, before: string | null, position: string): Promise<void>;
+  };
   /** For stores with BSON: returns the value of a key from its text in an owner. */
   decode?(type: "oid" | "uuid", text: string): unknown;
 }
