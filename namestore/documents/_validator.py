@@ -5,10 +5,12 @@ Invariant: JavaScript builds the same rules, so either language can repeat or un
 
 from __future__ import annotations
 
-import json
+import hashlib
+import struct
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from bson import Int64
 from bson.raw_bson import RawBSONDocument
 
 from namestore.documents._store import STAMP, Document, resolved, skipped_error
@@ -23,6 +25,23 @@ SEAL_VALUE = RawBSONDocument(b"\x12\0\0\0\x0esymbol\0\x01\0\0\0\0\0")
 
 _LABEL = "namestore: only UniqueNames may write "
 _NAMED_MAX = 100
+
+
+def copy_of(value: object) -> object:
+    """Returns what `COPY` has for a value. For a string, that is MongoDB's `$toHashedIndexKey`."""
+    if not isinstance(value, str):
+        return value
+    text = value.encode() + b"\0"
+    seed, string_type = 0, 15
+    hashed = struct.pack("<3i", seed, string_type, len(text)) + text
+    digest = hashlib.md5(hashed, usedforsecurity=False).digest()
+    return Int64(int.from_bytes(digest[:8], "little", signed=True))
+
+
+def _copy_at(path: str) -> Document:
+    """`copy_of` as an expression. In an old document, a list or an object can have names, too."""
+    has_text = {"$in": [{"$type": f"${path}"}, ["string", "array", "object"]]}
+    return {"$cond": [has_text, {"$toHashedIndexKey": f"${path}"}, f"${path}"]}
 
 
 async def set_rules(
@@ -54,7 +73,7 @@ async def set_rules(
     rules = _rules_for(scopes)
     unprepared = {"$nor": [{"$and": rules}]}
     paths = filter(None, ("_id", STAMP, *scopes, *scopes.values()))
-    copies: dict[str, object] = {f"{COPY}.{path}": f"${path}" for path in paths}
+    copies: dict[str, object] = {f"{COPY}.{path}": _copy_at(path) for path in paths}
     copying = [{"$set": {**copies, f"{COPY}.{SEAL}": {"$literal": SEAL_VALUE}}}]
     # MongoDB would end the whole update at a document that the other validator refuses.
     writable = {"$and": [unprepared, *theirs]}
@@ -88,15 +107,12 @@ def _clauses_of(validator: Document) -> list[Document]:
 
 
 def _rules_for(scopes: Mapping[str, str | None]) -> list[Document]:
-    def value(path: str) -> Document:
-        return {"$ifNull": [f"${path}", None]}
-
     def is_absent(path: str) -> Document:
-        return {"$eq": [value(path), None]}
+        return {"$eq": [{"$ifNull": [f"${path}", None]}, None]}
 
     def is_copied(path: str) -> Document:
-        # Hashes, because a collection's collation can take two names for equal.
-        return {"$eq": [{"$toHashedIndexKey": value(each)} for each in (path, f"{COPY}.{path}")]}
+        both = _copy_at(path), f"${COPY}.{path}"
+        return {"$eq": [{"$toHashedIndexKey": {"$ifNull": [each, None]}} for each in both]}
 
     def rule(path: str, *more: Document) -> Document:
         return {"$comment": _LABEL + path, "$expr": {"$and": [is_copied(path), *more]}}
@@ -111,28 +127,3 @@ def _rules_for(scopes: Mapping[str, str | None]) -> list[Document]:
             for path, scope in scopes.items()
         ),
     ]
-
-
-def check_index(index: Document, names: Sequence[str]) -> None:
-    """Raises `ConfigError` for a unique index in which documents without names would collide."""
-    paths = [*index["key"]]
-    own = [each for each in paths if each in names]
-    if not index.get("unique") or not own or "_id" in paths:
-        return
-    if index.get("sparse") and own == paths:
-        return
-    partial = index.get("partialFilterExpression", {})
-    conditions = (each.get(name) for each in (partial, *partial.get("$and", ())) for name in names)
-    if any(
-        isinstance(each, Mapping) and each.get(operator) is not None
-        for each in conditions
-        for operator in ("$exists", "$type", "$gt", "$gte")
-    ):
-        return
-    right: dict[str, object] = {"partialFilterExpression": {**partial, own[0]: {"$exists": True}}}
-    right = {"unique": True} | (right if len(paths) > 1 or partial else {"sparse": True})
-    raise ConfigError(
-        f"sign-ups would collide in the unique index {index['name']}, because a new document has "
-        f'no {own[0]} at first; replace it in mongosh: dropIndex("{index["name"]}"), and then '
-        f"createIndex({json.dumps(index['key'])}, {json.dumps(right, default=str)})"
-    )

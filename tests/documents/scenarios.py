@@ -49,8 +49,12 @@ FAULTS = {
     "lose": [*product(_CHANGES, ["nothing"])],
     "delay": [*product(_CHANGES, ["nothing"])],
 }
-WRITES = ("insert", "update", "delete")
-_CHANGING = (*WRITES, "claim", "settle")
+# "expire" is a pause that lasts until MongoDB has aborted the worker's transaction.
+MONGODB_FAULTS = FAULTS | {"expire": [*product(["sign-up"], ("sweep", "the same key", "nothing"))]}
+WRITES = ("insert", "update", "delete", "commit")
+# Drivers do not repeat these. "add" inserts the document.
+_IN_TRANSACTION = ("lock", "add")
+_CHANGING = (*WRITES, *_IN_TRANSACTION, "claim", "settle")
 _REFUSALS = ("NameRefused", "DocumentMissing", "DocumentBusy", "DocumentExists")
 # A sweep names the document whose write got no answer.
 _OUTAGES = ("RegistryUnavailable", "OutcomeUnknown", "ConnectionError", "DocumentsSkipped")
@@ -114,8 +118,8 @@ class Tenant:
     def step(self, job: Job, reply: Any = "go") -> None:
         """Takes one step, and checks the documents if it may have written a name."""
         step = job.step
-        job.go(reply)
-        if step == "update" or (step == "end" and job.outcome != "done"):
+        job.go("go" if reply == "repeat" and step in _IN_TRANSACTION else reply)
+        if step in ("update", "commit") or (step == "end" and job.outcome != "done"):
             self.documents()
 
     def documents(self) -> dict[str, dict[str, str | None]]:
@@ -208,8 +212,12 @@ class _Run(Tenant):
 
     def _act(self) -> None:
         key, other = self._key, self._other
-        match self.scenario.meanwhile:
-            case "sweep" if self.errors == _REFUSALS:
+        _, change, _, fault, meanwhile = self.scenario
+        may_hold_lock = (
+            self._world.documents.has_locks and "sign-up" in change and fault != "expire"
+        )
+        match meanwhile:
+            case "sweep" if self.errors == _REFUSALS and not may_hold_lock:
                 self.sweep_once(other)
             case "sweep":
                 self.call(other, "sweep")
@@ -228,13 +236,20 @@ class _Run(Tenant):
                 self.step(self._writer)
 
     def end(self) -> None:
-        """Lets all go on that are alive, and then sweeps."""
-        _, change, _, fault, meanwhile = self.scenario
-        has_succeeded = fault != "kill" and self.finish(self._job)
-        if self._writer and not meanwhile.endswith("a rename"):
+        """Lets all go on that are alive."""
+        if self.scenario.fault != "kill":
+            self.finish(self._job)
+        if self._writer and not self.scenario.meanwhile.endswith("a rename"):
             self.finish(self._writer)
+
+    def check(self) -> None:
+        """Sweeps, and compares the document with what its worker was told."""
+        _, change, _, fault, meanwhile = self.scenario
+        has_succeeded = self._job.outcome == "done"
+        if (fault, meanwhile) == ("expire", "nothing"):
+            assert has_succeeded, self._job.outcome
         names = self.sweep_once(self._other).get(self._owner(self._key))
-        if names and self._world.documents.sweeps_find_all_sign_ups:
+        if names and self._world.documents.has_locks:
             assert names["username"], "a sign-up has left its document"
         if meanwhile == "the same key" and has_succeeded:
             assert names == self.names("new")
@@ -285,7 +300,7 @@ class World:
                 steps.append(job.step)
                 job.go()
             assert job.outcome.startswith("NameRefused" if "refused" in change else "done")
-            assert {*steps} & {*WRITES}
+            assert {*steps} & {*WRITES, "lock"}
         return self._steps[language, change]
 
     def step_of(self, scenario: Scenario) -> str:
@@ -302,7 +317,7 @@ class World:
         def strikes(previous: str, step: str) -> bool:
             if fault == "kill":  # what a worker has read dies with it
                 return previous in _CHANGING
-            if fault in ("pause", "race"):  # the collection's identity stays the same
+            if fault in ("pause", "expire", "race"):  # the collection's identity stays the same
                 return previous != "origin" and step != "end"
             return step in (WRITES if fault == "repeat" else _CHANGING)
 
@@ -330,6 +345,8 @@ class World:
         for role in roles:
             if role[1] == "kill":
                 self._workers.pop(role).kill()
+        if any(each.fault == "expire" for each in scenarios):
+            self.documents.abort_transactions()
         for run in runs if outage else ():
             run.errors = ("",)
         try:
@@ -341,6 +358,8 @@ class World:
             for worker in paused:
                 worker.resume()
         self._each(runs, _Run.end)
+        self.documents.abort_transactions()
+        self._each(runs, _Run.check)
         self.documents.clear()
 
     def _each(self, runs: list[_Run], act: Callable[[_Run], object], threads: int = 8) -> None:
@@ -366,8 +385,8 @@ class World:
             key = tenant.new_key() if call == "create" else draw.choice(keys[-2:])
             names = tenant.names(*draw.choices(("a", "b", "c", None), k=2))
             job = tenant.start(draw.choice(workers), call, key, names)
-            if call == "create":  # others learn the key once the document exists
-                job.go_to("insert")
+            if call == "create":  # others learn the key once the sign-up has begun
+                job.go_to("insert", "lock")
                 job.go()
                 keys.append(key)
             return job
@@ -383,6 +402,7 @@ class World:
                 tenant.finish(job)
             elif draw.random() < 0.03:
                 jobs.remove(job)  # as if it had died
+        self.documents.abort_transactions()
         tenant.sweep_once(draw.choice(workers))
 
 

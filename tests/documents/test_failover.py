@@ -7,16 +7,21 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from itertools import product
 from typing import Any
 
 import pytest
 
 from namestore.localcluster import LocalCluster
+from namestore.testing import MemoryStore
 from tests.documents.scenarios import FIELDS, Programs, World, world
 from tests.documents.stores import MongoDocuments
+from tests.documents.test_names import Site
 from tests.support.cluster import SERVE_SECONDS, repair, running_cluster
+from tests.support.eventually import eventually
 from tests.support.mongodb import ReplicaSet, ShardedCluster
 
 pytestmark = [pytest.mark.full, pytest.mark.cluster]
@@ -65,6 +70,53 @@ def test_names_stay_unique_when_the_leader_fails(
     _run(here, _soon(fail))
 
 
+@pytest.mark.parametrize("late", ("prepareTransaction", "commitTransaction"))
+def test_a_sweep_spares_a_sign_up_that_is_prepared_on_only_one_shard(
+    servers: ShardedCluster, namestore: MemoryStore, late: str
+) -> None:
+    """The document's shard gets one command of the commit late.
+
+    Without the first, a new primary must inherit the lock. Without the second, the lock is free
+    before the document is visible.
+    """
+    locks, documents = servers.shards
+    collection = servers.new_collection({"_id": 1})
+    servers.client.admin.command(
+        "moveChunk", collection.full_name, find={"_id": ""}, to=documents.name
+    )
+    site = Site(namestore, lambda: collection)
+    site.users.create({"_id": "1", "username": "alice"})
+
+    def has(shard: ReplicaSet, field: str) -> bool:
+        stages = [{"$currentOp": {"allUsers": True}}, {"$match": {field: {"$gt": 0}}}]
+        return any(shard.client.admin.aggregate(stages))
+
+    def commit_and_die() -> None:
+        with site.dying("commit", after=True):
+            site.users.create({"_id": "2", "username": "bob"})
+
+    fail = partial(documents.client.admin.command, "configureFailPoint", "failCommand")
+    unreachable = {"failCommands": [late], "errorCode": 6, "failInternalCommands": True}
+    prepared = locks if late == "prepareTransaction" else documents
+    with ThreadPoolExecutor() as threads:
+        fail(mode="alwaysOn", data=unreachable)
+        try:
+            sign_up = threads.submit(commit_and_die)
+            eventually(lambda: has(prepared, "transaction.timePreparedMicros"), "it prepares", 60)
+            if prepared is locks:
+                former = locks.primary()
+                former.client.admin.command("replSetStepDown", 11)
+                locks.primary(besides=former)
+            sweep = threads.submit(site.open().sweep, grace=0)
+            eventually(lambda: sweep.done() or has(prepared, "prepareReadConflicts"), "a wait", 60)
+            assert "user:bob" in site.held()
+        finally:
+            fail(mode="off")
+    sign_up.result()
+    site.users.sweep()
+    site.assert_has(alice="1", bob="2")
+
+
 @contextmanager
 def _failing_primary(shard: ReplicaSet, how: str) -> Iterator[None]:
     def fail() -> None:
@@ -99,7 +151,7 @@ def _run(here: World, outage: AbstractContextManager[None]) -> None:
     pairs = {
         "race": [("sign-up", "sweep"), ("rename", "sweep"), ("delete", "rename")],
         "kill": [("sign-up", "sweep")],
-        "pause": [("rename", "sweep")],
+        "pause": [("sign-up", "sweep"), ("rename", "sweep")],
     }
     scenarios = [
         each

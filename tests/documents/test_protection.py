@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import re
 from typing import Any
 
 import pytest
@@ -14,7 +12,6 @@ from pymongo.collection import Collection
 from pymongo.errors import DuplicateKeyError, OperationFailure, WriteError
 
 from namestore import Policy, errors
-from namestore.contrib.mongodb import FINISHED
 from namestore.documents import STAMP, Scoped
 from namestore.testing import MemoryStore
 from tests.documents.test_names import Site
@@ -125,7 +122,7 @@ def test_a_site_with_mongoengine_keeps_running_through_the_steps_of_the_guide(
     mongoengine = pytest.importorskip("mongoengine")
 
     class Member(mongoengine.Document):
-        username = mongoengine.StringField(unique=True, sparse=True)
+        username = mongoengine.StringField(unique=True)
         visits = mongoengine.IntField(default=0)
         meta = {"collection": site.raw.name, "strict": False}  # noqa: RUF012  # as it is documented
 
@@ -211,7 +208,7 @@ def test_a_document_that_fails_the_validator_stops_no_other_work(site: Site) -> 
 
 
 def test_a_write_that_mongodb_refuses_leaves_no_document_and_no_claim(site: Site) -> None:
-    site.raw.create_index("username", unique=True, sparse=True)
+    site.raw.create_index("username", unique=True)
     site.insert(_id="not imported", username="alice")
     site.users.create({"_id": "1", "username": "bob"})
     with pytest.raises(DuplicateKeyError):
@@ -221,38 +218,10 @@ def test_a_write_that_mongodb_refuses_leaves_no_document_and_no_claim(site: Site
     assert (len(site.documents()), site.held()) == (2, {"user:bob": "1"})
 
 
-def test_a_sweep_removes_an_abandoned_sign_up_without_a_scan(site: Site) -> None:
+def test_the_copy_shows_no_name(site: Site) -> None:
+    site.insert(_id="old", email="secret@old.example")
+    site.insert(_id="list", email=["secret@list.example"])
     site.users.protect()
-    site.users.create({"_id": "without names"})
-    with site.dying("insert", after=True):
-        site.users.create({"username": "alice", "password": "hash"})
-    site.users.sweep(grace=3600)
-    assert (len(site.documents()), site.raw.count_documents(FINISHED)) == (2, 1)
-    site.raw.database.command("profile", 2)
-    site.users.sweep(grace=0)
-    (query,) = site.raw.database.system.profile.find({"command.find": site.raw.name})
-    assert query["docsExamined"] == 1
-    assert [each["_id"] for each in site.documents()] == ["without names"]
-
-
-@pytest.mark.parametrize(
-    ("key", "options"),
-    (
-        (["username"], {}),
-        (["site", "username"], {"sparse": True}),
-        (["username"], {"partialFilterExpression": {"site": 1}}),
-    ),
-)
-def test_an_index_in_which_sign_ups_collide_is_refused_and_the_advised_one_is_not(
-    site: Site, key: list[str], options: dict[str, Any]
-) -> None:
-    name = site.raw.create_index(key, unique=True, **options)
-    with pytest.raises(errors.ConfigError, match=name) as raised:
-        site.users.create({"site": 1, "username": "alice"})
-    site.raw.drop_index(name)
-    advice = re.findall(r"createIndex\((.*)\)", raised.value.message)[0]
-    right_key, right_options = json.loads(f"[{advice}]")
-    site.raw.create_index([*right_key.items()], **right_options)
-    with site.dying("insert", after=True):
-        site.users.create({"site": 1, "username": "bob"})
-    site.users.create({"site": 1, "username": "alice"})
+    site.users.create({"email": "secret@new.example"})
+    site.users.set(site.users.create({}), email="secret@changed.example")
+    assert "secret" not in repr(list(site.raw.find({}, {"email": False})))

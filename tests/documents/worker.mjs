@@ -35,10 +35,16 @@ async function connectMongoose() {
   return (database, claims, step) => {
     function collection(name) {
       const [real, stepping] = [db.collection(name), db.collection(name)];
-      const steps = { findOne: "read", insertOne: "insert", updateOne: "update", deleteOne: "delete" };
+      const steps = { findOne: "read", deleteMany: "lock", updateOne: "update", deleteOne: "delete" };
       for (const [method, what] of Object.entries(steps)) {
         stepping[method] = (...args) => step(what, () => real[method](...args));
       }
+      stepping.insertOne = (document, options) => {
+        const { session } = options;
+        const commit = session.commitTransaction.bind(session);
+        session.commitTransaction = () => step("commit", commit);
+        return step("add", () => real.insertOne(document, options));
+      };
       stepping.find = (...args) => ({ toArray: () => step("read", () => real.find(...args).toArray()) });
       return stepping;
     }
@@ -70,15 +76,10 @@ function usersOf(database) {
   return instances.get(database);
 }
 
-/** Many tenants share the collection. So each declares no fields, and sees only its own sign-ups. */
+/** Many tenants share the collection, so each declares no fields. */
 function forTenant(database, shared, claims) {
-  async function* unfinished(wanted) {
-    for await (const each of shared.unfinished?.(wanted) ?? []) {
-      if (each.tenant.startsWith(database)) yield each;
-    }
-  }
   const client = unbound(claims);
-  const store = { ...shared, unfinished, positions: undefined }; // healing could hide a fault
+  const store = { ...shared, positions: undefined }; // healing could hide a fault
   return new UniqueNames({ client, store, database, fields });
 }
 
@@ -113,11 +114,25 @@ async function run({ job, database, call, names, stepwise }, key) {
   claims.claimAll = (...args) => step("claim", () => client.claims.claimAll(...args), unknown);
   // The test chooses its moment: the fault "delay" sends it after the sign-up's answer.
   claims.settleSoon = (label, committed, identity) => claims.settle(label, { committed, identity });
-  const steps = ["origin", "read", "insert", "update", "delete"];
+  const stepped = stepping(store, ["origin", "read", "insert", "update", "delete"], reset);
+  const { transactions } = store;
+  if (transactions) {
+    stepped.insert = (document, guarded, lock) =>
+      step(lock ? "add" : "insert", () => store.insert(document, guarded, lock), reset);
+    stepped.transactions = {
+      ...transactions,
+      hasEnded: (id) => step("try the lock", () => transactions.hasEnded(id), reset),
+      async lock(ids) {
+        const lock = await step("lock", () => transactions.lock(ids), reset);
+        let commit; // it ends the session, so only the driver can repeat it
+        return { ...lock, commit: () => step("commit", () => (commit ??= lock.commit()), reset) };
+      },
+    };
+  }
   let users;
   if (!stepwise) users = usersOf(database);
   else if (throughPlugin) users = throughPlugin(database, claims, (...two) => step(...two, reset));
-  else users = forTenant(database, stepping(store, steps, reset), claims);
+  else users = forTenant(database, stepped, claims);
   const calls = {
     create: () => users.create({ ...key, ...names }),
     set: () => users.set(key, names),

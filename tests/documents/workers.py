@@ -46,9 +46,9 @@ class Job:
         """Takes one step."""
         self.send(reply=reply)
 
-    def go_to(self, step: str) -> None:
+    def go_to(self, *steps: str) -> None:
         """Goes on until the job waits before such a step, or has ended."""
-        while self.step not in (step, "end", None):
+        while self.step not in (*steps, "end", None):
             self.go()
 
     def send(self, **message: object) -> None:

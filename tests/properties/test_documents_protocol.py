@@ -5,6 +5,8 @@ to take a step, so crashes, pauses and late settles are all included. The regist
 hold-back, which is the harder case. A document whose sign-up has not ended can be removed at any
 time, and its key can then be used again.
 
+`LockModel` has MongoDB's sign-up: a transaction over two shards, whose primaries can change.
+
 The protocol keeps its promises in all states, and breaks one as soon as any rule is dropped.
 """
 
@@ -37,6 +39,16 @@ class Rule(Enum):
     LEAVE_STAMPS_WITH_ANOTHER_IDENTITY_ALONE = auto()
     NEVER_USE_A_DELETED_KEY_AGAIN = auto()
     OTHER_WRITES_LEAVE_THE_NAME_AND_THE_STAMP_ALONE = auto()
+
+
+class LockRule(Enum):
+    LOCK_BEFORE_CLAIMING = auto()
+    AN_ID_BELONGS_TO_ONE_TRANSACTION = auto()
+    A_FAILED_COMMIT_PROVES_NOTHING = auto()
+    TAKE_THE_LOCK_BEFORE_ROLLING_BACK = auto()
+    COMMIT_THE_LOCK_WITH_A_MAJORITY = auto()
+    READ_AFTER_TAKING_THE_LOCK = auto()
+    READS_WAIT_FOR_PREPARED_TRANSACTIONS = auto()
 
 
 NAMES = "abc"
@@ -180,7 +192,7 @@ def keys_after(name: Name, marks: Iterable[Mark]) -> frozenset[int]:
 class Model:
     """The steps that are possible in a scenario, without one rule."""
 
-    def __init__(self, scenario: Scenario, dropped: Rule | None) -> None:
+    def __init__(self, scenario: Scenario, dropped: Rule | LockRule | None) -> None:
         self.scenario = scenario
         self.dropped = dropped
 
@@ -324,6 +336,82 @@ class Model:
             todo += new
 
 
+class LockModel(Model):
+    """A sign-up is a transaction, with its lock on one shard and its document on another.
+
+    Its writer's step is the state of the transaction. Until the commit is decided, a timeout or a
+    new primary can abort it, without the writer's knowledge. Afterwards, the shards commit in any
+    order. A former primary has none of its successor's locks, and gets no majority.
+    """
+
+    HOLDS_LOCK = ("locked", "claimed", "decided", "only the document is committed")
+    IS_PREPARED = ("decided", "only the lock is committed")
+
+    def write(self, s: State, who: int, p: Process) -> Iterator[tuple[State, Process]]:
+        key, wanted = self.scenario.writers[who]
+        if p.step == "begin" and s.documents[key] == NEW:
+            is_late = self.dropped is LockRule.LOCK_BEFORE_CLAIMING
+            if wanted != GONE:
+                yield s, Process("not locked" if is_late else "locked", key)
+        elif p.step in ("locked", "not locked", "aborted early"):
+            after = {"locked": "claimed", "not locked": "lock", "aborted early": "aborted"}[p.step]
+            granted = claim(s, who, key, wanted, "")
+            yield (granted, Process(after, key)) if granted else (s, DONE)
+            yield s, Process("aborted early", key)
+        elif p.step == "lock":
+            yield s, Process("claimed", key)
+        elif p.step == "claimed":
+            yield s, Process("aborted", key)
+            if s.documents[key] == NEW and not self.is_prepared(s, key):
+                yield s, Process("decided", key)
+        elif p.step == "aborted":
+            yield settle(s, who, False), DONE
+            if self.dropped is LockRule.AN_ID_BELONGS_TO_ONE_TRANSACTION:
+                yield s, Process("lock", key)
+        else:
+            yield from self.commit(s, who, p)
+            yield from super().write(s, who, p)
+
+    def commit(self, s: State, who: int, p: Process) -> Iterator[tuple[State, Process]]:
+        if p.step == "decided":
+            yield s, p._replace(step="only the lock is committed")
+            yield self.inserted(s, who), p._replace(step="only the document is committed")
+            if self.dropped is LockRule.A_FAILED_COMMIT_PROVES_NOTHING:
+                yield settle(s, who, False), p
+        elif p.step == "only the lock is committed":
+            yield self.inserted(s, who), Process("commit")
+        elif p.step == "only the document is committed":
+            yield s, Process("commit")
+
+    def sweep(self, s: State, p: Process) -> Iterator[tuple[State, Process]]:
+        if p.claim is None:
+            for each in list_claims(s):
+                document = s.documents[each.key]
+                if getattr(document, "stamp", None) == each.claim:
+                    yield s, Process("commit", claim=each)
+                elif document == NEW and self.dropped is LockRule.READ_AFTER_TAKING_THE_LOCK:
+                    yield s, Process("lock and roll back", claim=each)
+                locks = self.dropped is not LockRule.TAKE_THE_LOCK_BEFORE_ROLLING_BACK
+                yield s, Process("lock" if locks and each.takes else "read", claim=each)
+        elif p.step.startswith("lock"):
+            yield s, Process()
+            asks_former_primary = self.dropped is LockRule.COMMIT_THE_LOCK_WITH_A_MAJORITY
+            if asks_former_primary or s.writers[p.claim.claim].step not in self.HOLDS_LOCK:
+                yield s, p._replace(step="read" if p.step == "lock" else "roll back")
+        elif p.step == "read" and self.is_prepared(s, p.claim.key):
+            waits = self.dropped is not LockRule.READS_WAIT_FOR_PREPARED_TRANSACTIONS
+            yield s, Process() if waits else p._replace(step="roll back")
+        else:
+            yield from super().sweep(s, p)
+
+    def is_prepared(self, s: State, key: int) -> bool:
+        return any(each.key == key and each.step in self.IS_PREPARED for each in s.writers)
+
+    def inserted(self, s: State, who: int) -> State:
+        key, wanted = self.scenario.writers[who]
+        return storing(s, key, Document(wanted, who))
+
+
 def put(values: tuple[Any, ...], place: int, value: object) -> tuple[Any, ...]:
     return (*values[:place], value, *values[place + 1 :])
 
@@ -357,3 +445,22 @@ def test_no_two_documents_share_a_name_and_one_sweep_makes_the_registry_equal(
 def test_every_rule_is_needed(rule: Rule) -> None:
     searches = (Model(scenario, rule).violations() for scenario in SCENARIOS.values())
     assert any(map(any, zip_longest(*searches)))  # side by side, since most scenarios have none
+
+
+SIGN_UPS = {name: each for name, each in SCENARIOS.items() if NEW in each.documents}
+
+
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        pytest.param(name, marks=[pytest.mark.full] if len(each.writers) > 2 else [])
+        for name, each in SIGN_UPS.items()
+    ],
+)
+def test_sign_ups_in_transactions_keep_the_same_promises(scenario: str) -> None:
+    assert next(filter(None, LockModel(SIGN_UPS[scenario], None).violations()), None) is None
+
+
+@pytest.mark.parametrize("rule", LockRule, ids=lambda rule: rule.name.lower())
+def test_every_rule_for_locks_is_needed(rule: LockRule) -> None:
+    assert any(LockModel(SIGN_UPS["two sign-ups"], rule).violations())
