@@ -59,7 +59,7 @@ def _former_owner(installed: Installed, name: str, owner: str, record: NameRecor
     """Returns the owner under which a record lists a row, if that still has the former prefix."""
     listed = [(record.owner, record.database, record.display_name)]
     listed += [(each.owner, each.database, each.display_name) for each in record.shared_with]
-    owners = [each for each, *place in listed if place == [installed.database, name]]
+    owners = [each for each, *place in listed if place == [installed.settings.database, name]]
     if owner in owners:
         return ""
     return next((each for each in owners if each.startswith(installed.former_prefix)), "")
@@ -75,7 +75,15 @@ def _replace(
             return True
         # Only a holder can hand a name over. So the row joins the name before its former owner
         # leaves it.
-        if names.adopt([row], database=installed.database, repair=True)[0].outcome == "shared":
+        if (
+            names.adopt(
+                [row],
+                database=installed.settings.database,
+                identity=installed.settings.server,
+                repair=True,
+            )[0].outcome
+            == "shared"
+        ):
             names.release(record.name, former, repair=True)
             return True
     return False

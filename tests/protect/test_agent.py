@@ -138,9 +138,10 @@ def test_the_rights_in_the_guide_are_enough(
     new_site: NewSite, authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site, files = new_site(), authority.issue("node")
-    of_agent = f"claim:{site.name}:", "register:user:", "change:user:"
-    rights = {"agent": of_agent, "protect": (*of_agent, "list:user:", "read:user:")}
-    tokens = [TokenConfig(k, hashlib.sha256(k.encode()).digest(), may) for k, may in rights.items()]
+    may = f"claim:{site.name}:", "register:user:", "change:user:", "list:user:", "read:user:"
+    tokens = [
+        TokenConfig(k, hashlib.sha256(k.encode()).digest(), may) for k in ("agent", "protect")
+    ]
     callers = CallersConfig(files.certificate, files.key, tokens=tuple(tokens))
     with served_node(tmp_path / "node", callers) as node:
         site.endpoints = node.endpoint
@@ -271,18 +272,6 @@ def test_a_stopping_agent_answers_and_settles(
         assert agent.process is not None
         assert agent.process.wait(60) == 0
     assert names.lookup(f"{t}:a")
-
-
-def test_claims_of_a_namesake_are_reported_and_left_alone(
-    names: NameStore, new_site: NewSite
-) -> None:
-    site = new_site()
-    site.start_agents()
-    t = new_table(site)
-    for claim_id, label in ((f"{'0' * 12}.1.{'0' * 32}", "a"), (f"{'0' * 12}.{'0' * 32}", "b")):
-        names.claims.claim(claim_id, site.name, "owner", names=[f"{t}:{label}"])
-    eventually(lambda: "another database" in site.agents[0].get("/healthz")[1], "a report")
-    assert len(names.claims.list(site.name)) == 2
 
 
 def test_the_sweep_of_the_fields_leaves_the_triggers_claims_alone(

@@ -103,7 +103,10 @@ spec:
             {{- $agent.resources | default (dict "requests" (dict "cpu" "100m" "memory" "256Mi")) | toYaml | nindent 12 }}
           volumeMounts:
             - {name: configuration, mountPath: /etc/namestore, readOnly: true}
+            - {name: temporary, mountPath: /tmp}
       volumes:
+        - name: temporary
+          emptyDir: {}
         - name: configuration
           projected:
             # 0440: only the agent's group can read the files.

@@ -1,0 +1,220 @@
+"""One server has a label, lost commits heal, and agents compare by themselves."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from namestore import PRESETS, NameStore
+from tests.support.eventually import eventually
+from tests.support.postgres import Postgres
+from tests.support.protected import (
+    TAKEN,
+    UNAVAILABLE,
+    USERS,
+    Site,
+    assert_agree,
+    held,
+    new_table,
+    outcome,
+    refusal,
+)
+
+pytestmark = [pytest.mark.slow, pytest.mark.full]
+
+NewSite = Callable[..., Site]
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Postgres]:
+    with Postgres() as running:
+        yield running
+
+
+@pytest.fixture
+def site(new_site: NewSite, server: Postgres) -> Site:
+    made = new_site(server)
+    made.start_agents("--timeout", "60")
+    return made
+
+
+def reconnect(site: Site) -> None:
+    site.app, site.root = site.connect(), site.connect("postgres")
+
+
+def wait_until_healed(names: NameStore, site: Site) -> None:
+    site.wait_for_reports()
+    since = names.databases.get(site.name).since_revision
+    query = f"SELECT 1 FROM namestore_data.progress WHERE position >= {since}"
+    eventually(lambda: site.run(query), "healing", 60)
+
+
+@contextmanager
+def lost(names: NameStore, site: Site, namespace: str) -> Iterator[None]:
+    """The database loses the commits of the block."""
+    site.wait_for_reports()
+    with site.server.going_back():
+        reconnect(site)
+        site.wait_for_reports()
+        yield
+        held(names, namespace)
+    reconnect(site)
+    wait_until_healed(names, site)
+
+
+def test_lost_commits_heal(names: NameStore, site: Site, us: Site) -> None:
+    t = new_table(site, us)
+    site.run(f"INSERT INTO {t} (name) VALUES ('renamed'), ('deleted'), ('taken'), ('passed')")
+    with lost(names, site, t):
+        site.run(f"UPDATE {t} SET name = 'anew' WHERE id = 1; DELETE FROM {t} WHERE id > 1")
+        site.run(f"INSERT INTO {t} VALUES (98, 'lost'), (99, 'passed')")
+        held(names, t)
+        us.run(f"INSERT INTO {t} (name) VALUES ('taken')")
+    assert [each.database for each in names.lookup(f"{t}:taken").shared_with] == [site.name]
+    us.run(f"DELETE FROM {t}")
+    assert_agree(names, t, site)
+    assert us.fails(f"INSERT INTO {t} (name) VALUES ('lost')") == TAKEN
+    site.run(f"UPDATE {t} SET name = 'anew' WHERE id = 1; INSERT INTO {t} (name) VALUES ('lost')")
+
+
+def test_healing_keeps_the_names_of_other_spellings_columns_and_tables(
+    names: NameStore, site: Site
+) -> None:
+    t = new_table(site, options=("--owner-prefix", ""))
+    names.put_namespace(t, PRESETS["username"])
+    columns = "(id uuid DEFAULT gen_random_uuid(), name text)"
+    teams = new_table(site, columns=columns, options=("--namespace", t))
+    site.run(f"INSERT INTO {t} (name) VALUES ('Alice'); INSERT INTO {teams} (name) VALUES ('reds')")
+    with lost(names, site, t):
+        site.run(f"UPDATE {t} SET name = 'alice'; UPDATE {teams} SET name = 'Reds'")
+        identity = names.databases.get(site.name).identity
+        names.adopt([(f"{t}:unprotected", "club-1")], database=site.name, identity=identity)
+    assert {each.lower() for each in held(names, t)} == {"alice", "reds", "unprotected"}
+
+
+def test_healing_releases_nothing_during_a_gap(names: NameStore, site: Site) -> None:
+    t = new_table(site)
+    site.run(f"INSERT INTO {t} (name) VALUES ('old')")
+    site.run(f"ALTER TABLE {t} DISABLE TRIGGER namestore_1_delete")
+    with lost(names, site, t):
+        site.run(f"UPDATE {t} SET name = 'new'")
+    assert held(names, t).keys() == {"old", "new"}
+
+
+def test_a_restart_together_with_the_agent_needs_no_person(names: NameStore, site: Site) -> None:
+    t = new_table(site)
+    site.wait_for_reports()
+    site.agents[0].kill()
+    site.server.kill()
+    site.server.start()
+    site.start_agents()
+    reconnect(site)
+    insert = f"INSERT INTO {t} (name) VALUES ('ann')"
+    eventually(lambda: outcome(site.app, insert) == "ok", "a sign-up", 60, 0.2)
+    assert_agree(names, t, site)
+
+
+def test_a_clone_is_refused_until_it_replaces_its_original_and_that_can_be_undone(
+    names: NameStore, site: Site, new_site: NewSite
+) -> None:
+    t = new_table(site)
+    site.run(f"INSERT INTO {t} (name) VALUES ('ann')")
+    with Postgres(site.server) as other:
+        other.promote()
+        clone = new_site(other, like=site)
+        site.run(f"INSERT INTO {t} (name) VALUES ('newer')")
+        assert_agree(names, t, site)
+        site.wait_for_reports()
+        site.agents[0].kill()
+        original = names.databases.get(site.name)
+        clone.start_agents()
+        clone.use_own_agents()
+
+        def silence() -> float:
+            refused = names.databases.get(site.name).refused
+            return (refused[0].time - original.last_report).total_seconds() if refused else 0
+
+        eventually(lambda: silence() > 2, "a refusal although the holder is silent", 60)
+        assert "replace" in str(refusal(clone.app, f"DELETE FROM {t}").message_detail)
+        assert "replace" in clone.agents[0].get("/healthz")[1]
+        assert "replace" in clone.try_protect(f"{t}.name", "--release").text
+        assert_agree(names, t, site)
+
+        site.start_agents()
+        clone.protect(f"{t}.name", "--replaces")
+        clone.run(f"UPDATE {t} SET name = 'scrubbed'")
+        assert site.fails(f"DELETE FROM {t}") == UNAVAILABLE
+        assert_agree(names, t, clone)
+
+        names.databases.replace(site.name, original.identity)
+        wait_until_healed(names, site)
+        assert_agree(names, t, site)
+
+
+def test_a_second_database_cannot_use_a_label(
+    names: NameStore, us: Site, new_site: NewSite
+) -> None:
+    t, other = new_table(us), new_site()
+    us.run(f"INSERT INTO {t} (name) VALUES ('ann')")
+    other.run(f"CREATE TABLE {t} {USERS}")
+    for option in ("--dry-run", "--release"):
+        assert "replace" in other.try_protect(f"{t}.name", "--database", us.name, option).text
+    assert other.run("SELECT to_regnamespace('namestore_data')") == [None]
+    assert_agree(names, t, us)
+    us.unprotect(f"{t}.name")
+    assert t not in [each.name for each in names.databases.get(us.name).namespaces]
+
+
+def test_an_admitted_dump_heals_and_ends_the_claims_of_its_original(
+    names: NameStore, site: Site, new_site: NewSite
+) -> None:
+    t = new_table(site)
+    site.run(f"INSERT INTO {t} (name) VALUES ('ann')")
+    site.server.run("pg_dump", "-Fc", "-f", site.name, site.url_of("postgres"))
+    site.run(f"DELETE FROM {t}")
+    assert_agree(names, t, site)
+    site.run(f"BEGIN; INSERT INTO {t} (name) VALUES ('open')")
+    copy = new_site(site.server, like=site)
+    site.server.run("pg_restore", "-e", "-d", copy.url_of("postgres"), site.name)
+    copy.start_agents()
+    copy.use_own_agents()
+    (refused,) = eventually(lambda: names.databases.get(site.name).refused, "a refused copy", 60)
+    names.databases.replace(site.name, refused.identity)
+    wait_until_healed(names, copy)
+    copy.run(f"INSERT INTO {t} (name) VALUES ('bob')")
+    assert_agree(names, t, copy)
+
+
+def test_after_a_gap_the_agent_registers_what_the_policy_allows(
+    names: NameStore, site: Site
+) -> None:
+    t = new_table(site)
+    names.put_namespace(t, PRESETS["username"])
+    site.run(f"INSERT INTO {t} (name) VALUES ('kept'), ('gone')")
+    held(names, t)
+    site.run(f"""
+        ALTER TABLE {t} DISABLE TRIGGER USER; DELETE FROM {t} WHERE name = 'gone';
+        INSERT INTO {t} (name) VALUES ('unseen'), ('admin'), ('Kept')""")
+    eventually(lambda: "without a row 1, refused 2" in site.agents[0].log.read_text(), "a log", 60)
+    assert held(names, t).keys() == {"kept", "gone", "unseen"}
+    assert names.databases.get(site.name).namespaces[0].comparison.differences == 3
+
+
+def test_the_agent_compares_daily_and_if_the_feed_lacks_the_position(
+    names: NameStore, new_site: NewSite
+) -> None:
+    site = new_site()
+    site.start_agents("--timeout", "60")
+    t = new_table(site)
+    site.run(f"INSERT INTO {t} (name) VALUES ('ann')")
+    for cause in (
+        "rules SET compare_at = compare_at - interval '1 day'",
+        "progress SET position = position + 1000000",
+    ):
+        is_idle = "SELECT 1 FROM namestore_data.rules WHERE compare_at > now()"
+        eventually(lambda query=is_idle: site.run(query), "no comparison is due", 60)
+        names.release(f"{t}:ann", held(names, t)["ann"])
+        site.root.execute(f"UPDATE namestore_data.{cause}")
+        eventually(lambda: names.lookup(f"{t}:ann"), "the comparison", 60)
