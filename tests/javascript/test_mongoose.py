@@ -7,6 +7,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -21,6 +22,7 @@ from namestore import NameStore
 from namestore.localcluster.process import free_ports
 from tests.support.eventually import eventually
 from tests.support.javascript import PACKAGE, Guide, check_types, npm_project, url_of
+from tests.support.mongodb import Mongod
 from tests.support.programs import run_program
 from tests.support.served_node import ServedNode, served_node
 from tests.support.servers import closed_port
@@ -71,8 +73,10 @@ def test_plugin(project: Path, tmp_path: Path, mongodb: Any, version: str) -> No
         packages = ("mongoose@8.19.0", "mongoose-delete", "passport-local-mongoose")
         project = npm_project(tmp_path / "project", *packages)
     shutil.copytree(PACKAGE / "test", project / "test")
-    with served_node(tmp_path / "node") as node:
-        variables = os.environ | {"NAMESTORE_URLS": node.http, "MONGODB_URL": mongodb.url}
+    with served_node(tmp_path / "node") as node, Mongod() as alone:
+        variables = os.environ | {"MONGODB_URL": mongodb.url, "STANDALONE_URL": alone.url}
+        variables |= {"NAMESTORE_URLS": node.http, "NAMESTORE_ENDPOINTS": node.endpoint}
+        variables |= {"NAMESTORE_CLI": str(Path(sys.executable).with_name("namestore-cli"))}
         program = ("node", "test/mongoose.test.mjs")
         done = run_program(*program, cwd=project, env=variables, timeout=280)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -83,7 +87,7 @@ def test_the_guide_on_a_collection_that_has_users(
 ) -> None:
     users = mongodb.new_collection()
     users.insert_one({"username": "Bobby"})
-    users.create_index("username", unique=True, sparse=True)
+    users.create_index("username", unique=True)
     variables = {"NAMESTORE_URLS": node.http, "MONGODB_URL": url_of(mongodb, users)}
     for name in ("set-up.mjs", "try.mjs", "post.mjs"):
         GUIDE.run(project, name, **variables)

@@ -58,7 +58,10 @@ const options = { client: new Client(node, { timeoutMs: 60_000 }), database, fie
 const users = new UniqueNames({ ...options, store });
 await users.protect();
 const die = () => Promise.reject(new Error("dies"));
-const dying = new UniqueNames({ ...options, store: { ...store, update: die, delete: die } });
+const lock = async () => ({ commit: die });
+const transactions = { ...store.transactions, lock, hasEnded: die };
+const insert = async (document) => document;
+const dying = new UniqueNames({ ...options, store: { ...store, insert, transactions } });
 await dying.create({ a: "ann" }).catch(() => {});
 await users.sweep({ graceMs: 0 });
 await users.delete(await users.create({ a: "ann" }));

@@ -8,7 +8,7 @@ import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
 import { type NameField, valueAt } from "./fields.js";
 import { hex, keyFrom, keyOf, ownerOf } from "./keys.js";
 import type { Label } from "./label.js";
-import { type Document, type Key, SIGN_UP, STAMP, type Store } from "./store.js";
+import { type Document, type Key, type Origin, SIGN_UP, STAMP, type Store } from "./store.js";
 
 const IDENTITY_DIGITS = 12;
 const ID = "[0-9a-f]{12}\\.[0-9a-f]{32}";
@@ -27,9 +27,8 @@ export interface Snapshot {
   values: Document;
 }
 
-interface Identified {
+interface Identified extends Origin {
   identity: string;
-  key: readonly string[];
 }
 
 export class Collection {
@@ -53,7 +52,7 @@ export class Collection {
     const field = key.find((each) => this.fields.some(({ path }) => path === each));
     if (field) throw new ConfigError(`${field} is in the key, so it cannot be a name`, { field });
     const digest = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text));
-    this.#known = { identity: hex(new Uint8Array(digest)).slice(0, IDENTITY_DIGITS), key };
+    this.#known = { identity: hex(new Uint8Array(digest)).slice(0, IDENTITY_DIGITS), key, text };
     return this.#known;
   }
 
@@ -120,11 +119,6 @@ export class Collection {
   /** Yields what `snapshot` needs of all documents. */
   async *scan(): AsyncGenerator<Document> {
     yield* this.store.scan(await this.#fields());
-  }
-
-  /** Like `scan`, for the sign-ups that have not ended, if the store can find them. */
-  async *unfinished(): AsyncGenerator<Document> {
-    yield* this.store.unfinished?.(await this.#fields()) ?? [];
   }
 
   valuesOf(document: Document): Document {

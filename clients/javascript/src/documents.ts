@@ -5,9 +5,7 @@ import { Collection, newSignUp, type Snapshot } from "./collection.js";
 import {
   ConfigError,
   DocumentBusy,
-  DocumentExists,
   InvalidRequest,
-  NamestoreError,
   OutcomeUnknown,
   RegistryUnavailable,
   Unavailable,
@@ -18,8 +16,17 @@ import { Label } from "./label.js";
 import { heal, type ReconcileOptions, reconcile } from "./reconcile.js";
 import type { Report } from "./report.js";
 import { slugCandidates } from "./slugs.js";
-import { type Change, GRACE_MS, type Plan, rowsOf, Stamps, type Swept } from "./stamps.js";
+import {
+  type Change,
+  documentExists,
+  GRACE_MS,
+  type Plan,
+  rowsOf,
+  Stamps,
+  type Swept,
+} from "./stamps.js";
 import { type Document, type Guarded, type Key, STAMP, type Store } from "./store.js";
+import { watchedBy } from "./testing/watched.js";
 import { checkKeys } from "./transport.js";
 
 /** Names by their fields, and the scopes and titles that go with them. */
@@ -76,23 +83,28 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     }
     this.#collection = new Collection(store, this.fields, new Label(client, database, this.fields));
     this.#stamps = new Stamps(client, this.#collection, database);
+    const watched = watchedBy.get(client);
+    if (!watched) return;
+    watched.set(database, this.#collection);
+    store.useForTests?.();
   }
 
   /**
-   * A whole sign-up: inserts the document, and gives it all of its names. Otherwise it removes the
-   * document again. Returns it, with the key and the slugs that were generated.
+   * A whole sign-up: inserts the document with all of its names, or inserts nothing. Returns it,
+   * with the key and the slugs that were generated.
    *
    * After a failure, you can try again with the same key.
    *
+   * @param options `write` takes the place of the store's `insert`.
    * @throws {NameRefused} A name is taken or invalid. Show `message` to your user at `field`.
    * @throws {DocumentExists} The key has a document.
-   * @throws {ConfigError} Documents without names would collide in a unique index.
+   * @throws {ConfigError} The collection is capped, or has a partial unique index on a name.
    */
   async create<Given extends object>(
     document: Given,
-    options: NameOptions = {},
+    options: NameOptions & { write?: Store["insert"] } = {},
   ): Promise<Given & Record<Field, string | null> & Document> {
-    checkOptions(options);
+    checkOptions(options, "write");
     let rest = checkedObject(document, "the document");
     const values = this.#collection.valuesOf(rest);
     const hidden = Object.keys(rest).find(
@@ -112,16 +124,30 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     }
 
     const plan = (now: Snapshot) => this.#plan(now, wanted);
-    const hasNames = Object.values(wanted).some((each) => each !== null);
-    if (!this.#hasCheckedStore) await this.#checkStore();
-    await translated(this.#collection.bind());
-    const { stored, inserted } = await this.#insert(rest, hasNames ? newSignUp() : null);
-    try {
-      const change = this.#stamps.change(inserted.key, plan, { ...options, inserted });
-      const written = await translated(change);
+    const withNames = (stored: Document, written: Document) => {
       const add = (all: Document, field: NameField) =>
         withValue(all, field.path, field.labelIn(written));
       return this.fields.reduce(add, stored) as Given & Record<Field, string | null>;
+    };
+    const { store } = this.#collection;
+    const { transactions } = store;
+    const { write = store.insert.bind(store), ...flags } = options;
+    // An insert would create a collection that was dropped or renamed.
+    const { text } = await this.#collection.known();
+    if (transactions && !(await transactions.hasOrigin(text))) await this.#collection.identify();
+    if (!this.#hasCheckedStore) await this.#checkStore();
+    await translated(this.#collection.bind());
+    if (transactions) {
+      const stored = transactions.withKey(rest);
+      const signUp = this.#stamps.signUp(transactions, stored, plan, { ...flags, write });
+      return withNames(stored, await translated(signUp));
+    }
+
+    const hasNames = Object.values(wanted).some((each) => each !== null);
+    const { stored, inserted } = await this.#insert(rest, hasNames ? newSignUp() : null, write);
+    try {
+      const change = this.#stamps.change(inserted.key, plan, { ...flags, inserted });
+      return withNames(stored, await translated(change));
     } catch (error) {
       await this.#discard(inserted.key, inserted.signUp);
       throw error;
@@ -272,15 +298,15 @@ export class UniqueNames<Field extends string, Other extends string = never> {
   }
 
   async #checkStore(): Promise<void> {
-    await this.#collection.known();
-    await this.#collection.store.checkOptional?.(this.fields.map(({ path }) => path));
+    await this.#collection.store.check?.(this.fields.map(({ path }) => path));
     this.#hasCheckedStore = true;
   }
 
-  /** Inserts a document that has no names, with a fence. */
+  /** For a store without transactions: inserts a document that has no names, with a fence. */
   async #insert(
     document: Document,
     signUp: string | null,
+    write: Store["insert"],
   ): Promise<{ stored: Document; inserted: Snapshot }> {
     const collection = this.#collection;
     const { store } = collection;
@@ -293,12 +319,11 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       inserted: await collection.snapshot({ ...stored, [STAMP]: stamp }),
     });
     try {
-      const stored = await store.insert({ ...document, [STAMP]: first });
+      const stored = await write({ ...document, [STAMP]: first });
       if (stored) return await result(stored, first);
     } catch (error) {
       if (present.length === keyFields.length)
         await this.#discard(keyOf(keyFields, document), signUp);
-      if (!(error instanceof NamestoreError)) await this.#checkStore(); // an index may be new
       throw error;
     }
 
@@ -311,11 +336,9 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       await store.update(found.key, first, { [STAMP]: stamp });
       return result(document, stamp);
     }
-    if (found && !found.signUp) {
-      throw new DocumentExists(`a document with the key ${found.owner} exists already`);
-    }
+    if (found && !found.signUp) throw documentExists(found.owner);
     if (found && (await this.#stamps.removeAbandoned(found, GRACE_MS))) {
-      return this.#insert(document, signUp);
+      return this.#insert(document, signUp, write);
     }
     throw new DocumentBusy(`another sign-up has the key ${ownerOf(key)}; try again in ten seconds`);
   }

@@ -139,7 +139,7 @@ export function valueAt(document: Document, path: string): unknown {
 export function withValue(document: Document, path: string, value: unknown): Document {
   const [first = "", ...rest] = path.split(".");
   const { [first]: old, ...others } = document;
-  if (!rest.length) return value === undefined ? others : { ...others, [first]: value };
+  if (!rest.length) return value === undefined ? others : { ...document, [first]: value };
   if (!isPlain(old) && value === undefined) return document;
   return { ...document, [first]: withValue(isPlain(old) ? old : {}, rest.join("."), value) };
 }

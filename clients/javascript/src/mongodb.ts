@@ -1,40 +1,41 @@
 /** The store for MongoDB. It needs the package `mongodb`, which has `collection.db` since 6.20. */
 
-import type { Collection, Document, ObjectId, UUID } from "mongodb";
+import type { ClientSession, Collection, Document, ObjectId, UUID } from "mongodb";
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
-import { keyOf, soleMatch } from "./keys.js";
-import { type Key, SIGN_UP, STAMP, type Store } from "./store.js";
+import { withValue } from "./fields.js";
+import { soleMatch } from "./keys.js";
+import {
+  createCollection,
+  isTransient,
+  LOCKS_IN_MEMORY,
+  locksIn,
+  TIMEOUT_MS,
+  WRITE,
+} from "./locks.js";
+import { type Key, type Lock, STAMP, type Store } from "./store.js";
 import { checkKeys } from "./transport.js";
-import { COPY, checkIndex, SEAL, setRules } from "./validator.js";
+import { COPY, checkIndex, copyOf, SEAL, setRules } from "./validator.js";
 
 export { COPY, STAMP };
 
-/** The filter for the documents whose sign-up has ended. Add it to your queries. */
-export const FINISHED = { [STAMP]: { $not: new RegExp(`^${SIGN_UP}`) } };
-// Any other stamp begins with a hexadecimal digit. A partial index cannot use a regular expression.
-const UNFINISHED = { [STAMP]: { $gte: SIGN_UP } };
-/** The keys and options of the index with which a sweep finds the sign-ups that have not ended. */
-export const UNFINISHED_INDEX: [Record<string, 1>, Document] = [
-  { [STAMP]: 1 },
-  { name: "namestore_unfinished", partialFilterExpression: UNFINISHED },
-];
-
 const DUPLICATE_KEY = 11000;
-// Without a majority, a linearizable read and a write would wait for ever.
-const TIMEOUT_MS = 10_000;
 // With `promoteBuffers`, a UUID would arrive as bytes, which are another key.
 const PRIMARY = { readPreference: "primary", promoteBuffers: false } as const;
 const READ = { ...PRIMARY, readConcern: { level: "linearizable" }, maxTimeMS: TIMEOUT_MS } as const;
 // Small batches, because the server closes a cursor that is idle for ten minutes.
 const SCAN = { ...PRIMARY, readConcern: "majority", sort: { _id: 1 }, batchSize: 1000 } as const;
-const WRITE = { writeConcern: { w: "majority", journal: true, wtimeoutMS: TIMEOUT_MS } } as const;
 
 export interface MongoStore extends Store {
   /** Returns what `update` sends to MongoDB, for a `write` that adds to it. */
-  updateOf(...change: Parameters<Store["update"]>): {
+  updateOf(
+    key: Key,
+    stamp: string | null,
+    values: Document,
+    lock?: Lock,
+  ): {
     filter: Document;
     update: { $set: Document; $unset: Document };
-    options: typeof WRITE;
+    options: typeof WRITE | { session: ClientSession };
   };
 }
 
@@ -66,22 +67,29 @@ export function mongodb<Schema extends Document>(
     throw new ConfigError(message, { field: "key" });
   }
   const where = (key: Key, stamp: string | null) => ({ ...key, [STAMP]: stamp });
-  const state = collection.db.collection<{ _id: string; value: string | null }>("namestore_state");
+  const state = () =>
+    collection.db.collection<{ _id: string; value: string | null }>("namestore_state");
+  let isForTests = false;
+  let lastOrigin = "";
+  let storedLocks = locksIn(() => collection.db);
+  const locks = () => (isForTests ? LOCKS_IN_MEMORY : storedLocks);
   let bson: Bson | undefined;
   const known = () => {
     if (bson) return bson;
     throw new ConfigError("call origin() of the store first");
   };
 
-  const updateOf: MongoStore["updateOf"] = (key, stamp, values) => {
+  const updateOf: MongoStore["updateOf"] = (key, stamp, values, lock) => {
     const update = { $set: {} as Document, $unset: {} as Document };
     for (const [path, value] of Object.entries(values)) {
       const operator = value === null ? update.$unset : update.$set;
-      operator[path] = operator[`${COPY}.${path}`] = value ?? "";
-      update.$set[`${COPY}._id`] = key._id;
+      operator[path] = value ?? "";
+      operator[`${COPY}.${path}`] = copyOf(value) ?? "";
+      update.$set[`${COPY}._id`] = copyOf(key._id);
       update.$set[`${COPY}.${SEAL}`] = known().seal;
     }
-    return { filter: where(key, stamp), update, options: WRITE };
+    const session = lock?.session as ClientSession | undefined;
+    return { filter: where(key, stamp), update, options: session ? { session } : WRITE };
   };
 
   const store: MongoStore = {
@@ -89,10 +97,11 @@ export function mongodb<Schema extends Document>(
 
     async origin() {
       const hello = await collection.db.command({ hello: 1 }, PRIMARY);
-      if (!hello.setName && hello.msg !== "isdbgrid") {
+      const isSharded = hello.msg === "isdbgrid";
+      if (!hello.setName && !isSharded && !isForTests) {
         throw new InconsistentStore(
           "MongoDB runs as a standalone server, which has no linearizable reads; run it as a " +
-            "replica set, which can have one member",
+            "replica set, which can have one member. In tests, you can use a TestRegistry",
         );
       }
       if (!hello.isWritablePrimary) {
@@ -100,33 +109,41 @@ export function mongodb<Schema extends Document>(
           "this MongoDB server is not the primary; connect without directConnection",
         );
       }
-      if (!hello.setName) await checkShardKey(collection, keyFields);
+      if (isSharded) await checkShardKey(collection, keyFields);
+      if (isForTests) await createCollection(collection.db, collection.collectionName);
       const { uuid } = await describe(collection);
       bson = bsonOf(hello.topologyVersion.processId, uuid);
       const digits = uuid.toHexString(false);
-      return {
-        text: `mongodb/${hello.setName ?? ""}/${digits}/${keyFields.join()}`,
-        key: keyFields,
-      };
+      const text = `mongodb/${hello.setName ?? ""}/${digits}/${keyFields.join()}`;
+      if (text !== lastOrigin) storedLocks = locksIn(() => collection.db); // they may be dropped, too
+      lastOrigin = text;
+      return { text, key: keyFields };
     },
 
     async read(key, fields) {
-      const found = collection.find(key, { ...READ, projection: only(fields ?? []), limit: 2 });
+      const how = isForTests ? PRIMARY : READ;
+      const found = collection.find(key, { ...how, projection: only(fields ?? []), limit: 2 });
       return soleMatch(key, await found.toArray());
     },
 
-    async insert(document) {
+    async insert(document, guarded = {}, lock) {
       if (!bson) await store.origin();
-      const complete = { ...document, _id: (document._id ?? new (known().ObjectId)()) as ObjectId };
-      keyOf(keyFields, complete); // MongoDB would accept a document without its shard key
-      await describe(collection); // an insert would create a collection that was dropped or renamed
-      const copy = { _id: complete._id, [STAMP]: document[STAMP], [SEAL]: known().seal };
+      const { update, options } = updateOf(
+        document,
+        null,
+        { ...guarded, [STAMP]: document[STAMP] ?? null },
+        lock,
+      );
+      const complete = Object.entries(update.$set).reduce(
+        (all, each) => withValue(all, ...each),
+        document,
+      );
       try {
-        await collection.insertOne({ ...complete, [COPY]: copy }, WRITE);
-        return complete;
+        await collection.insertOne(complete, options);
+        return document;
       } catch (error) {
         const { code, keyPattern } = Object(error);
-        if (code === DUPLICATE_KEY && keyPattern?._id && document._id) return null;
+        if (code === DUPLICATE_KEY && keyPattern?._id) return null;
         throw error;
       }
     },
@@ -142,25 +159,47 @@ export function mongodb<Schema extends Document>(
 
     scan: (fields) => collection.find({}, { ...SCAN, projection: only(fields) }),
 
-    unfinished: (fields) => collection.find(UNFINISHED, { ...PRIMARY, projection: only(fields) }),
+    transactions: {
+      async hasOrigin(text) {
+        const found = await listed(collection);
+        return found !== undefined && text.includes(found.uuid.toHexString(false));
+      },
+      withKey: (document) => ({ ...document, _id: document._id ?? new (known().ObjectId)() }),
+      lock: (ids) => locks().lock(ids),
+      hasEnded: (id) => locks().hasEnded(id),
+      isTransient,
+    },
 
-    async checkOptional(paths) {
+    useForTests() {
+      isForTests = true;
+    },
+
+    expires: async () =>
+      (await collection.listIndexes(PRIMARY).toArray()).some(
+        (each) => "expireAfterSeconds" in each,
+      ),
+
+    async check(paths) {
+      if ((await describe(collection)).options.capped) {
+        throw new ConfigError(
+          `${collection.namespace} is capped, so it has no transactions; use an ordinary collection`,
+        );
+      }
       for await (const index of collection.listIndexes(PRIMARY)) checkIndex(index, paths);
     },
 
     async protect(fields) {
       const { options: present } = await describe(collection);
       await setRules(collection, fields, { present, seal: known().seal, write: WRITE });
-      if (fields) await collection.createIndex(...UNFINISHED_INDEX);
     },
 
     positions: {
-      get: async (_id) => (await state.findOne({ _id }, PRIMARY))?.value ?? null,
+      get: async (_id) => (await state().findOne({ _id }, PRIMARY))?.value ?? null,
 
       async move(_id, before, value) {
         const options = { ...WRITE, upsert: before === null };
         try {
-          await state.updateOne({ _id, value: before }, { $set: { value } }, options);
+          await state().updateOne({ _id, value: before }, { $set: { value } }, options);
         } catch (error) {
           if (Object(error).code !== DUPLICATE_KEY) throw error; // another sweep was faster
         }
@@ -189,18 +228,22 @@ function bsonOf(id: ObjectId, uuid: UUID): Bson {
 }
 
 /** Returns the collection's UUID and options, or throws `WrongCollection`. */
-async function describe({ db, collectionName: name, namespace }: Collection) {
+async function describe(collection: Collection) {
+  const found = await listed(collection);
+  if (found) return found;
+  throw new WrongCollection(
+    `the collection ${collection.namespace} does not exist; check its name, or create it first`,
+  );
+}
+
+async function listed({ db, collectionName: name }: Collection) {
   const exact = { promoteValues: false, bsonRegExp: true }; // `protect` writes the validator back
   const listing = await db.command(
     { listCollections: 1, filter: { name } },
     { ...PRIMARY, ...exact },
   );
   const [found] = listing.cursor.firstBatch;
-  if (!found?.info?.uuid) {
-    throw new WrongCollection(
-      `the collection ${namespace} does not exist; check its name, or create it first`,
-    );
-  }
+  if (!found?.info?.uuid) return undefined;
   return { uuid: found.info.uuid as UUID, options: found.options as Document };
 }
 

@@ -3,7 +3,7 @@
 /** The field of a document that has its stamp. */
 export const STAMP = "namestore_stamp";
 
-/** How the stamp of a document begins while its sign-up has not ended. */
+/** How a stamp begins while its sign-up has not ended, in a store without transactions. */
 export const SIGN_UP = "new:";
 
 export type Document = Record<string, unknown>;
@@ -24,6 +24,29 @@ export interface Guarded {
   scope: string | undefined;
 }
 
+/** An open transaction that has locked the ids of a sign-up's claims. */
+export interface Lock {
+  /** What the store's driver needs to write in the transaction. */
+  session?: unknown;
+  /** After an error, the transaction may still have committed. */
+  commit(): Promise<void>;
+  /** It never throws. */
+  abort(): Promise<void>;
+}
+
+/** What a store needs so that a sign-up inserts its document once, complete. */
+export interface Transactions {
+  /** Returns whether the collection exists, and still has this origin. */
+  hasOrigin(text: string): Promise<boolean>;
+  /** Returns the document with the fields of the key that the store generates. */
+  withKey(document: Document): Document;
+  lock(ids: readonly string[]): Promise<Lock>;
+  /** Returns true only if no transaction has locked the id. A later read shows what it wrote. */
+  hasEnded(id: string): Promise<boolean>;
+  /** Returns whether an error has aborted its transaction, and a new one may succeed. */
+  isTransient(error: unknown): boolean;
+}
+
 /**
  * One collection. A store must keep what it has acknowledged, and make each operation atomic.
  *
@@ -34,18 +57,26 @@ export interface Store {
   origin(): Promise<Origin>;
   /** Returns these fields or all, as of the last acknowledged write. Null: there is no document. */
   read(key: Key, fields?: readonly string[]): Promise<Document | null>;
-  /** Returns the new document with its key. Null: the key exists, or the insert was repeated. */
-  insert(document: Document): Promise<Document | null>;
+  /**
+   * Returns the new document with its key. Null: the key exists, or the insert was repeated.
+   *
+   * @param guarded The document's names and their scopes, by their dotted paths.
+   */
+  insert(document: Document, guarded?: Document, lock?: Lock): Promise<Document | null>;
   /** Sets dotted paths, or removes those that are null. Returns false if the condition failed. */
   update(key: Key, stamp: string | null, values: Document): Promise<boolean>;
   /** Returns false if the condition failed. */
   delete(key: Key, stamp: string | null): Promise<boolean>;
   /** Yields these fields of all documents, in the order of their keys if the store has one. */
   scan(fields: readonly string[]): AsyncIterable<Document>;
-  /** Yields these fields of the documents with `SIGN_UP`, if that is cheap. Others may be among them. */
-  unfinished?(fields: readonly string[]): AsyncIterable<Document>;
-  /** Throws `ConfigError` unless the collection can have many documents without these fields. */
-  checkOptional?(paths: readonly string[]): Promise<void>;
+  /** Without them, a sign-up first inserts its document without names, and with `SIGN_UP`. */
+  transactions?: Transactions;
+  /** Returns whether the store deletes documents of this collection when they expire. */
+  expires?(): Promise<boolean>;
+  /** Throws `ConfigError` if the collection cannot have names in these fields. */
+  check?(paths: readonly string[]): Promise<void>;
+  /** A `TestRegistry` calls it. The store then accepts any server, and a dropped collection. */
+  useForTests?(): void;
   /** Makes the store refuse other writers of these fields. Null undoes that for all fields. */
   protect?(fields: readonly Guarded[] | null): Promise<void>;
   /** If a restore can keep the origin: where sweeps store a text that a restore takes back, too. */

@@ -4,17 +4,39 @@
  * Invariant: Python builds the same rules, so either language can repeat or undo the other's work.
  */
 
+import { createHash } from "node:crypto";
 import type { Collection, Document } from "mongodb";
 import { ConfigError, DocumentsSkipped } from "./errors.js";
+import { isPlain } from "./fields.js";
 import { type Guarded, STAMP } from "./store.js";
 
-/** The field of a document that has the copies of its `_id`, names, scopes and stamp. */
+/** The field of a document that has the hashes of its `_id`, names, scopes and stamp. */
 export const COPY = "namestore_copy";
 /** The member of the copy that drivers do not write back as it is stored. */
 export const SEAL = "namestore_seal";
 
 const LABEL = "namestore: only UniqueNames may write ";
 const NAMED_MAX = 100;
+// What MongoDB hashes before the length of a string: the seed 0, and its number for the type.
+const HASH_PREFIX = Buffer.from([0, 0, 0, 0, 15, 0, 0, 0]);
+
+/** Returns what `COPY` has for a value. For a string, that is MongoDB's `$toHashedIndexKey`. */
+export function copyOf(value: unknown): unknown {
+  if (typeof value !== "string") return value;
+  const [length, text] = [Buffer.alloc(4), Buffer.from(`${value}\0`)];
+  length.writeInt32LE(text.length);
+  return createHash("md5")
+    .update(Buffer.concat([HASH_PREFIX, length, text]))
+    .digest()
+    .readBigInt64LE();
+}
+
+/** Like `copyOf`, as an expression for MongoDB. */
+function copyAt(path: string): Document {
+  const value = `$${path}`;
+  const isHashed = { $in: [{ $type: value }, ["string", "array", "object"]] };
+  return { $cond: [isHashed, { $toHashedIndexKey: value }, value] };
+}
 
 /**
  * Replaces the rules for these fields in the validator. Null removes all rules of namestore.
@@ -56,7 +78,7 @@ export async function setRules(
   const unprepared = { $nor: [{ $and: rules }] };
   const guarded = fields.flatMap(({ path, scope }) => (scope ? [path, scope] : path));
   const paths = ["_id", STAMP, ...guarded];
-  const copies = Object.fromEntries(paths.map((path) => [`${COPY}.${path}`, `$${path}`]));
+  const copies = Object.fromEntries(paths.map((path) => [`${COPY}.${path}`, copyAt(path)]));
   const copying = [{ $set: { ...copies, [`${COPY}.${SEAL}`]: { $literal: seal } } }];
   // MongoDB would end the whole update at a document that the other validator refuses.
   const prepare = () => collection.updateMany({ $and: [unprepared, ...theirs] }, copying, write);
@@ -88,11 +110,10 @@ function clausesOf(validator: Document): Document[] {
 }
 
 function rulesFor(fields: readonly Guarded[]): Document[] {
-  const value = (path: string) => ({ $ifNull: [`$${path}`, null] });
-  const isAbsent = (path: string) => ({ $eq: [value(path), null] });
-  // Hashes, because a collection's collation can take two names for equal.
+  const orNull = (value: unknown) => ({ $ifNull: [value, null] });
+  const isAbsent = (path: string) => ({ $eq: [orNull(`$${path}`), null] });
   const isCopied = (path: string) => ({
-    $eq: [path, `${COPY}.${path}`].map((each) => ({ $toHashedIndexKey: value(each) })),
+    $eq: [copyAt(path), `$${COPY}.${path}`].map((each) => ({ $toHashedIndexKey: orNull(each) })),
   });
   const isSealed = { $eq: [{ $type: `$${COPY}.${SEAL}.symbol` }, "symbol"] };
   const rule = (path: string, ...all: Document[]) => ({
@@ -109,38 +130,37 @@ function rulesFor(fields: readonly Guarded[]): Document[] {
   ];
 }
 
-/**
- * Returns the options with which documents without names do not collide in an index, and the
- * first name in it. Undefined: they do not collide.
- */
-export function repairOf(
-  index: Document,
+/** Throws `ConfigError` for a unique index that lets some documents share a name. */
+export function checkIndex(
+  { key, unique, partialFilterExpression: filter }: Document,
   names: readonly string[],
-): { field: string; options: Document } | undefined {
-  const paths = Object.keys(index.key);
-  const field = paths.find((each) => names.includes(each));
-  if (!index.unique || !field || paths.includes("_id")) return undefined;
-  if (index.sparse && paths.every((each) => names.includes(each))) return undefined;
-  const filter = index.partialFilterExpression ?? {};
-  const operators = ["$exists", "$type", "$gt", "$gte"];
-  const needsName = (each: Document) =>
-    names.some((name) => operators.some((operator) => (each[name]?.[operator] ?? null) !== null));
-  if ([filter, ...(filter.$and ?? [])].some(needsName)) return undefined;
-  const partialFilterExpression = { ...filter, [field]: { $exists: true } };
-  const isSimple = paths.length === 1 && !index.partialFilterExpression;
-  return { field, options: isSimple ? { sparse: true } : { partialFilterExpression } };
+): void {
+  const field = Object.keys(key).find((each) => names.includes(each));
+  if (
+    !unique ||
+    !field ||
+    coversAllNames(
+      filter ?? {},
+      Object.keys(key).filter((each) => names.includes(each)),
+    )
+  )
+    return;
+  throw new ConfigError(
+    `the unique index on ${field} applies only to ${JSON.stringify(filter)}, but namestore ` +
+      "keeps a name unique among all documents; replace that filter with " +
+      `{"${field}":{"$type":"string"}}, and unset ${field} to free a document's name`,
+    { field },
+  );
 }
 
-/** Throws `ConfigError` for a unique index in which documents without names would collide. */
-export function checkIndex(index: Document, names: readonly string[]): void {
-  const repair = repairOf(index, names);
-  if (!repair) return;
-  const { field } = repair;
-  const right = { unique: true, ...repair.options };
-  throw new ConfigError(
-    `sign-ups would collide in the unique index ${index.name}, because a new document has no ` +
-      `${field} at first; replace it: dropIndex("${index.name}"), and then ` +
-      `createIndex(${JSON.stringify(index.key)}, ${JSON.stringify(right)})`,
-    { field },
+/** Returns whether the filter of an index leaves out only documents that lack these names. */
+function coversAllNames({ $and = [], ...rest }: Document, names: readonly string[]): boolean {
+  const passes = ([operator, value]: [string, unknown]) =>
+    operator === "$exists" || operator === "$type" || (operator.startsWith("$gt") && value === "");
+  return (
+    $and.every((each: Document) => coversAllNames(each, names)) &&
+    Object.entries(rest).every(
+      ([path, each]) => names.includes(path) && isPlain(each) && Object.entries(each).every(passes),
+    )
   );
 }

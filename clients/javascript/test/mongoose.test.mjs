@@ -1,7 +1,9 @@
 // The plugin, with real Mongoose, MongoDB and a node. tests/javascript/test_mongoose.py runs this.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { after, test } from "node:test";
+import { promisify } from "node:util";
 import mongoose from "mongoose";
 import mongooseDelete from "mongoose-delete";
 import { Client, slug } from "namestore";
@@ -73,7 +75,7 @@ async function refusedAt(call, path, kind = "TAKEN") {
 const userSchema = schemaOf(
   {
     username: { type: String, required: true, unique: true, trim: true },
-    email: { type: String, lowercase: true, unique: true },
+    email: { type: String, lowercase: true, unique: true, sparse: true },
     password: String,
     age: { type: Number, min: 13 },
     phone: { type: String, unique: true, sparse: true },
@@ -122,25 +124,6 @@ test("a refusal is a ValidationError at its field, and the document can be saved
   assert.equal((await User.findById(user)).age, undefined);
   await user.set({ username: free }).save();
   assert.equal((await User.findById(user)).age, 20);
-});
-
-test("sign-ups at the same time do not collide in unique indexes", async () => {
-  const schema = schemaOf({ username: String, site: Number });
-  const Member = await modelOf(schema.index({ site: 1, username: 1 }, { unique: true }));
-  for (const model of [User, Member]) {
-    await model.create([1, 2, 3, 4].map(() => ({ username: name(), site: 1 })));
-    assert.deepEqual(await model.diffIndexes(), { toDrop: [], toCreate: [] });
-  }
-});
-
-test("an older unique index is refused, with the way to replace it", async () => {
-  const collection = unique("c");
-  await connection.db.collection(collection).createIndex({ username: 1 }, { unique: true });
-  const schema = schemaOf({ username: { type: String, unique: true } }, undefined, { collection });
-  const Old = connection.model(collection, schema);
-  await thrown(Old.create({ username: name() }), "ConfigError", { message: /dropIndex/ });
-  await Old.syncIndexes();
-  await Old.create({ username: name() });
 });
 
 test("each way to rename takes the new name, frees the old one, and returns what it usually does", async () => {
@@ -253,15 +236,18 @@ test("what cannot be safe is refused, also without protect", async () => {
   const inTransaction = (work) => connection.transaction((session) => work({ session }));
   const calls = [
     [/updateMany cannot change username/, () => Open.updateMany({}, update)],
-    [/upsert/, () => Open.updateOne(update, { bio: "x" }, { upsert: true })],
-    [/upsert/, () => Open.findOneAndUpdate(update, { bio: "x" }, { upsert: true })],
+    [
+      /upsert/,
+      () => Open.updateOne(update, { $setOnInsert: { namestore_stamp: "" } }, { upsert: true }),
+    ],
     [/hooks/, () => Open.names().create({ ...update, region: "eu" })],
-    [/insertMany/, () => Open.insertMany([update])],
     [/replaceOne/, () => Open.replaceOne(filter, update)],
     [/findOneAndReplace/, () => Open.findOneAndReplace(filter, update)],
-    [/bulkWrite cannot change/, () => Open.bulkWrite([{ updateOne: { filter, update } }])],
-    [/bulkWrite cannot have deleteOne/, () => Open.bulkWrite([{ deleteOne: { filter } }])],
-    [/bulkWrite cannot have insertOne/, () => Open.bulkSave([new Open(update)])],
+    [
+      /updateMany/,
+      () => Open.bulkWrite([{ deleteOne: { filter } }, { updateMany: { filter, update } }]),
+    ],
+    [/replaceOne/, () => Open.bulkWrite([{ replaceOne: { filter, replacement: update } }])],
     [/\$rename/, () => Open.updateOne(filter, { $rename: { bio: "username" } })],
     [/\$max/, () => Open.updateOne(filter, { $max: update })],
     [/pipeline/, () => pipeline({ $set: { username: "$bio" } })],
@@ -269,6 +255,14 @@ test("what cannot be safe is refused, also without protect", async () => {
     [/\$project/, () => pipeline({ $project: { bio: 1 } })],
     [/namestore_stamp/, () => Open.updateOne(filter, { namestore_stamp: "" })],
     [/write region/, () => Open.updateOne(filter, { region: "us" })],
+    [/transaction/, () => inTransaction((options) => Open.insertMany([update], options))],
+    [
+      /transaction/,
+      () =>
+        inTransaction((options) =>
+          Open.updateOne(update, { bio: "x" }, { ...options, upsert: true }),
+        ),
+    ],
     [/transaction/, () => inTransaction((options) => new Open(update).save(options))],
     [/transaction/, () => inTransaction((options) => Open.updateOne(filter, update, options))],
     [/transaction/, () => inTransaction((options) => Open.deleteOne(filter, options))],
@@ -283,28 +277,6 @@ test("what cannot be safe is refused, also without protect", async () => {
   await Open.bulkSave([user.set({ bio: "c" })]);
   await inTransaction((options) => Open.updateOne({ bio: "c" }, { bio: "d" }, options));
   assert.equal((await Open.findOne()).bio, "d");
-});
-
-test("no query finds a sign-up that has not ended, or the copies of the names", async () => {
-  const Member = await modelOf(schemaOf({ username: String, bio: { type: String, text: true } }));
-  let seen;
-  beforeClaim = async () => {
-    const streamed = [];
-    for await (const each of Member.find().cursor()) streamed.push(each);
-    const bulk = await Member.bulkWrite([{ updateMany: { filter: {}, update: { bio: "x" } } }]);
-    seen = [
-      await raw(Member).countDocuments(),
-      (await Member.find()).length + streamed.length + (await Member.distinct("bio")).length,
-      (await Member.aggregate([{ $limit: 5 }])).length + (await Member.countDocuments()),
-      (await Member.updateMany({}, { bio: "x" })).matchedCount + bulk.matchedCount,
-      (await Member.deleteMany({})).deletedCount,
-      (await Member.exists({})) ?? (await Member.findOneAndUpdate({}, { bio: "x" })),
-    ];
-  };
-  const { _id, username } = await Member.create({ username: name(), bio: "hello" });
-  assert.deepEqual(seen, [1, 0, 0, 0, 0, null]);
-  const found = await Member.aggregate([{ $match: { $text: { $search: "hello" } } }]);
-  assert.deepEqual(found, [{ _id, username, bio: "hello", __v: 0 }]);
 });
 
 test("an update with an unchanged name needs no registry", async () => {
@@ -431,7 +403,7 @@ test("a mistake in the options is refused", async () => {
     unique("M"),
     new Schema({ child: schemaOf({ username: String }) }),
   );
-  await thrown(Parent.create({ child: { username: "a" } }), "ConfigError", {
+  await thrown(Parent.create({ child: { username: "a" } }), "ValidationError", {
     message: /subdocument/,
   });
 });
@@ -467,4 +439,255 @@ test("a refused sign-up has an error at each refused path", async () => {
   await Both.create(names);
   const error = await Both.create(names).catch((error) => error);
   assert.deepEqual(Object.keys(error.errors), ["a", "b"]);
+});
+
+/** Returns the results of ordinary calls, the documents after each, and how many each read examines. */
+async function ordinaryCalls(model) {
+  const person = (_id, username, more) => ({ _id, username, role: `r${_id % 2}`, ...more });
+  const [upsert, returnDocument] = [true, "after"];
+  const writes = [
+    () => model.create(person(1, "ann", { email: null })),
+    () => model.create(person(2, "ann")),
+    () => model.create(person(1, "other")),
+    () => model.insertMany([person(2, "ben", { email: "" }), person(3, "cid", { email: "c@x" })]),
+    () => model.insertMany([person(4, "dan"), person(5, "ann"), person(6, "eve")]),
+    () =>
+      model.insertMany([{ _id: 5 }, person(5, "ann"), person(1, "other"), person(6, "eve")], {
+        ordered: false,
+      }),
+    () => model.insertMany([person(7, "fay")], { lean: true, rawResult: true }),
+    () => model.updateOne({ _id: 1 }, { bio: "x" }, { upsert }),
+    () => model.updateOne({ _id: 1 }, { $setOnInsert: { username: "unused" } }, { upsert }),
+    () => model.updateOne({ _id: 1 }, { username: "anna", email: "" }, { upsert }),
+    () => model.updateOne({ _id: 3 }, { email: null }),
+    () =>
+      model.updateOne(
+        { _id: 8, username: "gus" },
+        { $inc: { visits: 2 }, $push: { tags: "a" } },
+        { upsert },
+      ),
+    () => model.updateOne({ _id: 9 }, { username: "ben" }, { upsert }),
+    () => model.updateOne({ _id: 1, bio: "?" }, { username: "other" }, { upsert }),
+    () =>
+      model.updateMany(
+        { $and: [{ _id: 9 }, { username: { $in: ["hal"] } }], bio: /x/ },
+        { role: "r0" },
+        { upsert },
+      ),
+    () =>
+      model.updateOne({ _id: 10, username: "ida" }, [{ $set: { bio: "$username" } }], {
+        upsert,
+        updatePipeline: true,
+      }),
+    () =>
+      model.findOneAndUpdate(
+        { email: "j@x" },
+        { $setOnInsert: person(11, "jon") },
+        { upsert, returnDocument },
+      ),
+    () => model.findOneAndUpdate({ _id: 12, username: "unused" }, { username: "kim" }, { upsert }),
+    () =>
+      model
+        .findByIdAndUpdate(13, { bio: "no name" }, { upsert, includeResultMetadata: true })
+        .then((each) => each.lastErrorObject),
+    () =>
+      model.bulkWrite([
+        { insertOne: { document: person(14, "lea") } },
+        { updateOne: { filter: { _id: 15 }, update: { username: "max" }, upsert } },
+        { updateOne: { filter: { _id: 2 }, update: { username: "benny" } } },
+        { deleteOne: { filter: { _id: 4 } } },
+      ]),
+    async () =>
+      model.bulkSave([
+        new model(person(16, "dan")),
+        (await model.findById(6)).set({ username: "eva" }),
+      ]),
+    () => model.findByIdAndDelete(7),
+    () => model.deleteMany({ _id: { $in: [8, 13] } }),
+  ];
+  const reads = [
+    () => model.find().sort("username").limit(2),
+    () => model.findOne({ username: "cid" }),
+    () => model.find({ username: /^c/ }, "username -_id").lean(),
+    () => model.exists({ role: "r0" }),
+    () => model.countDocuments({ role: "r1" }),
+    () => model.estimatedDocumentCount(),
+    () => model.distinct("role"),
+    () =>
+      model
+        .aggregate()
+        .match({ role: "r1" })
+        .group({ _id: "$role", count: { $sum: 1 } }),
+    () => model.updateMany({ role: "r1" }, { bio: "y" }),
+  ];
+  const failure = ({ code, keyValue, insertedDocs, writeErrors }) =>
+    writeErrors
+      ? { code, insertedDocs, places: writeErrors.map((each) => each.index) }
+      : { code, keyValue };
+  const seen = [await model.listIndexes()];
+  for (const call of writes) {
+    seen.push([`${call}`, await call().catch(failure), await model.find().sort("_id").lean()]);
+  }
+  await connection.db.command({ profile: 2 });
+  for (const call of reads) seen.push([`${call}`, await call()]);
+  await connection.db.command({ profile: 0 });
+  const profile = await connection.db
+    .collection("system.profile")
+    .find({ ns: raw(model).namespace })
+    .toArray();
+  assert.equal(profile.length, reads.length);
+  seen.push(profile.map((each) => [each.planSummary, each.keysExamined, each.docsExamined]));
+  return JSON.parse(JSON.stringify(seen));
+}
+
+test("ordinary calls return and read the same with and without the plugin", async (t) => {
+  t.mock.method(console, "warn", () => {}); // the namespaces have no policies
+  const definition = {
+    _id: Number,
+    username: { type: String, required: true, unique: true },
+    email: String,
+    role: { type: String, index: true },
+    bio: String,
+    visits: { type: Number, default: 0 },
+    tags: [String],
+  };
+  const Plain = connection.model(unique("M"), new Schema(definition));
+  await Plain.init();
+  const Named = await modelOf(schemaOf(definition, { username: unique("u"), email: unique("e") }));
+  const [expected, seen] = [await ordinaryCalls(Plain), await ordinaryCalls(Named)];
+  for (const [place, each] of seen.entries()) assert.deepEqual(each, expected[place]);
+  const onDifference = (difference) => assert.fail(JSON.stringify(difference));
+  assert.equal((await Named.names().reconcile({ onDifference })).username.matching, 11);
+});
+
+test("an upsert updates the document that another upsert has just created", async () => {
+  const username = name();
+  const visit = () => User.updateOne({ username }, { $inc: { visits: 1 } }, { upsert: true });
+  beforeClaim = visit;
+  assert.equal((await visit()).matchedCount, 1);
+  assert.equal((await User.findOne({ username })).visits, 2);
+  await refusedAt(Other.updateOne({ username }, {}, { upsert: true }), "username");
+});
+
+test("insertMany and upserts generate slugs, also nested and with a scope", async () => {
+  const fields = { "url.slug": slug("page", { populateFrom: "title", scope: "site" }) };
+  const Page = await modelOf(
+    schemaOf({ site: String, title: String, url: { slug: String, port: Number } }, fields),
+  );
+  const given = { site: name(), title: "Hello" };
+  const pages = await Page.insertMany([given, given]);
+  const update = { $setOnInsert: { url: { port: 1 } } };
+  pages.push(
+    await Page.findOneAndUpdate({ ...given, url: { $exists: false } }, update, {
+      upsert: true,
+      returnDocument: "after",
+    }),
+  );
+  assert.deepEqual(
+    pages.map((each) => each.url.slug),
+    ["hello", "hello-2", "hello-3"],
+  );
+  await held({ [`${given.site}/hello-3`]: true }, "page");
+});
+
+test("no other field has a name in readable form", async () => {
+  const Member = connection.model(unique("M"), schemaOf({ email: String }, { email: "email" }));
+  const email = () => `${name()}@example.org`;
+  await raw(Member).insertOne({ email: email() });
+  await Member.names().protect();
+  const [member] = await Member.create([{ email: email() }, { email: email() }]);
+  await member.set({ email: `${name()}ü@example.org` }).save();
+  assert.doesNotMatch(JSON.stringify(await Member.aggregate().project({ email: 0 })), /example/);
+});
+
+test("a write of names waits for a majority, whatever the caller asks for", async (t) => {
+  const watched = await mongoose
+    .createConnection(MONGODB_URL, { dbName: unique("d"), monitorCommands: true, w: 1 })
+    .asPromise();
+  t.after(() => watched.close());
+  const Member = watched.model("Member", schemaOf({ username: String }));
+  await Member.create({ username: name() });
+  const concerns = [];
+  watched
+    .getClient()
+    .on("commandStarted", ({ command }) => concerns.push(command.writeConcern?.w ?? []));
+  const options = { writeConcern: { w: 1 } };
+  await new Member({ username: name() }).save(options);
+  await Member.updateOne({ username: name() }, { username: name() }, { ...options, upsert: true });
+  await Member.updateOne({}, { username: name() }, options);
+  await Member.findOneAndUpdate({}, { username: name() }, options);
+  await Member.deleteOne({}, options);
+  assert.deepEqual(concerns.flat(), Array(5).fill("majority"));
+});
+
+test("what is not supported is refused when the model is made", () => {
+  const wrong = (call, message) => assert.throws(call, { name: "ConfigError", message });
+  const modelWith = (schema) => connection.model(unique("M"), schema);
+  const partial = { unique: true, partialFilterExpression: { deleted: false } };
+  wrong(
+    () => modelWith(schemaOf({ username: String }).index({ username: 1 }, partial)),
+    /applies only/,
+  );
+  wrong(() => modelWith(schemaOf({ username: { type: String, index: partial } })), /applies only/);
+  wrong(() => modelWith(schemaOf({ username: String }, undefined, { capped: 1024 })), /capped/);
+  wrong(
+    () => modelWith(new Schema({})).discriminator(unique("M"), schemaOf({ username: String })),
+    /base schema/,
+  );
+});
+
+test("with a TestRegistry, tests can use a standalone server, and empty it in any way", async (t) => {
+  const alone = mongoose.createConnection(process.env.STANDALONE_URL, { dbName: unique("d") });
+  t.after(() => alone.close());
+  const plugin = { client: new TestRegistry(POLICIES) };
+  const fields = { username: "user", slug: slug("post", { populateFrom: "title" }) };
+  const definition = { _id: Number, username: String, title: String, slug: String };
+  const [Member, Team] = ["Member", "Team"].map((each) =>
+    alone.model(each, schemaOf(definition, fields, { plugin })),
+  );
+  for (const empty of [
+    () => alone.dropDatabase(),
+    () => alone.db.dropDatabase(),
+    () => Member.collection.drop(),
+    () => alone.db.collection("members").deleteMany(),
+    () => Member.collection.deleteMany(),
+    () => alone.dropDatabase(),
+  ]) {
+    const [ann] = await Member.insertMany([
+      { _id: 1, username: "ann", title: "Hi" },
+      { _id: 2, username: "ben" },
+    ]);
+    assert.equal(ann.slug, "hi");
+    await refusedAt(Team.create({ _id: 3, username: "Ben" }), "username");
+    await ann.set({ username: "anna" }).save();
+    await empty();
+  }
+  await Team.create({ _id: 3, username: "Ben" });
+  await Team.names().protect();
+  await Team.names().sweep();
+  assert.equal((await Team.names().reconcile()).username.matching, 1);
+});
+
+test("with a node, one command resets a dropped database", async (t) => {
+  const [own, database] = [
+    mongoose.createConnection(MONGODB_URL, { dbName: unique("d") }),
+    unique("d"),
+  ];
+  t.after(() => own.close());
+  const Member = own.model(
+    "Member",
+    schemaOf({ username: String }, undefined, { plugin: { database } }),
+  );
+  const [ann, message] = [
+    { username: name() },
+    new RegExp(`namestore-cli databases reset ${database}`),
+  ];
+  await Member.create(ann);
+  await own.db.dropDatabase(); // as from the shell
+  await thrown(Member.create(ann), "WrongCollection", { message });
+  await own.dropDatabase();
+  await thrown(Member.create(ann), "WrongDatabase", { message });
+  const reset = ["databases", "reset", database, "--yes"];
+  await promisify(execFile)(process.env.NAMESTORE_CLI, reset);
+  await Member.create(ann);
 });

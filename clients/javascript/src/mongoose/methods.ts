@@ -1,17 +1,14 @@
-/** Replaces the methods of Mongoose's collection: each one is safe for names, or refuses. */
+/** Replaces the writes of Mongoose's collection: each one is safe for names, or refuses. */
 
 import type { Document } from "mongodb";
-import { InvalidRequest } from "../errors.js";
-import { COPY, FINISHED, STAMP } from "../mongodb.js";
+import { DocumentBusy, InvalidRequest } from "../errors.js";
+import { inTurn } from "./bulk.js";
 import { namesIn, type Update } from "./updates.js";
-import { finished, type Send, type Writer } from "./writer.js";
+import { DUPLICATE_KEY, type Send, type Writer } from "./writer.js";
 
 // biome-ignore lint/suspicious/noExplicitAny: the driver's methods have many signatures
 type Method = (...given: any[]) => unknown;
 
-const MUST_BE_FIRST =
-  /^\$(match|geoNear|search|\w+Search|searchMeta|\w+Fusion|\w+Stats|list\w+|changeStream)$/;
-const CAN_USE_INDEXES = /^\$(match|sort|skip|limit|sample)$/;
 const NOT_UPDATED = {
   acknowledged: true,
   matchedCount: 0,
@@ -29,47 +26,55 @@ export function intercept(collection: object, writer: () => Writer): void {
     methods[name] = (...given) => method(plain, ...(given as never[]));
   };
   /** Returns the names in an update. */
-  const namesOf = (update: Update, { upsert }: Document) => {
-    if (upsert) refuse("an upsert", "create a document", "use findOne, and then create");
-    return namesIn(update, writer().names.fields, writer().key);
+  const namesOf = (method: string, update: Update) => {
+    const given = namesIn(update, writer().names.fields, writer().key);
+    if (given && method === "updateMany") {
+      refuse(method, `change ${Object.keys(given)[0]}`, "use save or updateOne for each document");
+    }
+    return given;
   };
-  const refuseNames = (what: string, update: Update, options: Document) => {
-    const [field] = Object.keys(namesOf(update, options) ?? {});
-    if (field) refuse(what, `change ${field}`, "use save or updateOne for each document");
-  };
-
-  for (const name of ["find", "findOne", "countDocuments"]) {
-    replace(name, (plain, filter: Document, ...rest) => plain(finished(filter), ...rest));
-  }
-  replace("distinct", (plain, field, filter: Document, ...rest) =>
-    plain(field, finished(filter), ...rest),
-  );
-  replace("aggregate", (plain, stages: Document[], ...rest) => plain(hiding(stages), ...rest));
 
   replace("insertOne", (_, document: Document, options: Document = {}) =>
     writer().insert(document, options),
   );
+  replace("insertMany", async (_, documents: Document[], options: Document = {}) => {
+    const writes = documents.map((op) => ({ op, run: () => writer().insert(op, options) }));
+    const { insertedCount, insertedIds } = await inTurn(writes, options, writer().mongoose);
+    return { acknowledged: true, insertedCount, insertedIds };
+  });
 
-  for (const name of ["updateOne", "findOneAndUpdate"] as const) {
-    const send: Send = async (driver, { filter, update, options }) =>
-      ifMatched(name, options, await driver[name](filter, update, options));
+  for (const name of ["updateOne", "updateMany", "findOneAndUpdate"] as const) {
+    const one = name === "updateMany" ? "updateOne" : name;
+    const write: Send = (driver, { filter, update, options }) =>
+      driver[one](filter, update, options);
+    const send: Send = async (driver, call) =>
+      ifMatched(name, call.options, await write(driver, call));
     replace(
       name,
       async (plain, filter: Document, update: Document, options: Document = {}, ...rest) => {
-        const given = namesOf(update, options);
-        if (!given || options.explain) return plain(finished(filter), update, options, ...rest);
-        const result = await writer().update(filter, update, options, given, send);
-        return result ?? (name === "updateOne" ? { ...NOT_UPDATED } : notFound(options));
+        const given = namesOf(name, update);
+        if (options.explain || !(given || options.upsert))
+          return plain(filter, update, options, ...rest);
+        const only: Document = { ...options, upsert: false };
+        // Without an acknowledgement, an upsert would not learn that its document exists.
+        if ((options.writeConcern?.w ?? options.w) === 0) only.writeConcern = { w: 1 };
+        const existing = async () =>
+          given
+            ? writer().update(filter, update, only, given, send)
+            : ifMatched(name, only, await plain(filter, update, only));
+        const result = await existing();
+        if (result) return result;
+        if (!options.upsert) return name === "updateOne" ? { ...NOT_UPDATED } : notFound(options);
+        try {
+          return await writer().upsert(filter, update, options, write);
+        } catch (error) {
+          // Another upsert may have created the document. MongoDB then tries again, too.
+          const hasRival = Object(error).code === DUPLICATE_KEY || error instanceof DocumentBusy;
+          return (hasRival && (await existing())) || Promise.reject(error);
+        }
       },
     );
   }
-  replace(
-    "updateMany",
-    async (plain, filter: Document, update: Update, options: Document = {}, ...rest) => {
-      refuseNames("updateMany", update, options);
-      return plain(finished(filter), update, options, ...rest);
-    },
-  );
 
   for (const name of ["deleteOne", "deleteMany", "findOneAndDelete"] as const) {
     const one = name === "deleteMany" ? "deleteOne" : name;
@@ -83,33 +88,29 @@ export function intercept(collection: object, writer: () => Writer): void {
     });
   }
 
-  replace("insertMany", async () =>
-    refuse("insertMany", "create documents", "give create a list of documents"),
-  );
   for (const name of ["replaceOne", "findOneAndReplace"]) {
     replace(name, async () => refuse(name, "replace a document", "use overwrite and save"));
   }
-  replace("bulkWrite", async (plain, operations: Document[], ...rest) => {
-    const checked = operations.flatMap(Object.entries).map(([name, each]) => {
-      if (name !== "updateOne" && name !== "updateMany") {
-        refuse("bulkWrite", `have ${name}`, "use create, save and deleteMany");
-      }
-      refuseNames("bulkWrite", each.update, each);
-      return { [name]: { ...each, filter: finished(each.filter) } };
+  replace("bulkWrite", async (plain, operations: Document[], options: Document = {}, ...rest) => {
+    const all = operations.flatMap(Object.entries);
+    const withNames = all.filter(([name, op]) => {
+      if (/^update(One|Many)$/.test(name)) return namesOf(name, op.update) || op.upsert;
+      return (
+        /^(insertOne|deleteOne|deleteMany)$/.test(name) ||
+        refuse("bulkWrite", `have ${name}`, "use updateOne")
+      );
     });
-    return plain(checked, ...rest);
+    if (!withNames.length) return plain(operations, options, ...rest);
+    const writes = all.map(([name, op]) => {
+      const { document, filter, update, ...own } = op;
+      const given = [document, filter, update, { ...options, ...own }].filter(Boolean);
+      return {
+        op: document ?? op,
+        run: async () => (methods[name] as Method)(...given) as Document,
+      };
+    });
+    return inTurn(writes, options, writer().mongoose);
   });
-}
-
-/** Returns a pipeline without unfinished sign-ups, and without the copies of the names. */
-function hiding(given: Document[] = []): Document[] {
-  const stages = [...given];
-  const nameAt = (place: number) => Object.keys(stages[place] ?? {}).join();
-  let place = MUST_BE_FIRST.test(nameAt(0)) ? 1 : 0;
-  stages.splice(place, 0, { $match: FINISHED });
-  while (CAN_USE_INDEXES.test(nameAt(place))) place++;
-  stages.splice(place, 0, { $unset: [STAMP, COPY] });
-  return stages;
 }
 
 /** Returns the driver's result, or undefined if the write has matched no document. */
