@@ -403,8 +403,8 @@ class ReadsExpired(Planted):
 _hold_back = lifecycle._hold_back
 
 
-def _used(step: Any, record: Any, *others: Any) -> None:
-    _hold_back(step, replace(record, expire_time_ms=0), *others)
+def _used(step: Any, record: Any, *others: Any, **more: Any) -> None:
+    _hold_back(step, replace(record, expire_time_ms=0), *others, **more)
 
 
 class ReservationsBurn(Planted):

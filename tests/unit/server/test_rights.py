@@ -69,6 +69,7 @@ NEEDS = {
     "Confirm": "change",
     "Rename": "change",
     "Claim": "*",  # it needs several; see test_a_claim_needs_the_rights_for_its_database_and_names
+    "Adopt": "*",  # it needs `register` and `list`
     "Settle": "claim",
     "ListClaims": "claim",
     "ReportDatabase": "claim",
@@ -172,7 +173,7 @@ def requests(method: str, namespace: str) -> Iterator[Message]:
         case "RegisterMany":
             yield make(names=["user:b", name])
             yield make(requests=[pb.RegisterRequest(name=each) for each in ("user:b", name)])
-        case "LookupMany" | "Check":
+        case "LookupMany" | "Check" | "Adopt":
             yield make(names=["user:b", name])
         case "Rename":
             yield make(from_name="user:b", to_name=name)
@@ -504,11 +505,15 @@ async def test_every_call_over_http_needs_the_right_of_its_rpc(operation: Operat
                 "Rename": {"toName": name},
                 "RegisterMany": several,
                 "Check": several,
+                "Adopt": several,
+                "ReportDatabase": {"database": namespace},
                 "Erase": {"namespace": namespace},
             }
             body |= {"Claim": {"database": namespace, **several}, "Settle": {"database": namespace}}
             query = {"database": namespace, "prefix": f"{namespace}:", "name": name}
             known = {*operation.in_query, *operation.parameters}
+            if operation.rpc == "Release":  # its database needs a further right
+                known.remove("database")
             answer = await client.request(
                 operation.verb,
                 re.sub("{.*?}", name, operation.path),
