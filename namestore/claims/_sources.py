@@ -7,13 +7,12 @@ transaction, and an import adds it first. So reconciling reads the list after th
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 from uuid import uuid4
 
 from namestore.claims._catalogue import Catalogue, Reader
-from namestore.claims._table import TABLE, Connection, code_of, table_of
+from namestore.claims._table import MISSING, NO_SCHEMA, Connection, code_of, needing, table_of
 from namestore.claims._triggers import protected_columns
 from namestore.errors import ConfigError
 
@@ -32,9 +31,6 @@ _SCHEMA_OF = {
     "mariadb": "DATABASE()",
     "sqlite": "'main'",
 }
-_NO_SCHEMA = "1049"  # MySQL says so only to a user who could use it
-# The codes for a missing schema, table or column. Those for a missing privilege are others.
-_MISSING = (_NO_SCHEMA, "1146", "1054", "42P01", "42703", "SQLITE_ERROR")
 _SHOWN_MAX = 5
 
 
@@ -67,7 +63,7 @@ def note_source(connection: Connection, source: Source) -> None:
         "table": source.table_name,
         "column": source.column_name,
     }
-    with _needing_notes(connection):
+    with needing(notes):
         known = connection.execute(
             f"SELECT id FROM {notes} WHERE namespace = :namespace AND schema_name = {schema} "
             "AND table_name = :table AND column_name = :column",
@@ -90,6 +86,13 @@ def located(connection: Connection, source: Source) -> Source:
     return source._replace(schema_name=found)
 
 
+def noted_sources(reader: Reader) -> set[Source]:
+    """Returns the list. Raises `ConfigError` if its table is missing."""
+    sql = f"SELECT {', '.join(Source._fields)} FROM {_notes(reader)}"
+    with needing(_notes(reader)), table_of(reader).reading():
+        return {Source(*row) for row in reader.query(sql, ())}
+
+
 class Reading:
     """The columns of one namespace that reconciling has read in one database.
 
@@ -110,7 +113,7 @@ class Reading:
 
     def finish(
         self, reader: Reader, *, fix: bool, release: bool, forget: Collection[str] = ()
-    ) -> None:
+    ) -> list[Source]:
         """Compares these columns with the notes. Call it before any name is changed.
 
         Args:
@@ -120,14 +123,15 @@ class Reading:
             forget: Each is "schema.table.column". Or it is "table.column", for all schemas in which
                 that column no longer exists.
 
+        Returns:
+            The noted columns that exist, and were not read.
+
         Raises:
             ConfigError: A column was not read, `forget` lacks `fix`, or the table is missing.
         """
         if forget and not fix:
             raise ConfigError("forget needs fix; without fix, nothing is changed")
-        if not fix and not release:
-            return
-        noted = self._noted(reader)
+        noted = {each for each in noted_sources(reader) if each.namespace == self._namespace}
         for source, has_names in self._has_names.items():
             if fix and has_names and source not in noted:
                 with reader.atomic():
@@ -135,9 +139,9 @@ class Reading:
         unread = []
         for source in sorted(noted - self._has_names.keys()):
             is_listed = source.without_schema in forget
-            if str(source) in forget or (is_listed and _is_gone(reader, source)):
+            if str(source) in forget or (is_listed and is_gone(reader, source)):
                 _delete(reader, source)
-            elif release and not self._is_dropped_tenant(reader, source):
+            elif not self._is_dropped_tenant(reader, source):
                 unread.append(source)
         for source in self._protected(reader) if release else ():
             if source not in self._has_names:
@@ -146,7 +150,7 @@ class Reading:
                     f"namespace {self._namespace}, too, and was not read. Give its model the "
                     "field, or free single names with namestore-cli release"
                 )
-        if unread:
+        if unread and release:
             listed = ", ".join(map(str, unread[:_SHOWN_MAX]))
             more = f" and {len(unread) - _SHOWN_MAX:,} more" if unread[_SHOWN_MAX:] else ""
             short = unread[0].without_schema  # this form cannot forget a column that exists
@@ -156,11 +160,7 @@ class Reading:
                 "models, as a user who can read all schemas. If a column was renamed or dropped, "
                 f"reconcile once with --forget {short}, or in Python with forget=['{short}']"
             )
-
-    def _noted(self, reader: Reader) -> set[Source]:
-        sql = f"SELECT {', '.join(Source._fields)} FROM {_notes(reader)} WHERE namespace = %s"
-        with _needing_notes(reader), reader.atomic():
-            return {Source(*row) for row in reader.query(sql, [self._namespace])}
+        return [each for each in unread if not is_gone(reader, each)]
 
     def _protected(self, reader: Reader) -> list[Source]:
         """These columns need no note, because any role can read their triggers."""
@@ -185,19 +185,6 @@ def _schema_of(connection: Connection, source: Source) -> tuple[str, dict[str, s
     return expression, {"unqualified": source.table_name} if ":" in expression else {}
 
 
-@contextmanager
-def _needing_notes(connection: Connection) -> Iterator[None]:
-    try:
-        yield
-    except Exception as error:  # those of any database driver
-        if code_of(error) not in _MISSING:
-            raise
-        raise ConfigError(
-            f"the table {_notes(connection)} is missing; create it beside {TABLE}, or run your "
-            "migrations"
-        ) from error
-
-
 def _delete(connection: Connection, source: Source) -> None:
     condition = " AND ".join(f"{name} = :{name}" for name in Source._fields)
     with connection.atomic():
@@ -211,13 +198,14 @@ def _has_schema(reader: Reader, schema: str) -> bool:
             return bool(reader.query("SELECT 1 FROM pg_namespace WHERE nspname = %s", [schema]))
     if reader.vendor == "sqlite":  # a file that is not attached may still exist
         return True
-    return _error_of(reader, f"SHOW TABLES FROM {Catalogue(reader).quoted(schema)}") != _NO_SCHEMA
+    return _error_of(reader, f"SHOW TABLES FROM {Catalogue(reader).quoted(schema)}") != NO_SCHEMA
 
 
-def _is_gone(reader: Reader, source: Source) -> bool:
+def is_gone(reader: Reader, source: Source) -> bool:
+    """Returns True if the database says that a column does not exist."""
     quoted = Catalogue(reader).quoted
     table, column = quoted(source.schema_name, source.table_name), quoted(source.column_name)
-    return _error_of(reader, f"SELECT t.{column} FROM {table} t WHERE 1 = 0") in _MISSING
+    return _error_of(reader, f"SELECT t.{column} FROM {table} t WHERE 1 = 0") in MISSING
 
 
 def _error_of(reader: Reader, sql: str) -> str:

@@ -10,10 +10,11 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import secrets
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from enum import Enum, auto
 from functools import cached_property
 from pathlib import Path
@@ -24,6 +25,9 @@ from namestore.errors import ConfigError
 
 # Its only column is `id varchar(64) PRIMARY KEY`.
 TABLE = "namestore_claims"
+# Its columns are such an `id`, and `value varchar(255) NOT NULL`. It has the sweeps' positions and,
+# except on PostgreSQL, the database's identity.
+STATE = "namestore_state"
 # The schema of `namestore.protect`, which has its own such table.
 PROTECT_SCHEMA = "namestore_protect"
 # Makes the commit of this transaction wait for the disk, on PostgreSQL.
@@ -32,8 +36,13 @@ COMMIT_SYNCHRONOUSLY = (
     "WHERE current_setting('synchronous_commit') = 'off'"
 )
 
+NO_SCHEMA = "1049"  # MySQL says so only to a user who could use it
+# The codes for a missing schema, table or column. Those for a missing privilege are others.
+MISSING = (NO_SCHEMA, "1146", "1054", "42P01", "42703", "SQLITE_ERROR")
+
 # Without the characters that have a meaning in quoted names, or for placeholders.
 _SCHEMA = re.compile(r"""[^"'`:%\\\0]{1,64}""")
+_SERIALIZATION_FAILURE = "40001"
 _SETTINGS = 'attach(schema=…) or NAMESTORE["SCHEMA"]'
 
 
@@ -84,30 +93,94 @@ class Transaction(Enum):
 
 
 class Table(ABC):
-    """The table of claims, for one operation on one connection. `table_of` creates it."""
+    """The table of claims, for one operation on one connection. `table_of` creates it.
+
+    The registry binds a label to the *identity* of the database. The *origin* of the table tells
+    which claims were made in it. See "Two databases with one label" in docs/claims.md.
+    """
 
     # What the code of an error of a probe says about the transaction.
     _MEANINGS: Mapping[str, Transaction]
     _SCHEMA_DEFAULT = ""
     _QUOTE = '"'
+    _KEEP_EXISTING = "ON CONFLICT DO NOTHING"
+    _BEFORE_READING = ""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._schema = connection.schema or self._SCHEMA_DEFAULT
         check_schema(self._schema)
-        self._name = self.beside(TABLE)
+        self._name, self._state = self.beside(TABLE), self.beside(STATE)
+        self._stored_identity = f"SELECT value FROM {self._state} WHERE id = 'identity'"
+        self._identity: str | None = None  # `_describe` sets it, which saves a statement
+        self.replaced: set[str] = set()  # the identities whose claims this database has inherited
 
     def beside(self, table: str) -> str:
         """Returns the name for SQL of a table in the same schema."""
         return f"{self._QUOTE}{self._schema}{self._QUOTE}.{table}"
 
-    def identity(self) -> str:
+    def origin(self) -> str:
         """Returns a text that differs between databases, also between an original and its dump.
 
         Raises:
             ConfigError: The table is missing, or claims are not safe in this database.
         """
         return _hashed(self._describe())
+
+    def identity(self) -> str:
+        """Returns the database's identity. It is empty until `lasting_identity` has stored one."""
+        if self._identity is None:
+            with self._connection.atomic_statement():
+                self._describe()
+        return self._identity or ""
+
+    def lasting_identity(self) -> str:
+        """Like `identity`, but stores a missing one, unless a rollback could still undo that."""
+        if not self.identity() and not self._connection.in_transaction:
+            self.change_state("identity", "", secrets.token_hex(6))
+            self._identity = self.state("identity")
+        return self.identity()
+
+    def has_new_identity(self) -> bool:
+        """Returns True if another connection has stored the identity since this one found none."""
+        return False
+
+    def id_prefix(self) -> str:
+        """Returns how the id of a new claim begins. Raises `ConfigError` like `origin`."""
+        return f"{self.origin()}.{self.identity()}."
+
+    def recall_identity(self, claim_id: str) -> None:
+        """Takes the identity from the id of a claim that this connection has made."""
+        if claim_id.count(".") == 2:
+            self._identity = claim_id.split(".")[1]
+
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        """A transaction whose queries wait for no writer, and see all committed rows or fail."""
+        is_outermost = not self._connection.in_transaction
+        with self._connection.atomic():
+            if is_outermost and self._BEFORE_READING:
+                self._run(self._BEFORE_READING)
+            yield
+
+    def state(self, key: str) -> str:
+        """Returns a value in the table of state. It is empty if there is none."""
+        with needing(self._state), self._connection.atomic_statement():
+            return "".join(self._run(f"SELECT value FROM {self._state} WHERE id = :id", id=key))
+
+    def change_state(self, key: str, before: str, value: str) -> None:
+        """Stores a value, unless the one `before` is gone, or another writer is in the way."""
+        if value == before:
+            return
+        sql = f"INSERT INTO {self._state} (id, value) VALUES (:id, :value) {self._KEEP_EXISTING}"
+        if before:
+            sql = f"UPDATE {self._state} SET value = :value WHERE id = :id AND value = :before"
+        try:
+            with self._connection.atomic_statement():
+                self._run(sql, id=key, value=value, **({"before": before} if before else {}))
+        except Exception as error:  # those of any database driver
+            if code_of(error) not in (*self._MEANINGS, _SERIALIZATION_FAILURE):
+                raise
 
     def insert(self, claim_id: str) -> None:
         """Inserts an id."""
@@ -148,16 +221,16 @@ class Table(ABC):
         return found
 
     def begin_sweep(self) -> None:
-        """Checks the database before a sweep. Raises `ConfigError` like `identity`."""
+        """Checks the database before a sweep. Raises `ConfigError` like `origin`."""
         with self._connection.atomic():
-            self.identity()
+            self.origin()
 
     def require_transactions(self, table: str, schema: str | None) -> None:  # noqa: B027
         """Raises `ConfigError` if a rollback would not undo the writes to a table."""
 
     @abstractmethod
     def _describe(self) -> str:
-        """Returns what `identity` hashes. It is not stored, because copies would have it too."""
+        """Returns what `origin` hashes. It is not stored, because copies would have it too."""
 
     def _probe(self, claim_id: str, until: float) -> Transaction:
         """Tries to insert the id. A query could not tell an open transaction from a rollback."""
@@ -182,12 +255,12 @@ class Table(ABC):
         return False
 
     def _without_id(self, claim_id: str) -> Transaction:
-        identity, has_identity, _ = claim_id.partition(".")  # other programs may use none
-        is_own = not has_identity or self._is_own(identity)
+        origin, has_origin, rest = claim_id.partition(".")  # other programs may use none
+        is_own = not has_origin or self._is_own(origin) or rest.split(".")[0] in self.replaced
         return Transaction.ROLLED_BACK if is_own else Transaction.ELSEWHERE
 
-    def _is_own(self, identity: str) -> bool:
-        return identity == self.identity()
+    def _is_own(self, origin: str) -> bool:
+        return origin == self.origin()
 
     def _meaning(self, error: Exception) -> Transaction:
         found = self._MEANINGS.get(code_of(error))
@@ -215,6 +288,7 @@ class _Undo(Exception):  # not an error
 
 class _PostgreSQL(Table):
     _SCHEMA_DEFAULT = "public"
+    _BEFORE_READING = "SET LOCAL row_security = off"
     _MEANINGS = {  # noqa: RUF012  # PostgreSQL's manual, appendix A
         "23505": Transaction.COMMITTED,  # unique_violation
         "55P03": Transaction.OPEN,  # lock_not_available
@@ -255,6 +329,7 @@ class _PostgreSQL(Table):
                     f"the search path leads to another table {TABLE} than that in 'public'; give "
                     f"the schema of the right one to {_SETTINGS}"
                 )
+            self._identity = _hashed(found)
             return f"{found}/{self._schema}"
         raise self._missing()
 
@@ -293,23 +368,25 @@ class _SQLite(Table):
 
     def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
         with self._connection.atomic():
-            found, path = self._select(among), self._path()
+            found, path = self._select(among), self._of_file("file")
         if found and path:
             _sync_sqlite(path)
         return found
 
     def _describe(self) -> str:
         """Not the path or the device, which differ between containers with one volume."""
-        path = self._path()
+        with needing(self._state):
+            found = self._of_file(f"coalesce(({self._stored_identity}), '') || '/' || file")
+        self._identity, path = found.split("/", 1)
         if path and not int(self._run(f"PRAGMA {self.beside('synchronous')}")[0]):
             _refuse_lost_commits("use PRAGMA synchronous = NORMAL or FULL")
         return path and str(Path(path).stat().st_ino)
 
-    def _path(self) -> str:
-        """Returns the path of the file. It is empty for a database in memory."""
-        sql = "SELECT file FROM pragma_database_list WHERE name = :schema"
-        for path in self._run(sql, schema=self._schema):
-            return path
+    def _of_file(self, expression: str) -> str:
+        """Evaluates an expression with `file`, the path. It is empty for a database in memory."""
+        sql = f"SELECT {expression} FROM pragma_database_list WHERE name = :schema"
+        for found in self._run(sql, schema=self._schema):
+            return found
         raise self._missing()
 
     def _is_busy(self, open_ids: Sequence[str]) -> bool:
@@ -350,7 +427,7 @@ _UNSAFE = {
 _IS_DURABLE = "@@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@log_bin = 0 OR @@sync_binlog = 1)"
 # Under these settings, reading a missing key does not lock the gap around it.
 _NO_GAP_LOCKS = (("transaction_isolation", "READ-COMMITTED"), ("tx_isolation", "READ-COMMITTED"))
-# Begins the ids that are no claims, but notes: primary.<identity>.<seconds since 1970>.
+# Begins the ids that are no claims, but notes: primary.<origin>.<seconds since 1970>.
 _NOTE = "primary."
 _POLL_SECONDS = 0.02
 
@@ -365,11 +442,13 @@ class _MySQL(Table):
     So probes do not queue for a lock, which could leave one on a gap and block other sign-ups. They
     poll. Queries lock, because only then do they ignore the isolation level.
 
-    A replica has another identity than its primary. Each sweep therefore notes the identity in the
-    table, and a promoted replica accepts the identities that it finds there.
+    A replica has another origin than its primary. Each sweep therefore notes the origin in the
+    table, and a promoted replica accepts the origins that it finds there.
     """
 
     _QUOTE = "`"
+    _KEEP_EXISTING = "ON DUPLICATE KEY UPDATE id = id"
+    _BEFORE_READING = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
     _MEANINGS = {  # noqa: RUF012
         "1062": Transaction.COMMITTED,  # ER_DUP_ENTRY
         "1205": Transaction.OPEN,  # ER_LOCK_WAIT_TIMEOUT
@@ -394,7 +473,7 @@ class _MySQL(Table):
     def begin_sweep(self) -> None:
         with self._connection.atomic():
             self._check_settings()
-            own = f"{_NOTE}{self.identity()}."
+            own = f"{_NOTE}{self.origin()}."
             (now,) = self._run("SELECT UNIX_TIMESTAMP()")
             note = f"{own}{now}"
             older = [each for each in self._notes() if each.startswith(own) and each < note]
@@ -410,6 +489,12 @@ class _MySQL(Table):
         )
         for engine in self._run(sql, name=table, **({"schema": schema} if schema else {})):
             _require_innodb(table, engine)
+
+    def has_new_identity(self) -> bool:
+        if self._identity:
+            return False
+        self._identity = "".join(self._run(f"{self._stored_identity} {self._SHARED}"))
+        return bool(self._identity)
 
     def _check_settings(self) -> bool:
         """Raises `ConfigError` for an unsafe setting. Returns True if queries lock gaps."""
@@ -429,14 +514,16 @@ class _MySQL(Table):
 
     def _describe(self) -> str:
         """It begins with the time at which this server created the table."""
-        for found in self._run(
-            f"SELECT CONCAT_WS('/', {_IS_DURABLE}, engine, "
-            f"FLOOR(UNIX_TIMESTAMP(create_time)), {self._SERVER_ID}) "
-            "FROM information_schema.tables WHERE table_schema = :schema AND table_name = :name",
-            schema=self._schema,
-            name=TABLE,
-        ):
-            is_durable, engine, description = f"{found}/{self._schema}".split("/", 2)
+        sql = (
+            f"SELECT CONCAT_WS('/', HEX(COALESCE(({self._stored_identity}), '')), {_IS_DURABLE}, "
+            f"engine, FLOOR(UNIX_TIMESTAMP(create_time)), {self._SERVER_ID}) "
+            "FROM information_schema.tables WHERE table_schema = :schema AND table_name = :name"
+        )  # without HEX, the collations could conflict
+        with needing(self._state):
+            rows = self._run(sql, schema=self._schema, name=TABLE)
+        for found in rows:
+            identity, is_durable, engine, description = f"{found}/{self._schema}".split("/", 3)
+            self._identity = self._identity or bytes.fromhex(identity).decode()
             if is_durable != "1":
                 _refuse_lost_commits(
                     "set innodb_flush_log_at_trx_commit = 1 and, with a binary log, sync_binlog = 1"
@@ -448,13 +535,13 @@ class _MySQL(Table):
             return description
         raise self._missing()
 
-    def _is_own(self, identity: str) -> bool:
+    def _is_own(self, origin: str) -> bool:
         """A note that is older than this server's table came with a dump, not by replication."""
-        if super()._is_own(identity):
+        if super()._is_own(origin):
             return True
         created = int(self._describe().partition("/")[0])
         return any(
-            noted == identity and int(seconds) > created
+            noted == origin and int(seconds) > created
             for _, noted, seconds in (each.split(".") for each in self._notes())
         )
 
@@ -556,6 +643,19 @@ def lock_sqlite(connection: Connection) -> None:
     """
     if connection.vendor == "sqlite":
         _SQLite(connection).lock()
+
+
+@contextmanager
+def needing(table: str) -> Iterator[None]:
+    """Raises `ConfigError` if the block fails because one of namestore's tables is missing."""
+    try:
+        yield
+    except Exception as error:  # those of any database driver
+        if code_of(error) not in MISSING:
+            raise
+        raise ConfigError(
+            f"the table {table} is missing; create it beside {TABLE}, or run your migrations"
+        ) from error
 
 
 def _refuse_lost_commits(remedy: str) -> None:

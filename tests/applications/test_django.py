@@ -31,7 +31,7 @@ from django.test import override_settings
 
 from namestore.contrib.django import bypass
 from namestore.contrib.django.connections import Database
-from namestore.errors import ConfigError, InvalidRequest, NameRefused
+from namestore.errors import ConfigError, InvalidRequest, NameRefused, WrongDatabase
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore, registry
 from tests.applications import django_site
@@ -503,7 +503,7 @@ def test_each_author_has_the_same_scope_in_all_databases(names: MemoryStore) -> 
         notes[1].save(update_fields=["author"])
     with pytest.raises(ObjectDoesNotExist, match="save that row first"):
         Note.objects.create(author_id=99, title="Hello")
-    assert "exit" not in command("namestore_reconcile")
+    assert "note: compared 3 rows: matching 3;" in command("namestore_reconcile")
 
 
 # -- commands -------------------------------------------------------------------------------------
@@ -517,8 +517,8 @@ def test_reconciling_imports_an_existing_table(names: MemoryStore) -> None:
         sign_up("ALICE", using="other")
     assert "exit 1: differences that remain: 4" in command("namestore_reconcile")
     assert held(names) == []
-    assert "exit 1: differences that remain: 2" in command("namestore_reconcile", "--fix")
-    assert held(names) == [f"note:{users[0].uid}/hello", "user:alice"]
+    assert "exit 1: differences that remain: 1" in command("namestore_reconcile", "--fix")
+    assert held(names) == [f"note:{users[0].uid}/hello", "user:admin", "user:alice"]
     rename(users[1], "adam")
     rename(User.objects.using("other").get(), "alice-us")
     assert "exit" not in command("namestore_reconcile")
@@ -588,11 +588,12 @@ def test_reconciling_refuses_one_owner_for_all_rows(
 def test_a_database_with_the_same_name_leaves_the_other_one_s_claims_alone(
     names: MemoryStore,
 ) -> None:
+    Database("default").sweep()
     with atomic():
         sign_up("alice")
         with override_settings(NAMESTORE={"ENDPOINTS": "unused:1", "DATABASE": {"other": "eu"}}):
-            assert "exit 2: other: another database" in command("namestore_sweep")
-            with pytest.raises(NameRefused):
+            assert "exit 2: other: " in command("namestore_sweep")
+            with pytest.raises(WrongDatabase):
                 sign_up("alice", using="other")
     assert held(names) == ["user:alice"]
 
@@ -602,6 +603,7 @@ def test_the_table_of_claims_can_be_in_another_schema(names: MemoryStore) -> Non
     with connections["default"].cursor() as cursor:
         cursor.execute("CREATE SCHEMA shop; ALTER TABLE namestore_claims SET SCHEMA shop")
         cursor.execute("ALTER TABLE namestore_sources SET SCHEMA shop")
+        cursor.execute("ALTER TABLE namestore_state SET SCHEMA shop")
     assert "exit 2: default: the schema 'public' has no table" in command("namestore_sweep")
     with override_settings(NAMESTORE={"ENDPOINTS": "a:1", "DATABASE": "eu", "SCHEMA": "shop"}):
         sign_up("alice")
@@ -637,9 +639,9 @@ def test_repeated_sweeps_outlast_outages_and_end_on_sigterm(
         connections["default"].ensure_connection()
         connections["default"].connection.close()
 
-    def sweep(database: Database) -> Any:
+    def sweep(database: Database, columns: Any) -> Any:
         steps.pop(0)()
-        return real(database)
+        return real(database, columns)
 
     steps: list[Callable[[], object]] = [  # for `default` and `other` in turn
         *(lambda: names.fail_next("unavailable"), crash),

@@ -21,6 +21,7 @@ from namestore.testing import MemoryStore
 from tests.applications import django_site
 from tests.applications.databases import SERVERS, Databases
 from tests.applications.django_site.models import Folder, Label, Member, Note, Post, User
+from tests.support.labels import identity_of
 
 
 @pytest.fixture(autouse=True)
@@ -109,7 +110,13 @@ def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
     with bypass():
         User.objects.using("other").create(uid=user.uid, username="alice")
     if is_known:
-        names.update("user:alice", str(user.uid), database="us", moving_from="eu")
+        names.update(
+            "user:alice",
+            str(user.uid),
+            database="us",
+            moving_from="eu",
+            identity=identity_of(names, "us"),
+        )
     assert move(user, to="other").username == "alice"
     assert (User.objects.count(), places(names)) == (0, {"user:alice": "us"})
 

@@ -160,10 +160,14 @@ def test_django_releases_no_name_of_another_application(
     User.objects.create(username="alice")
     site.begin(Team(login="acme")).commit()
     release = partial(call_command, "namestore_reconcile", "--fix", "--release", verbosity=0)
-    for command in (release, partial(call_command, "namestore_reset", "--noinput")):
-        with pytest.raises(CommandError, match=r"--forget crews\.login") as refused:
-            command()
-        assert refused.value.returncode == 2
+    with pytest.raises(CommandError, match=r"--forget crews\.login") as refused:
+        release()
+    assert refused.value.returncode == 2
+    with pytest.raises(CommandError, match="remain: 1"):
+        call_command("namestore_reconcile", "--fix", verbosity=0)
+    assert not any(
+        e.comparison for e in namestore.databases.get("eu").namespaces if e.name == "user"
+    )
     with pytest.raises(ConfigError, match=r"not read: \w+\.django_site_user\.username"):
         site.database.reconcile(Other.metadata, fix=True, release=True)
     assert site.held() == ["user:acme", "user:alice"]

@@ -21,11 +21,18 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, rela
 from namestore import Refusal, testing
 from namestore.claims import TABLE, Swept
 from namestore.contrib.sqlalchemy import Database, attach, unique_name, unique_slug
-from namestore.errors import ConfigError, InvalidRequest, NameRefused, RegistryUnavailable
+from namestore.errors import (
+    ConfigError,
+    InvalidRequest,
+    NameRefused,
+    RegistryUnavailable,
+    WrongDatabase,
+)
 from namestore.policy import Policy, Profile, policy_from
 from namestore.testing import MemoryStore
 from tests.applications.databases import MYSQLS, SCOPES, keep_deleted_rows
 from tests.applications.sqlalchemy_fixtures import attached_fixtures
+from tests.support.labels import identity_of
 from tests.support.programs import run_python
 
 
@@ -297,7 +304,7 @@ def test_a_commit_succeeds_if_settling_fails_and_a_sweep_completes_it(
     names.fail_next("unavailable")
     session.commit()
     assert "until the next sweep" in caplog.text
-    names.claims.claim("crashed", "eu", "bob", names=["user:bob"])
+    names.claims.claim("crashed", "eu", "bob", names=["user:bob"], identity=identity_of(names))
     assert database.sweep() == Swept(committed=1, rolled_back=1, open=0)
     assert settled(session, names) == ["ann"]
 
@@ -306,6 +313,7 @@ def test_a_commit_succeeds_if_settling_fails_and_a_sweep_completes_it(
 def test_a_copy_with_the_same_name_cannot_roll_a_claim_back(
     request: pytest.FixtureRequest, sql_engine: sa.Engine, session: Session, names: MemoryStore
 ) -> None:
+    attach(sql_engine, names, database="eu").sweep()
     url, copy = sql_engine.url, f"{sql_engine.url.database}_copy"
     sql_engine.dispose()
     if url.get_backend_name() == "sqlite":
@@ -315,6 +323,8 @@ def test_a_copy_with_the_same_name_cannot_roll_a_claim_back(
             connection.exec_driver_sql(f"CREATE DATABASE {copy}")
             for table in Base.metadata.tables:
                 connection.exec_driver_sql(f"CREATE TABLE {copy}.{table} LIKE {table}")
+            state = "SELECT * FROM namestore_state"
+            connection.exec_driver_sql(f"INSERT {copy}.namestore_state {state}")
     else:  # an ordinary role can identify the database, too
         server = request.getfixturevalue("postgres")
         server.execute(f"CREATE DATABASE {copy} TEMPLATE {url.database}")
@@ -326,9 +336,10 @@ def test_a_copy_with_the_same_name_cannot_roll_a_claim_back(
     database = attach(staging, names, database="eu")
     session.add(User(username="ann"))
     session.flush()
-    with pytest.raises(ConfigError, match="give each database its own name"):
+    is_known = url.get_backend_name() == "postgresql"  # other copies keep their identity
+    with pytest.raises(WrongDatabase if is_known else ConfigError, match="'eu'"):
         database.sweep()
-    with Session(staging) as other, pytest.raises(NameRefused):
+    with Session(staging) as other, pytest.raises(WrongDatabase if is_known else NameRefused):
         saved(other, User(username="ann"))
     session.commit()
     assert settled(session, names) == ["ann"]
@@ -473,8 +484,10 @@ def test_an_existing_table_is_imported_and_its_rows_can_change_before(
     assert [(each.name, each.fixed) for each in report.differences] == [("user:ann", True)]
     assert settled(session, names) == ["ann", "bobby", "cem"]
     for name, where in (("lost", "eu"), ("far", "us")):
-        names.claims.claim(name, where, name, names=[f"user:{name}"])
-        names.claims.settle(where, committed=[name])
+        names.claims.claim(
+            name, where, name, names=[f"user:{name}"], identity=identity_of(names, where)
+        )
+        names.claims.settle(where, committed=[name], identity=identity_of(names, where))
     with pytest.raises(InvalidRequest, match="skip_schemas is one str"):
         database.reconcile(Base.metadata, fix=True, release=True, skip_schemas="domain")
     database.reconcile(Base.metadata, fix=True, release=True)
@@ -502,7 +515,7 @@ def test_a_flush_that_could_bypass_the_protocol_is_refused(
 def test_a_sweep_in_autocommit_never_keeps_the_id_of_a_probe(
     database_url: str, session: Session, names: MemoryStore, database: Database
 ) -> None:
-    names.claims.claim("crashed", "eu", "bob", names=["user:bob"])
+    names.claims.claim("crashed", "eu", "bob", names=["user:bob"], identity=identity_of(names))
     wrong = sa.create_engine(database_url, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool)
     try:
         attach(wrong, names, database="eu").sweep()

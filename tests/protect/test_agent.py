@@ -38,6 +38,7 @@ from tests.support.protected import (
 )
 from tests.support.proxy import Proxy
 from tests.support.served_node import served_node
+from tests.support.wheel import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -278,7 +279,7 @@ def test_the_sweep_of_the_fields_leaves_the_triggers_claims_alone(
     names: NameStore, eu: Site
 ) -> None:
     t, writer = new_table(eu), eu.connect()
-    eu.run("CREATE TABLE namestore_claims (id varchar(64) PRIMARY KEY)")
+    eu.run((ROOT / "docs/claims.md").read_text().partition("```sql")[2].partition("```")[0])
     writer.execute(f"BEGIN; INSERT INTO {t} (name) VALUES ('a')")
     engine = create_engine(eu.url_of(eu.app_role).replace("://", "+psycopg://"), poolclass=NullPool)
     assert attach(engine, names, database=eu.name).sweep().open == 1

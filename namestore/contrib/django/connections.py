@@ -35,6 +35,7 @@ from namestore.claims import (
     check_vendor,
 )
 from namestore.claims import _triggers as triggers
+from namestore.claims._healing import Columns
 from namestore.claims._options import current_options
 from namestore.claims._outages import brief_read
 from namestore.client.sync_client import NameStore
@@ -195,12 +196,14 @@ def has_policy(namespace: str) -> bool:
         return namespace in policies()
 
 
-def check_stale(wanted: Sequence[str], owner: str) -> list[CheckResult]:
+def check_stale(wanted: Sequence[str], owner: str, using: str) -> list[CheckResult]:
     """Checks names for a live check: at any node, and without a long wait."""
     names = client()
     with brief_read(names, stale=True) as timeout:
-        override = current_options().override
-        return names.check_many(wanted, owner, override=override, stale=True, timeout=timeout)
+        override, label = current_options().override, database_names().get(using, "")
+        return names.check_many(
+            wanted, owner, database=label, override=override, stale=True, timeout=timeout
+        )
 
 
 def _is_test() -> bool:
@@ -368,7 +371,13 @@ class Database:
         reservation, which a claim can take.
         """
         self._drop_claims_of_earlier_tests()
-        check = partial(self._names.check_many, names, owner, override=current_options().override)
+        check = partial(
+            self._names.check_many,
+            names,
+            owner,
+            database=self._claims.database,
+            override=current_options().override,
+        )
         results = check()
         in_way = {
             place: name
@@ -389,9 +398,9 @@ class Database:
                 results[place] = replace(results[place], refusal=None, in_way=None, message=None)
         return results
 
-    def sweep(self) -> Swept:
+    def sweep(self, columns: Columns | None = None) -> Swept:
         """See `Claims.sweep`."""
-        return self._claims.sweep(self)
+        return self._claims.sweep(self, columns)
 
     def _drop_claims_of_earlier_tests(self) -> None:
         """Frees the names that a `TestCase` has rolled back in other databases."""
@@ -402,8 +411,10 @@ class Database:
                 if other._claim_ids and not other._connection.needs_rollback:
                     other._claims.drop_undone(other, other._claim_ids)
             except AssertionError:  # this test may not query that database, so it has no rows there
+                record = self._names.databases.get(label := other._claims.database)
+                identity = record.identity if record else ""
                 for part in batches(other._claim_ids):
-                    self._names.claims.settle(other._claims.database, rolled_back=part)
+                    self._names.claims.settle(label, rolled_back=part, identity=identity)
                 other._claim_ids.clear()
 
 

@@ -47,13 +47,13 @@ class StandIn(UniqueNameField):
 
 def stand_ins(model: type[models.Model]) -> list[StandIn]:
     """Returns one for each protected field of a model, also for an inherited one."""
-    return [each for each in _all() if issubclass(model, each.model)]
+    return [each for each in all_stand_ins() if issubclass(model, each.model)]
 
 
 def check_settings(**_: Any) -> list[checks.CheckMessage]:
     """The system check of `settings.NAMESTORE["PROTECTED"]`."""
     try:
-        _all()
+        all_stand_ins()
     except ImproperlyConfigured as error:
         return [checks.Error(str(error), id="namestore.E001")]
     return []
@@ -67,7 +67,8 @@ def watch_statements() -> None:
 
 
 @cache
-def _all() -> list[StandIn]:
+def all_stand_ins() -> list[StandIn]:
+    """Returns one for each field in `settings.NAMESTORE["PROTECTED"]`."""
     given = getattr(settings, "NAMESTORE", None)
     fields = given.get("PROTECTED", {}) if isinstance(given, Mapping) else {}
     where = 'settings.NAMESTORE["PROTECTED"]'
@@ -93,7 +94,7 @@ def _all() -> list[StandIn]:
 @receiver(setting_changed)
 def _forget_settings(setting: str, **_: Any) -> None:
     if setting == "NAMESTORE":
-        _all.cache_clear()
+        all_stand_ins.cache_clear()
 
 
 def _watch(connection: Any, **_: Any) -> None:
@@ -110,7 +111,7 @@ def _execute(execute: Any, sql: Any, *arguments: Any) -> Any:
         if failure := failure_in(error):
             known = [model for each in apps.all_models.values() for model in each.values()]
             named = (field for model in known for field in name_fields(model))
-            for field in (*named, *(() if check_settings() else _all())):
+            for field in (*named, *(() if check_settings() else all_stand_ins())):
                 if failure.concerns(*field.source[2:]):
                     raise field.translated(failure) from error
         raise

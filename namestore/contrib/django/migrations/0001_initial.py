@@ -1,4 +1,4 @@
-"""Creates namestore's two tables."""
+"""Creates namestore's three tables."""
 
 from django.db import migrations, models
 
@@ -23,5 +23,13 @@ class Migration(migrations.Migration):
                 ("column_name", models.CharField(max_length=255)),
             ],
             options={"db_table": "namestore_sources", "default_permissions": ()},
+        ),
+        migrations.CreateModel(
+            name="State",
+            fields=[
+                ("id", models.CharField(max_length=64, primary_key=True, serialize=False)),
+                ("value", models.CharField(max_length=255)),
+            ],
+            options={"db_table": "namestore_state", "default_permissions": ()},
         ),
     )
