@@ -7,6 +7,7 @@ import { Binary, Decimal128, Double, Long, ObjectId, UUID } from "mongodb";
 import { Collection } from "../dist/collection.js";
 import { keyFrom, ownerOf } from "../dist/keys.js";
 import { slugCandidates } from "../dist/slugs.js";
+import { copyOf } from "../dist/validator.js";
 
 const examples = JSON.parse(readFileSync(new URL("../../../docs/documents.json", import.meta.url)));
 const store = { decode: (type, text) => TYPES[type](text) };
@@ -64,4 +65,8 @@ test("Latin titles give the slugs that Python gives", () => {
   for (const [title, slugs] of Object.entries(JSON.parse(process.env.SLUGS))) {
     assert.deepEqual(slugCandidates("", () => title).slice(0, slugs.length), slugs);
   }
+});
+
+test("a name has the documented hash", () => {
+  for (const { text, hash } of examples.hashes) assert.equal(copyOf(text), BigInt(hash));
 });
