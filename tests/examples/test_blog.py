@@ -40,7 +40,8 @@ async def instances(
             await stack.enter_async_context(app.router.lifespan_context(app))
             client = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://blog")
             clients.append(await stack.enter_async_context(client))
-        while await registry.aio.claims.list():  # noqa: ASYNC110  # until the first sweep
+        listed = registry.aio.databases.list
+        while sum(bool(each.last_sweep) for each in await listed()) < 2:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         yield clients
 
