@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import subprocess
+import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -279,6 +280,18 @@ def test_an_upgrade_frees_no_name(world: World) -> None:
     world.sql(NEW_EU, "DELETE FROM users WHERE region = 'us'")
     assert held(world.names, "user") == {"Alice": "eu.users.1", "diana": "eu.users.5"}
     world.reports(NEW_EU, "^ok")
+    assert world.tries(EU, "DELETE FROM users") != "ok"
+
+
+def test_two_databases_cannot_have_one_prefix(world: World) -> None:
+    for place in (EU, US):
+        world.create(place, SERIAL)
+    assert world.protect(EU).code == 0
+    for option in ("--dry-run", ""):
+        ran = world.protect(US, f"--owner-prefix eu.users. {option}")
+        assert (ran.code != 0, "prefix" in ran.text) == (True, True), ran.text
+        print(ran.text)
+    assert not world.sql(US, "SELECT tgname FROM pg_trigger")
 
 
 # -- databases that replicate each other ----------------------------------------------------------
@@ -336,7 +349,47 @@ def test_rows_replicate_both_ways(world: World, replication: Callable[[World], N
     assert world.recorded() == {("alina", "eu"), ("bobby", "us")}
     assert "has no home" in world.protect(US).text
     world.names.put_namespace("user", replace(PRESETS["username"], hold_back=HoldBack()))
+    world.reports(US, "with a hold-back")
     assert "with a hold-back" in world.protect(US, "--home \"region = 'us'\"").text
+
+
+@pytest.mark.parametrize("is_seen", (True, False))
+def test_agents_repair_only_after_a_subscription_without_a_home(world: World, is_seen: bool) -> None:
+    world.tokens[US] = "both"
+    for place in (EU, US):
+        world.create(place, REPLICATED)
+        assert world.protect(place).code == 0
+    world.sign_up(EU, "alice")
+    if not is_seen:
+        world.agent(US).kill()
+    world.subscribe(US, EU)
+    if is_seen:
+        world.reports(US, "has no home")
+        assert world.sign_up(US, "ALICE") == TAKEN
+
+        def has_compared() -> bool:
+            record = world.names.databases.get("us")
+            return bool(record and (last := record.namespaces[0].comparison) and last.rows)
+
+        eventually(has_compared, "a comparison", 30)
+        assert world.recorded() == {("alice", "eu")}
+    world.sql(US, "DROP SUBSCRIPTION rows", "postgres")
+    if not is_seen:
+        world.start_agent(US)
+    eventually(lambda: world.recorded() == {("alice", "eu"), ("alice", "us")}, "the repair", 60)
+    world.reports(US, "^ok")
+
+
+def test_a_rename_that_replication_undoes_leaves_the_row_its_name(world: World) -> None:
+    for place in (EU, US):
+        world.create(place, REPLICATED)
+    row = f"INSERT INTO users VALUES ('{uuid.uuid4()}', 'alice', 'eu')"
+    assert world.protect(EU, "--home \"region = 'eu'\"").code == 0
+    world.subscribe(EU, US, "TABLE users WITH (publish = 'update')")
+    world.sql(EU, f"{row}; COMMIT; UPDATE users SET username = 'alina'")
+    assert world.recorded() == {("alina", "eu")}
+    world.sql(US, f"{row}; UPDATE users SET seen = 1")
+    eventually(lambda: ("alice", "eu") in world.recorded(), "the repair", 60)
 
 
 def test_a_subscriber_of_all_tables_keeps_its_own_settings(world: World) -> None:
