@@ -281,6 +281,18 @@ def _recorded_row(difference: Difference) -> tuple[str, str | None]:
     return spellings.get(owner or "", record.display_name), owner
 
 
+def _leaving(labels: Labels, difference: Difference, record: NameRecord) -> str | None:
+    """Returns the database that must give a name up. None: the record needs another repair."""
+    if difference.kind is Kind.WITHOUT_ROW:
+        sharers = {each.owner: each.database for each in record.shared_with}
+        return sharers.get(difference.other_owner or "", record.database)
+    # The row has moved away. Its former database cannot act for the new one, but it can leave.
+    has_moved = difference.kind is Kind.WRONG_DATABASE and difference.row_database in places(record)
+    if has_moved and not (difference.other_database or labels.identity(difference.row_database)):
+        return next(filter(labels.identity, places(record)), None)
+    return None
+
+
 def _correct(labels: Labels, names: NameStore, difference: Difference) -> None:
     """Releases a name, or gives it its row's owner and database, unless it has changed since.
 
@@ -290,8 +302,7 @@ def _correct(labels: Labels, names: NameStore, difference: Difference) -> None:
         return
     name, owner, fence = record.name, difference.other_owner or "", record.mod_revision
     try:
-        if difference.kind is Kind.WITHOUT_ROW:
-            label = {e.owner: e.database for e in record.shared_with}.get(owner, record.database)
+        if (label := _leaving(labels, difference, record)) is not None:
             identity = labels.identity(label)
             names.release(
                 name,

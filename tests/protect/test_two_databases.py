@@ -289,8 +289,7 @@ def test_two_databases_cannot_have_one_prefix(world: World) -> None:
     assert world.protect(EU).code == 0
     for option in ("--dry-run", ""):
         ran = world.protect(US, f"--owner-prefix eu.users. {option}")
-        assert (ran.code != 0, "prefix" in ran.text) == (True, True), ran.text
-        print(ran.text)
+        assert (ran.code != 0, "same owner prefix" in ran.text) == (True, True), ran.text
     assert not world.sql(US, "SELECT tgname FROM pg_trigger")
 
 
@@ -354,7 +353,9 @@ def test_rows_replicate_both_ways(world: World, replication: Callable[[World], N
 
 
 @pytest.mark.parametrize("is_seen", (True, False))
-def test_agents_repair_only_after_a_subscription_without_a_home(world: World, is_seen: bool) -> None:
+def test_agents_repair_only_after_a_subscription_without_a_home(
+    world: World, is_seen: bool
+) -> None:
     world.tokens[US] = "both"
     for place in (EU, US):
         world.create(place, REPLICATED)
