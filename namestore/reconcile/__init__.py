@@ -111,7 +111,7 @@ def reconcile(
         else:
             run.predict()
     if run.has_current_rows:
-        run.labels.report(prefix[:-1], run.report, say or _log.warning, fix=fix)
+        run.labels.report(run.report, say or _log.warning, fix=fix)
     else:
         (say or _log.warning)("warning: the rows are older than the restore; export them again")
     return run.report

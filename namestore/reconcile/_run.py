@@ -60,7 +60,7 @@ class Run:
         self._names, self._prefix, self._source = names, prefix, source
         self._scope, self._scratch, self._as_of = scope, scratch, as_of
         self._step = partial(Step, say)
-        self.labels = Labels(names, source, scope.databases)
+        self.labels = Labels(names, prefix[:-1], source, scope.databases)
         self._adopt = partial(adopt, names, self.labels, may_override=source.may_adopt)
         self._comparison = Comparison(names, scope, as_of)
         self.has_current_rows = self._comparison.has_current_rows

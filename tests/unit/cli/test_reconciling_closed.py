@@ -39,3 +39,9 @@ def test_wrong_or_old_rows_change_nothing_and_do_not_open_the_registry(tmp_path:
             names.cluster.open()
         compare(rows.copy)
         names.cluster.open()
+
+
+def test_a_file_neither_speaks_for_agents_nor_adds_a_duty_beside_them(namestore: NameStore) -> None:
+    before = namestore.databases.report("eu", "first/server", uses={"user": ()})
+    assert reconcile(namestore, "user", ROWS.copy, fix=True, databases=["eu"]).fixed == 3
+    assert namestore.databases.get("eu").namespaces == before.namespaces
