@@ -2,7 +2,7 @@
 // With the argument "mongoose", it signs up, renames and deletes through the plugin.
 
 import { createInterface } from "node:readline";
-import { Client, DocumentMissing, OutcomeUnknown, UniqueNames } from "namestore";
+import { Client, DocumentExists, DocumentMissing, OutcomeUnknown, UniqueNames } from "namestore";
 
 const settings = JSON.parse(process.argv.at(-1));
 const { fields } = settings;
@@ -55,8 +55,10 @@ async function connectMongoose() {
     const User = connection.model("User", schema, settings.collection);
     const one = (count) => count || Promise.reject(new DocumentMissing("no document matches"));
     const refusal = (error) => Promise.reject(Object.values(error.errors ?? {})[0]?.reason ?? error);
+    const duplicate = (error) =>
+      Promise.reject(/^E11000.*exists already/.test(error.message) ? new DocumentExists("") : error);
     return {
-      create: (document) => User.create(document).catch(refusal),
+      create: (document) => User.create(document).catch(refusal).catch(duplicate),
       set: (key, names) => User.updateOne(key, names).then((r) => one(r.matchedCount), refusal),
       delete: (key) => User.deleteOne(key).then((result) => one(result.deletedCount)),
     };
