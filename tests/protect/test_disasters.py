@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import random
 import re
+import secrets
 import threading
 from collections import Counter
 from collections.abc import Iterator
@@ -32,7 +33,7 @@ from tests.support.postgres import Postgres
 from tests.support.protected import GUIDE, TAKEN, UNAVAILABLE, Site, outcome, run_cli
 from tests.support.served_node import ServedNode
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(900)]
 
 # The columns, named like their namespaces and presets. Only the first has a hold-back.
 COLUMNS = ("username", "email")
@@ -54,7 +55,8 @@ def rights_of(site: Site) -> tuple[str, ...]:
 
 def statement(draw: random.Random) -> str:
     name, email = f"'person{draw.randrange(400)}'", f"'p{draw.randrange(150)}@example.org'"
-    some = f"id = (SELECT id FROM users ORDER BY md5(concat(id, {draw.random()})) LIMIT 1)"
+    order = f"md5(concat(id, {draw.random()}))"
+    some = f"id = (SELECT id FROM users WHERE username <> '' ORDER BY {order} LIMIT 1)"
     insert = f"INSERT INTO users (username, email) VALUES ({name}, {email})"
     return draw.choice(
         (
@@ -126,7 +128,7 @@ class World:
                     suppress(psycopg.OperationalError),
                     psycopg.connect(url, autocommit=True) as db,
                 ):
-                    while not (db.closed or done.wait(0.1)):
+                    while not (db.closed or done.wait(0.25)):
                         seen.add(result := outcome(db, statement(draw)))
                         self.written[site] += result == "ok"
                         outcome(db, "ROLLBACK")
@@ -143,15 +145,25 @@ class World:
         assert seen <= {"ok", TAKEN, UNAVAILABLE, "40P01", "57P01", "lost"}
 
     def wait_for_writes(self, *sites: Site) -> None:
-        goal = self.written + Counter(dict.fromkeys(sites, 25))
+        goal = self.written + Counter(dict.fromkeys(sites, 15))
         eventually(lambda: self.written >= goal, "further writes", PATIENCE)
+
+    def sign_up(self, site: Site) -> str:
+        """Adds a row after some random writes. Returns its name once that is settled."""
+        self.wait_for_writes(site)
+        db, email = site.connect(), f"{secrets.token_hex(6)}@example.org"
+        insert = f"INSERT INTO users (email) VALUES ('{email}')"
+        eventually(lambda: outcome(db, insert) == "ok", "a sign-up", PATIENCE, 0.2)
+        eventually(lambda: not self.names.lookup(f"email:{email}").pending, "settling", PATIENCE)
+        return f"email:{email}"
 
     def rows(self) -> set[tuple[str, str, str]]:
         found = set()
         for site, prefix in zip(self.sites, ("", f"{self.us.name}.users."), strict=True):
             with psycopg.connect(site.url_of("postgres")) as db:
                 for column in COLUMNS:
-                    for key, name in db.execute(f"SELECT id, {column} FROM users"):
+                    query = f"SELECT id, {column} FROM users WHERE {column} <> ''"
+                    for key, name in db.execute(query):
                         found.add((f"{column}:{name}", f"{prefix}{key}", site.name))
         return found
 
@@ -180,12 +192,14 @@ class World:
         has_followed = f"SELECT 1 FROM pg_stat_replication WHERE replay_lsn >= '{written}'"
         eventually(partial(run, has_followed), "replication", PATIENCE, 0.2)
         run("ALTER ROLE replicator NOLOGIN")
-        run("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
-        self.wait_for_writes(self.eu)
+        end = "SELECT pg_terminate_backend(pid) FROM pg_stat_replication"
+        eventually(lambda: not run(end), "the end of replication", PATIENCE, 0.2)
+        lost = self.sign_up(self.eu)
         self.patroni.power_off(old)
         yield
         self.patroni.wait_for(new, "primary")
         run("ALTER ROLE replicator LOGIN")
+        assert lost not in {name for name, _, _ in self.rows()}
 
     def recover(self) -> None:
         """Takes us back to the moment before a mistaken DELETE."""
@@ -195,7 +209,7 @@ class World:
         old.execute("SELECT pg_create_restore_point('before')")
         db = self.us.connect()
         eventually(lambda: outcome(db, "DELETE FROM users") == "ok", "the mistake", PATIENCE)
-        self.wait_for_writes(self.us)
+        self.sign_up(self.us)
         old.kill()
         (new.directory / "data/standby.signal").rename(new.directory / "data/recovery.signal")
         (new.directory / "data/postgresql.auto.conf").write_text(
@@ -228,9 +242,8 @@ def test_rows_and_registry_agree_after_each_disaster(
             with world.failover("a", "b"):
                 clone = world.clone()
                 assert clone.fails(scrub) == UNAVAILABLE
+                world.recover()
             world.patroni.start("a")
-            world.wait_for_writes(eu)
-            world.recover()
         world.assert_agree()
 
         in_backup = world.recorded()

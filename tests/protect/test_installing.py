@@ -108,7 +108,7 @@ def test_new_agents_need_no_rows_unless_there_is_a_gap(new_site: NewSite) -> Non
     more = f"{words[words.index('--agent') + 1]},127.0.0.1:1"
     assert "no row was read" in site.try_protect(column, "--agent", more).text
     site.run(f"ALTER TABLE {t} DISABLE TRIGGER USER; INSERT INTO {t} (name) VALUES ('bob')")
-    assert "registered 1" in site.try_protect(column).text
+    assert "is protected: 2 rows" in site.try_protect(column).text
 
 
 def test_a_row_does_not_share_its_name_with_its_former_prefix(names: NameStore, eu: Site) -> None:

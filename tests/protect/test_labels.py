@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
 from namestore import PRESETS, NameStore
+from namestore._config import dev_config
+from namestore.backup.rebuild import NEWEST
+from namestore.server.recovery.restore import restore
 from tests.support.eventually import eventually
 from tests.support.postgres import Postgres
 from tests.support.protected import (
@@ -20,7 +24,9 @@ from tests.support.protected import (
     new_table,
     outcome,
     refusal,
+    run_cli,
 )
+from tests.support.served_node import served_node
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -181,6 +187,7 @@ def test_an_admitted_dump_heals_and_ends_the_claims_of_its_original(
     copy.start_agents()
     copy.use_own_agents()
     (refused,) = eventually(lambda: names.databases.get(site.name).refused, "a refused copy", 60)
+    assert refused.address.endswith(f":{site.server.port}")
     names.databases.replace(site.name, refused.identity)
     wait_until_healed(names, copy)
     copy.run(f"INSERT INTO {t} (name) VALUES ('bob')")
@@ -203,10 +210,8 @@ def test_after_a_gap_the_agent_registers_what_the_policy_allows(
 
 
 def test_the_agent_compares_daily_and_if_the_feed_lacks_the_position(
-    names: NameStore, new_site: NewSite
+    names: NameStore, site: Site
 ) -> None:
-    site = new_site()
-    site.start_agents("--timeout", "60")
     t = new_table(site)
     site.run(f"INSERT INTO {t} (name) VALUES ('ann')")
     for cause in (
@@ -218,3 +223,18 @@ def test_the_agent_compares_daily_and_if_the_feed_lacks_the_position(
         names.release(f"{t}:ann", held(names, t)["ann"])
         site.root.execute(f"UPDATE namestore_data.{cause}")
         eventually(lambda: names.lookup(f"{t}:ann"), "the comparison", 60)
+
+
+def test_the_agent_compares_if_a_restored_registry_has_opened_without_it(
+    site: Site, tmp_path: Path
+) -> None:
+    t, backup = new_table(site), (tmp_path / "backup").as_uri()
+    assert run_cli("--endpoints", site.endpoints, "backup", "create", backup).code == 0
+    site.run(f"INSERT INTO {t} (name) VALUES ('ann')")
+    site.agents[0].kill()
+    restore(backup, NEWEST, dev_config(tmp_path / "restored"), "dev")
+    with served_node(tmp_path / "restored") as node, NameStore(node.endpoint, timeout=60) as new:
+        without = [f"--without={each.label}" for each in new.databases.list()]
+        assert run_cli("--endpoints", node.endpoint, "cluster", "open", "--yes", *without).code == 0
+        site.start_agents("--endpoints", node.endpoint)
+        eventually(lambda: new.lookup(f"{t}:ann"), "the comparison", 60)
