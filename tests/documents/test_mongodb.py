@@ -56,7 +56,7 @@ def test_an_open_sign_up_keeps_its_names_and_its_key(site: Site) -> None:
 
 
 def test_a_sweep_finds_a_sign_up_that_commits_just_before_it_takes_the_lock(site: Site) -> None:
-    sweeper = Site(site.names, lambda: site.raw)
+    sweeper, swept = Site(site.names, lambda: site.raw), []
 
     async def during_a_sweep(commit: Callable[[], Any]) -> None:
         async def after_the_commit(call: Callable[[], Any]) -> bool:
@@ -64,11 +64,11 @@ def test_a_sweep_finds_a_sign_up_that_commits_just_before_it_takes_the_lock(site
             return await call()
 
         with sweeper.around("is_locked", after_the_commit):
-            sweeper.users.sweep()
+            swept.append(sweeper.users.sweep())
 
     with site.around("commit", during_a_sweep):
         site.users.create({"_id": "1", **ALICE})
-    site.assert_has(alice="1")
+    assert swept == [Swept(committed=1, rolled_back=0, open=0)]
 
 
 def expire(site: Site) -> None:

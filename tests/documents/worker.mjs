@@ -46,7 +46,7 @@ async function connectMongoose() {
         return step("add", () => real.insertOne(document, options));
       };
       stepping.find = (...args) => ({ toArray: () => step("read", () => real.find(...args).toArray()) });
-      return stepping;
+      return Object.defineProperty(stepping, "db", { value: connection.db }); // for the locks
     }
     const connection = mongoose.connection.useDb(db.databaseName);
     connection.db = Object.assign(Object.create(db), { collection });
