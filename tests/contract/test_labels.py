@@ -11,7 +11,9 @@ from uuid import uuid4
 import pytest
 
 from namestore import PRESETS, Comparison, NameStore, ServerState
-from namestore.errors import InvalidRequest, NameTaken, StaleFence, WrongDatabase
+from namestore.errors import InvalidRequest, NameNotFound, NameTaken, StaleFence, WrongDatabase
+from namestore.reconcile._healing import heal
+from namestore.reconcile._source import Row, RowSource
 from namestore.server.service import databases
 from tests.support.served_node import registry
 
@@ -137,6 +139,32 @@ def test_the_name_of_a_lost_row_is_free_only_in_its_database(names: NameStore) -
             names.release(name, "again", lost=True, **PROMOTED)
         write(names, PROMOTED, "again", name, "")
         assert write(names, PROMOTED, "third", "", name) == (name == "mail:a")  # the hold-back
+
+
+def test_healing_opens_only_the_hold_backs_of_lost_sign_ups(names: NameStore) -> None:
+    class Survivors(RowSource):
+        def of_owners(self, owners: object) -> list[Row]:
+            return [Row(0, "user:kept-b", "kept", "eu")]
+
+        def has_all_rows(self) -> bool:
+            return True
+
+    names.put_namespace("user", PRESETS["username"])
+    for owner in ("lost", "kept", "gone"):
+        write(names, EU, owner, "", f"user:{owner}-a")
+        write(names, EU, owner, f"user:{owner}-a", f"user:{owner}-b")
+        write(names, EU, owner, f"user:{owner}-b", f"user:{owner}-c" * (owner != "gone"))
+    fail_over(names)
+    since = names.databases.get("eu").since_revision
+    heal(names, "eu", "db/2", 0, {"user": Survivors(print)}, release_until=since)
+    assert not write(names, US, "new", "", "user:lost-a")
+    for name in ("lost-a", "lost-b", "kept-a", "gone-a", "gone-b"):
+        assert write(names, PROMOTED, name, "", f"user:{name}") == name.startswith("lost")
+
+    write(names, PROMOTED, "lost-a", "user:lost-a", "")
+    for name, owner in (("user:lost-a", "lost-a"), ("user:gone-a", "stranger")):
+        with pytest.raises(NameNotFound):
+            names.release(name, owner, lost=True, **PROMOTED)
 
 
 def test_a_lost_copy_leaves_the_name_with_its_original(names: NameStore) -> None:
