@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import yaml
 
-from namestore import __version__
+from namestore import NameStore, __version__
 from namestore._config import CallersConfig, TokenConfig
 from namestore.client.slugs import slug_candidates
 from tests.support.certificates import Authority
@@ -65,6 +65,20 @@ const dying = new UniqueNames({ ...options, store: { ...store, insert, transacti
 await dying.create({ a: "ann" }).catch(() => {});
 await users.sweep({ graceMs: 0 });
 await users.delete(await users.create({ a: "ann" }));
+process.exit();
+"""
+RECONCILE = """
+import { MongoClient } from "mongodb";
+import { Client, UniqueNames } from "namestore";
+import { mongodb } from "namestore/mongodb";
+const [url, database, node, ...labels] = process.argv.slice(1);
+const store = mongodb(new MongoClient(url).db(database).collection("users"));
+const client = new Client(node, { timeoutMs: 60_000 });
+const users = new UniqueNames({ client, store, database: "eu", fields: { name: "user" } });
+await users.protect();
+for (const name of labels) await users.create({ name });
+await users.sweep();
+await users.reconcile({ fix: true });
 process.exit();
 """
 REGISTER_WITHOUT_END = """
@@ -145,6 +159,26 @@ def test_a_node_and_the_registry_in_memory_pass_the_same_tests(
 
 def test_documents_in_mongodb(nodes: dict[str, Any], mongodb: Any) -> None:
     run_tests("documents.test.mjs", NODES=json.dumps(nodes), MONGODB_URL=mongodb.url)
+
+
+def test_reconciling_lets_a_closed_registry_open(mongodb: Any, tmp_path: Path) -> None:
+    database = mongodb.new_collection().database.name
+
+    def reconcile(*arguments: str) -> None:
+        program = ("node", "--input-type=module", "-e", RECONCILE, mongodb.url, database)
+        done = run_program(*program, *arguments, cwd=PACKAGE)
+        assert done.returncode == 0, done.stderr
+
+    with served_node(tmp_path / "restored") as node:
+        reconcile(node.http, "ann")
+    with served_node(shutil.copytree(tmp_path / "restored", tmp_path / "lost")) as node:
+        reconcile(node.http, "bob")
+    with served_node(tmp_path / "restored", closed=True) as node:
+        with NameStore(node.endpoint, timeout=60) as names:
+            assert names.databases.get("eu").namespaces[0].is_awaited
+            reconcile(node.http)
+            names.cluster.open()
+            assert [each.name for each in names.list()] == ["user:ann", "user:bob"]
 
 
 def test_ids_come_from_the_driver_of_the_collection(
