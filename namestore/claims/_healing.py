@@ -40,8 +40,8 @@ def heal(names: NameStore, database: str, reader: Reader, columns: Columns, run:
     """See `Claims.sweep`."""
     table = table_of(reader)
     identity, noted = run(lambda: (table.identity(), _unprotected(reader)))
-    record = names.databases.report(database, identity, uses={e.namespace: () for e in noted})
     known = {source: read for source in noted if (read := columns(source))}
+    record = names.databases.report(database, identity, uses={e.namespace: () for e in known})
     if noted and not known:
         _log.warning("the sweep cannot check the rows of %s; import its model first", min(noted))
     if record.is_closed or not known:  # a person reconciles before the registry opens

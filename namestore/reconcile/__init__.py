@@ -110,10 +110,11 @@ def reconcile(
             run.repair(release=release)
         else:
             run.predict()
-    if run.has_current_rows:
-        run.labels.report(run.report, say or _log.warning, fix=fix)
-    else:
-        (say or _log.warning)("warning: the rows are older than the restore; export them again")
+        warn = say or _log.warning
+        if run.has_current_rows:
+            run.labels.report(run.report, scratch.rows_in, warn, fix=fix)
+        else:
+            warn("warning: the rows are older than the restore; export them again")
     return run.report
 
 

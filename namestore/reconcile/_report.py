@@ -119,6 +119,14 @@ class Difference:
         return "  ".join(parts)
 
 
+def database_of(difference: Difference) -> str:
+    """Returns the database that has the row, or lacks it. Empty: unknown."""
+    if difference.kind is Kind.WITHOUT_ROW and (record := difference.record):
+        sharers = {each.owner: each.database for each in record.shared_with}
+        return sharers.get(difference.other_owner or "", record.database)
+    return difference.row_database
+
+
 _values_of = attrgetter(*(each.name for each in fields(Difference)))
 
 

@@ -29,7 +29,7 @@ from namestore.reconcile._adoption import (
 from namestore.reconcile._comparison import Comparison, Scope
 from namestore.reconcile._labels import Labels
 from namestore.reconcile._progress import Say, Step
-from namestore.reconcile._report import Difference, Differences, Kind, Report, places
+from namestore.reconcile._report import Difference, Differences, Kind, Report, database_of, places
 from namestore.reconcile._scratch import Queue, Scratch
 from namestore.reconcile._source import Row, RowSource, pages
 
@@ -284,8 +284,7 @@ def _recorded_row(difference: Difference) -> tuple[str, str | None]:
 def _leaving(labels: Labels, difference: Difference, record: NameRecord) -> str | None:
     """Returns the database that must give a name up. None: the record needs another repair."""
     if difference.kind is Kind.WITHOUT_ROW:
-        sharers = {each.owner: each.database for each in record.shared_with}
-        return sharers.get(difference.other_owner or "", record.database)
+        return database_of(difference)
     # The row has moved away. Its former database cannot act for the new one, but it can leave.
     has_moved = difference.kind is Kind.WRONG_DATABASE and difference.row_database in places(record)
     if has_moved and not (difference.other_database or labels.identity(difference.row_database)):

@@ -16,7 +16,8 @@ from django.db import connections
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from namestore import PRESETS
-from namestore.claims import STATE, Swept
+from namestore.claims import SOURCES, STATE, Swept
+from namestore.contrib.django import bypass
 from namestore.contrib.sqlalchemy import attach
 from namestore.errors import InvalidRequest, RevisionCompacted, WrongDatabase
 from namestore.testing import MemoryStore
@@ -25,6 +26,7 @@ from tests.applications.databases import MYSQLS, Databases
 from tests.applications.django_site.models import User
 from tests.applications.pages import Base, Page, Site
 from tests.applications.test_django import command, held
+from tests.support.labels import identity_of
 
 
 @contextmanager
@@ -159,11 +161,29 @@ def test_djangos_sweep_heals_and_its_reconciling_is_recorded(
         command("namestore_sweep")
     assert "exit" not in command("namestore_sweep")
     assert [each.lower() for each in held(namestore)] == ["user:alice"]
-    assert "namestore.state" not in command("dumpdata", "namestore")
+    assert "namestore.state" not in command("dumpdata", "namestore", "--all")
 
+    with bypass():
+        User.objects.create(username="unknown")
     command("namestore_reconcile")
-    for label in ("eu", "us"):  # an empty table counts
-        assert "user" in {e.name for e in namestore.databases.get(label).namespaces if e.comparison}
+    for label, counts in (("eu", (2, 1, 1)), ("us", (0, 0, 0))):  # an empty table counts
+        (last,) = (
+            e.comparison for e in namestore.databases.get(label).namespaces if e.name == "user"
+        )
+        assert (last.rows, last.matching, last.missing) == counts
+
+
+def test_a_sweep_brings_a_forgotten_namespace_back_only_if_a_model_has_it(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack
+) -> None:
+    site = Site(databases.new("sqlite"), namestore, stack)
+    site.begin(Page(name="home")).commit()
+    site.database.sweep()
+    with site.engine.begin() as connection:
+        connection.exec_driver_sql(f"INSERT INTO {SOURCES} VALUES ('1', 'old', 'main', 'a', 'b')")
+    namestore.databases.report("eu", identity_of(namestore), forgets=["old", "page"])
+    site.database.sweep()
+    assert [each.name for each in namestore.databases.get("eu").namespaces] == ["page"]
 
 
 def test_reconciling_without_a_column_is_no_success(

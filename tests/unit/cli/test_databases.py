@@ -90,3 +90,14 @@ def test_an_operator_settles_the_claims_of_a_known_database(store: ObservedStore
     store.names.claims.claim("c2", "eu", "o", names=["user:new"], identity="eu-1")
     assert run_cli(store, "claims", "settle", "eu", "--all", "--rolled-back").exit_code == 0
     assert "user:new" not in store.owners
+
+
+def test_forgetting_a_namespace_keeps_its_names_and_its_protected_columns(
+    store: ObservedStore,
+) -> None:
+    store.names.databases.report("eu", "eu-1/server", uses={"user": []})
+    for answer, code, left in (("n", 1, [False, True]), ("y", 0, [True]), ("y", 1, [True])):
+        ran = run_cli(store, "databases", "forget", "eu", "user", stdin=f"{answer}\n")
+        assert ran.exit_code == code
+        assert [each.has_agent for each in store.names.databases.get("eu").namespaces] == left
+    assert store.names.lookup("user:ann")

@@ -30,6 +30,10 @@ class Migration(migrations.Migration):
                 ("id", models.CharField(max_length=64, primary_key=True, serialize=False)),
                 ("value", models.CharField(max_length=255)),
             ],
-            options={"db_table": "namestore_state", "default_permissions": ()},
+            options={
+                "db_table": "namestore_state",
+                "base_manager_name": "objects",
+                "default_permissions": (),
+            },
         ),
     )
