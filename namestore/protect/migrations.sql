@@ -117,6 +117,10 @@ CREATE OR REPLACE FUNCTION namestore_protect.follow() RETURNS void LANGUAGE sql 
         FOR UPDATE OF rules SKIP LOCKED)
     UPDATE rules SET (seen_table, seen_columns, seen_other_tables, seen_other_columns, seen_storage)
             = (place, used, tables, others, stored),
+        -- A column that was swapped out, changed and swapped back looks like a longer varchar.
+        -- The delay lets the deployment end. A comparison that is under way becomes due anew.
+        compare_at = CASE WHEN stored[1] <> seen_storage[1]
+            THEN greatest(now(), least(compare_at, now() + interval '5 minutes')) ELSE compare_at END,
         table_names = ARRAY(SELECT unnest(table_names) UNION SELECT to_jsonb(place)),
         column_names = ARRAY(
             SELECT unnest(column_names) UNION

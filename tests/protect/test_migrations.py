@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 
 import pytest
 
 from namestore import NameStore
+from namestore.protect import rows
+from namestore.protect.install import connected, entered
 from tests.support.eventually import eventually
 from tests.support.protected import TAKEN, USERS, Site, assert_agree, held, new_table, refusal
 
@@ -44,6 +47,14 @@ def swept_gaps(site: Site, t: str) -> list[str]:
         site.root.execute("SET LOCAL search_path = namestore_protect, namestore_data")
         site.root.execute("SELECT FROM rules FOR UPDATE; SELECT follow()")
         return [gap for (gap,) in site.root.execute("SELECT gaps()") if t in gap]
+
+
+def let_time_pass(site: Site, t: str, interval: str) -> None:
+    site.root.execute(
+        "UPDATE namestore_data.rules SET compare_at = compare_at - %s::interval "
+        "WHERE namespace = %s",
+        [interval, t],
+    )
 
 
 def assert_repaired(names: NameStore, site: Site, t: str, *options: str) -> None:
@@ -190,3 +201,48 @@ def test_a_second_column_joins_one_with_a_condition(names: NameStore, eu: Site) 
     other = new_table(eu, options=("--namespace", t, "--release"))
     assert eu.fails(f"INSERT INTO {other} VALUES (1, 'ann')") == TAKEN
     assert held(names, t).keys() == {"ann"}
+
+
+def test_a_column_that_was_swapped_out_and_back_is_compared(names: NameStore, eu: Site) -> None:
+    t = with_ann(names, eu)
+    names.register(f"{t}:bob", "another owner")
+    *swap, _ = SWAPS["column"]
+    back = "ALTER TABLE {t} DROP name", "ALTER TABLE {t} RENAME former TO name"
+    eu.run("; ".join([*swap, "UPDATE {t} SET former = 'bob'", *back]).format(t=t))
+    swept_gaps(eu, t)
+    let_time_pass(eu, t, "5 minutes")
+    eventually(lambda: swept_gaps(eu, t), "a gap", 60)
+
+
+def test_a_comparison_gives_way_to_a_migration(names: NameStore, eu: Site) -> None:
+    t = with_ann(names, eu)
+    # The planner evaluates this index's condition, so a reader stays while `root` has the lock.
+    eu.run(
+        "CREATE FUNCTION slow() RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS "
+        "'BEGIN PERFORM pg_advisory_xact_lock_shared(7); RETURN true; END'; "
+        f"CREATE INDEX ON {t} (seen) WHERE slow()"
+    )
+    eu.root.execute("SELECT pg_advisory_lock(7)")
+    names.release(f"{t}:ann", held(names, t)["ann"])
+    let_time_pass(eu, t, "1 day")
+    waiting = "SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND objid = 7 AND NOT granted"
+    eventually(lambda: eu.run(waiting), "the comparison reads", 60)
+    eu.run(f"SET LOCAL lock_timeout = '30s'; ALTER TABLE {t} ADD bio text")
+    eu.root.execute("SELECT pg_advisory_unlock(7)")
+    eventually(lambda: names.lookup(f"{t}:ann"), "the next comparison", 120)
+    assert f"comparing {t} has failed" not in eu.agents[0].log.read_text()
+
+
+def test_a_comparison_reads_all_pages_at_a_limited_rate(
+    names: NameStore, eu: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    t = new_table(eu)
+    eu.run(f"INSERT INTO {t} (name) SELECT 'user' || generate_series(1, 10)")
+    held(names, t)
+    monkeypatch.setattr(rows, "_PAGE_ROWS", 3)
+    monkeypatch.setattr(rows, "_BACKGROUND_ROWS_PER_SECOND", 10)
+    with connected(eu.url) as db:
+        with entered(db) as settings:
+            began = time.monotonic()
+        assert rows.Rows(db, settings, t).compare(eu.url, names, print, fix=True).matching == 10
+    assert time.monotonic() - began >= 1
