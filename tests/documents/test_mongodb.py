@@ -37,6 +37,13 @@ def test_a_sign_up_writes_once_and_keeps_the_indexes_and_the_validator(site: Sit
     assert database.namestore_locks.count_documents({}) == 0
 
 
+def test_a_capped_collection_is_refused_at_the_start(site: Site) -> None:
+    site.raw.database.command("convertToCapped", site.raw.name, size=4096)
+    for call in (lambda: site.open().protect(), lambda: site.open().create(ALICE)):
+        with pytest.raises(errors.ConfigError, match="capped"):
+            call()
+
+
 def test_an_open_sign_up_keeps_its_names_and_its_key(site: Site) -> None:
     other = site.open()
 
