@@ -1,7 +1,6 @@
 // better-auth for one region. Usernames and email addresses are unique across all regions.
 
 import { betterAuth } from "better-auth";
-import { mongodbAdapter } from "better-auth/adapters/mongodb";
 import { username } from "better-auth/plugins";
 import { MongoClient, ObjectId } from "mongodb";
 import { Client, UniqueNames } from "namestore";
@@ -26,7 +25,7 @@ await users.protect();
 
 export const auth = betterAuth({
   baseURL: `http://127.0.0.1:${PORT}`,
-  database: withUniqueNames(mongodbAdapter(db), {
+  database: withUniqueNames(db, {
     users,
     fields: Object.keys(fields),
     keyOf: (id) => new ObjectId(id),

@@ -1,6 +1,7 @@
-// Wraps a database adapter of better-auth, so that users get and lose names only through namestore.
+// Wraps better-auth's adapter for MongoDB, so that users get and lose names only through namestore.
 // Database hooks cannot do this: they cannot add a condition to a write. Copy this file.
 
+import { mongodbAdapter } from "better-auth/adapters/mongodb";
 import { APIError } from "better-auth/api";
 import { getAuthTables } from "better-auth/db";
 import { DocumentMissing, NameRefused, RegistryUnavailable } from "namestore";
@@ -8,25 +9,27 @@ import { DocumentMissing, NameRefused, RegistryUnavailable } from "namestore";
 /**
  * Returns an adapter for the option `database` of better-auth.
  *
- * @param createAdapter Such as `mongodbAdapter(db)`.
+ * @param db The database, as for `mongodbAdapter`.
  * @param users The `UniqueNames` of the collection of users.
  * @param fields Its fields with names. They must have the same names in better-auth.
  * @param keyOf Turns the id of a user into the key of its document.
  */
-export function withUniqueNames(createAdapter, { users, fields, keyOf }) {
+export function withUniqueNames(db, { users, fields, keyOf }) {
   return (options) => {
-    const schema = getAuthTables(options).user.fields;
+    const { fields: schema, modelName } = getAuthTables(options).user;
     if (schema.displayUsername) {
       throw new Error(
         "with a displayUsername, a user can imitate another; use username({ displayUsername: false })",
       );
     }
-    // A new user has no names at first. The index of a required field admits only one such user.
-    const optional = Object.fromEntries(
-      fields.map((field) => [field, { ...schema[field], required: false }]),
-    );
-    const additionalFields = { ...options.user?.additionalFields, ...optional };
-    const adapter = createAdapter({ ...options, user: { ...options.user, additionalFields } });
+    // The adapter prepares the document of a new user, and namestore inserts it.
+    async function insertOne(user) {
+      const { _id } = await users.create(user).catch(rethrow);
+      return { insertedId: _id };
+    }
+    const collection = (name) =>
+      Object.assign(db.collection(name), name === modelName && { insertOne });
+    const adapter = mongodbAdapter({ collection })(options);
 
     const hasNames = (data) => fields.some((field) => data?.[field] !== undefined);
     const withoutNames = (data) =>
@@ -48,16 +51,6 @@ export function withUniqueNames(createAdapter, { users, fields, keyOf }) {
     }
 
     const forUsers = {
-      async create(call) {
-        const user = await adapter.create({ ...call, data: withoutNames(call.data) });
-        try {
-          return { ...user, ...(await setNames(user.id, call.data)) };
-        } catch (error) {
-          await deleteUser(user.id).catch(() => {}); // a user without names cannot sign in
-          throw error;
-        }
-      },
-
       async update(call) {
         if (!hasNames(call.update)) return adapter.update(call);
         const user = await adapter.findOne({ model: "user", where: call.where });
@@ -88,7 +81,7 @@ export function withUniqueNames(createAdapter, { users, fields, keyOf }) {
       consumeOne: refuse,
     };
 
-    // No transactions: a sweep must see a new user before the user claims a name.
+    // No transactions: namestore's calls cannot join one.
     const wrapped = { ...adapter, transaction: (run) => withAccountsLast(wrapped, run) };
     for (const [method, forUser] of Object.entries(forUsers)) {
       wrapped[method] = (call) => (call.model === "user" ? forUser(call) : adapter[method](call));

@@ -52,6 +52,7 @@ globalThis.fetch = async (url, init) => {
   }
   if (doomed && String(url).includes(":settle")) process.kill(process.pid, "SIGKILL");
   const response = await realFetch(url, init);
+  if (!String(url).includes("/claims/")) return response; // a sweep sends these names, too
   if (init.body?.includes("user:claimed")) process.kill(process.pid, "SIGKILL");
   doomed ||= init.body?.includes("user:written");
   return response;
@@ -227,9 +228,6 @@ def test_a_user_cannot_be_displayed_as_another(site: Site) -> None:
 
 
 def test_of_concurrent_sign_ups_one_gets_each_name(site: Site) -> None:
-    """Several users of a region have no address at once, which its unique index must admit."""
-    site.users("eu").insert_one({"name": "left by a crash"})
-
     def attempt(number: int) -> int:
         region = ("eu", "us")[number % 2]
         return site.sign_up(region, f"race{'abc'[number % 3]}", f"racer{number}").status_code
@@ -240,7 +238,7 @@ def test_of_concurrent_sign_ups_one_gets_each_name(site: Site) -> None:
 
 @pytest.mark.parametrize(("username", "is_free"), (("claimed", True), ("written", False)))
 def test_a_sweep_decides_the_sign_up_of_a_killed_server(
-    site: Site, username: str, is_free: bool
+    site: Site, mongodb: Any, username: str, is_free: bool
 ) -> None:
     with suppress(httpx.TransportError):  # the answer may leave before the settle
         site.sign_up("eu", username)
@@ -248,6 +246,8 @@ def test_a_sweep_decides_the_sign_up_of_a_killed_server(
     assert site.servers["eu"].returncode == -signal.SIGKILL
     site.start("eu")
     assert site.names.lookup(f"user:{username}").pending
+    assert not site.users("eu").find_one({"email": None})
+    mongodb.abort_transactions()
     site.run("eu", "await users.sweep({ graceMs: 0 })")
     assert bool(site.names.check(f"user:{username}")) == is_free
 
@@ -259,7 +259,8 @@ def test_plugins_cannot_bypass_the_registry(site: Site) -> None:
         const { adapter } = await auth.$context;
         const [model, where] = ["user", [{ field: "name", value: "plugin" }]];
         for (const username of ["Dave", "Dora", "Dirk"]) {
-          const data = { name: "plugin", username, emailVerified: true };
+          const email = `${username.toLowerCase()}@example.org`;
+          const data = { name: "plugin", username, email, emailVerified: true };
           assert.equal((await adapter.create({ model, data })).username, username.toLowerCase());
         }
         const names = { username: "erin" };
