@@ -264,3 +264,37 @@ def test_a_move_fails_if_row_level_security_hides_dependent_rows(
     narrow = Site(url, namestore, stack, connect_args={"options": f"-c role={role}"})
     with pytest.raises(sa.exc.DBAPIError, match="row-level security"):
         narrow.database.move(Page, key, to=attach(us.engine, namestore, database="us"))
+
+
+@pytest.mark.parametrize(
+    ("columns", "message"),
+    (
+        ("id integer PRIMARY KEY DEFAULT 1, ticket serial", "ticket is an automatic number"),
+        ("id serial PRIMARY KEY, first integer NOT NULL DEFAULT 1 REFERENCES likes", "allow NULL"),
+        (
+            "id serial PRIMARY KEY, of integer DEFAULT 1 REFERENCES likes REFERENCES boards",
+            "of can refer to several tables",
+        ),
+    ),
+)
+def test_a_number_that_cannot_be_replaced_is_refused(
+    databases: Databases, namestore: MemoryStore, stack: ExitStack, columns: str, message: str
+) -> None:
+    regions = []
+    for name in ("eu", "us"):
+        engine = sa.create_engine(databases.new("postgresql"))
+        stack.callback(engine.dispose)
+        Base.metadata.create_all(engine)
+        with engine.begin() as connection:
+            connection.exec_driver_sql(
+                "CREATE TABLE boards (id serial PRIMARY KEY); INSERT INTO boards DEFAULT VALUES; "
+                f"CREATE TABLE likes (person integer REFERENCES people, {columns})"
+            )
+        regions.append(Region(engine, attach(engine, namestore, database=name)))
+    eu, us = regions
+    uid = eu.add(Person(name="alice")).uid
+    with eu.engine.begin() as connection:
+        connection.exec_driver_sql("INSERT INTO likes VALUES (1)")
+    with pytest.raises(InvalidRequest, match=message):
+        eu.database.move(Person, uid, to=us.database)
+    assert (eu.names(), us.names(), places(namestore)) == (["alice"], [], {"user:alice": "eu"})
