@@ -11,13 +11,13 @@ import unicodedata
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import groupby
 from typing import TypeVar
 
 from namestore.client.sync_client import NameStore
 from namestore.client.values import Adoption, NameRecord
-from namestore.errors import PermissionDenied
+from namestore.errors import PermissionDenied, WrongDatabase
 from namestore.reconcile._labels import Labels
 from namestore.reconcile._progress import Step
 from namestore.reconcile._report import Difference, Kind
@@ -76,15 +76,20 @@ def adopt(
     """Sends a page. Returns each row with its result."""
     if not rows:
         return []
-    results = names.adopt(
+    label = rows[0].database
+    send = partial(
+        names.adopt,
         [(row.name, row.owner or "") for row in rows],
-        database=rows[0].database,
-        identity=labels.identity(rows[0].database),
+        database=label,
         may_override=may_override,
         dry_run=dry_run,
         repair=not dry_run,
         timeout=timeout,
     )
+    try:
+        results = send(identity=labels.identity(label))
+    except WrongDatabase:  # the application's first sign-up may have bound the label just now
+        results = send(identity=labels.learn(label))
     return list(zip(rows, results, strict=True))
 
 

@@ -364,3 +364,12 @@ def test_a_hold_back_of_a_policy_is_passed_only_as_an_exception(label: str) -> N
 def test_spaces_around_a_name_are_part_of_it(run: Run, store: ObservedStore, rows: str) -> None:
     run("reconcile", "user:", "-", "--fix", stdin=rows)
     assert [name for name, owner in store.owners.items() if owner == "8"] == ["user: pad "]
+
+
+def test_the_first_sign_up_can_bind_the_label_while_a_file_is_adopted(store: ObservedStore) -> None:
+    def rows() -> Iterator[tuple[str, str]]:
+        store.names.databases.report("eu", "production")
+        yield "alice", "7"
+
+    reconcile(store.names, "user", rows(), as_of=EXPORTED, fix=True, databases=["eu"])
+    assert store.owners["user:alice"] == "7"
