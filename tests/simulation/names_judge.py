@@ -10,6 +10,7 @@ is independent of the code under test.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import product
 from math import inf
 from typing import Any
 
@@ -182,7 +183,23 @@ class Judge:
             if self._committed_at[decided.index] > each.returned:
                 return "it was answered before it was committed"
             answers += decided.answers
-        return differs(each.request, each.heard, answers)
+        return self._differs(each.request, each.heard, answers)
+
+    def _differs(self, request: Any, heard: Any, answers: list[Answer]) -> str:
+        """A repeated grant shows that a new policy has marked its record as adopted since."""
+        problem = differs(request, heard, answers)
+        if problem:
+            later = (each.holding for each in self._ledger.after(0) if each.holding)
+            marked = {each.revision for each in later if each.adopted}
+            forms = [
+                (each, each._replace(holding=each.holding._replace(adopted=True)))
+                if each.verdict == "GRANTED" and each.revision in marked
+                else (each,)
+                for each in answers
+            ]
+            if not all(differs(request, heard, list(each)) for each in product(*forms)):
+                return ""
+        return problem
 
     def _problem_of_settle(self, each: Asked) -> str:
         """Checks that the answer is that of a committed attempt. Retries are decided anew."""
@@ -275,7 +292,7 @@ class Judge:
         decided = self._ledger.decided.get(request.request_id)
         if decided is None:
             return "it is not in the log"
-        return differs(request, result, list(decided.answers))
+        return self._differs(request, result, list(decided.answers))
 
     def _problem_of_unfit_claims(self, request: pb.ClaimRequest, heard: Any) -> str:
         request_id = claim_request_id(request.claim_id)
