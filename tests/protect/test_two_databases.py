@@ -143,7 +143,7 @@ class World:
         """Runs the commands and the SQL of a section. Yields each after it has run."""
         text = (GUIDES / f"protect-{guide}.md").read_text("utf-8")
         section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-        pattern = r"(?m)```sql\n([^`]*)```|^    (.*)|\(#end-a-subscription\)"
+        pattern = r"(?m)```(?:sql|postgresql|text)\n([^`]*)```|^    (.*)|\(#end-a-subscription\)"
         for sql, command in re.findall(pattern, section):
             words = command.removeprefix("namestore-cli ")
             if sql:
