@@ -73,7 +73,7 @@ def test_without_the_registry_only_changes_of_names_fail(
         # Otherwise, these would end with the agent's answer, as the one above.
         site.agents[0].kill()
         site.start_agents("--timeout", "60")
-        assert site.fails(f"SET statement_timeout = 200; UPDATE {t} SET name = 'a'") == "57014"
+        assert site.fails(f"SET statement_timeout = 2000; UPDATE {t} SET name = 'a'") == "57014"
         for end, code in (("cancel", "57014"), ("terminate", "57P01")):
             pid = victim.info.backend_pid
             writing = pool.submit(outcome, victim, f"UPDATE {t} SET name = '{end}'")
