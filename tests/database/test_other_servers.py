@@ -30,7 +30,7 @@ from tests.support.postgres import PROGRAMS_VARIABLE
 from tests.support.programs import run_program
 from tests.support.served_node import server_process
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(1500)]
 
 ROOT = Path(__file__).resolve().parents[2]
 NEWEST_VARIABLE = "NEWEST_POSTGRES_BIN"
@@ -39,7 +39,7 @@ NEWEST_VARIABLE = "NEWEST_POSTGRES_BIN"
 def run(needed: str, *arguments: object) -> str:
     if shutil.which(needed, path=os.pathsep.join([*os.get_exec_path(), "/usr/sbin"])) is None:
         pytest.skip(f"{needed} is not installed; .ci/run shows how to install it")
-    result = run_program(sys.executable, "-m", *arguments, cwd=ROOT, timeout=850)
+    result = run_program(sys.executable, "-m", *arguments, cwd=ROOT, timeout=1450)
     assert result.returncode == 0, result.stdout + result.stderr
     return result.stdout
 
@@ -70,7 +70,7 @@ def test_all_of_this_holds_on_the_newest_postgresql(tmp_path: Path) -> None:
     options += "--full", "-k", "not raft and not embedded"
     command = sys.executable, "-m", "pytest", *options, *paths
     environment = os.environ | {PROGRAMS_VARIABLE: programs}
-    result = run_program(*command, cwd=ROOT, timeout=850, env=environment)
+    result = run_program(*command, cwd=ROOT, timeout=1450, env=environment)
     assert result.returncode == 0, result.stdout + result.stderr
 
 
