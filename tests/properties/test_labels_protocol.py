@@ -34,7 +34,7 @@ def first_fault(start: Any, steps: Callable[[Any], Iterator[Any]], kind: str) ->
     return ""
 
 
-# -- who has the label --------------------------------------------------------------------------
+# -- which server has the label -----------------------------------------------------------------
 
 # It assumes that production reports between two mishaps, and that it is not silent while a clone is
 # younger than two reports. docs/guarantees.md states that limit.
