@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from namestore.client.sync_client import NameStore
-from namestore.client.values import NameRecord
+from namestore.client.values import NameRecord, rows_in
 from namestore.core.names import is_name
 from namestore.errors import Refused
 from namestore.protect.install import Installed, Say
@@ -57,9 +57,8 @@ def hand_over(
 
 def _former_owner(installed: Installed, name: str, owner: str, record: NameRecord) -> str:
     """Returns the owner under which a record lists a row, if that still has the former prefix."""
-    listed = [(record.owner, record.database, record.display_name)]
-    listed += [(each.owner, each.database, each.display_name) for each in record.shared_with]
-    owners = [each for each, *place in listed if place == [installed.settings.database, name]]
+    listed = rows_in(record, installed.settings.database)
+    owners = [each for each, spelling in listed.items() if spelling == name]
     if owner in owners:
         return ""
     return next((each for each in owners if each.startswith(installed.former_prefix)), "")
