@@ -17,6 +17,8 @@ PAGE_SIZE_MAX = 1000
 CANDIDATES_MAX = 100
 # The names that a reset shows.
 EXAMPLES_MAX = 5
+# If none of this many rows matches a name, they are probably the wrong rows.
+MANY_ROWS = 3
 # The claims in one request. Together, they can have as many candidates as a batch has names.
 CLAIMS_MAX = 100
 # The form of a claim's id, and of the name of a database.

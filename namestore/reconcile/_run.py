@@ -17,6 +17,7 @@ from functools import partial
 
 from namestore.client.sync_client import NameStore
 from namestore.client.values import Adoption, NameRecord
+from namestore.core.limits import MANY_ROWS
 from namestore.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, Refused, Unavailable
 from namestore.reconcile._adoption import (
     LOCKED_SECONDS,
@@ -37,8 +38,6 @@ from namestore.reconcile._source import Row, RowSource, pages
 _CALLS_AT_ONCE = 32
 # How often a page is sent. Its rows are unlocked in between.
 _ATTEMPTS = 6
-# If none of this many rows and names match, that is hardly a coincidence.
-_MANY = 3
 _TAKING = (Kind.WITHOUT_ROW, Kind.WRONG_OWNER)
 _BUSY = "The name is pending or reserved, or another transaction keeps the row locked."
 
@@ -129,7 +128,7 @@ class Run:
         """A restore loses the latest changes. If no row matches, the rows are probably wrong."""
         for count, each in enumerate(unmatched, 1):
             lacks_prefix = each.row_owner and str(each.other_owner).endswith(f".{each.row_owner}")
-            if lacks_prefix or min(count, self.report.rows) >= _MANY:
+            if lacks_prefix or min(count, self.report.rows) >= MANY_ROWS:
                 raise InvalidRequest(
                     f"nothing was changed, because no row matches a name in {self._prefix} and its "
                     f"owner. For example, {each.name!r} belongs to {each.other_owner!r}. Check the "

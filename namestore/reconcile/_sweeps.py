@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 from namestore.client.databases import Database
 from namestore.client.sync_client import NameStore
+from namestore.core.identities import database_in
 from namestore.errors import RevisionCompacted
 from namestore.reconcile import Report, reconcile
 from namestore.reconcile._healing import heal
@@ -23,9 +24,7 @@ def catch_up(
     If the feed no longer reaches the position, it compares all rows. None: the first sweep.
     """
     try:
-        healed = heal(
-            names, record.label, record.identity.partition("/")[0], position or 0, sources
-        )
+        healed = heal(names, record.label, database_in(record.identity), position or 0, sources)
     except RevisionCompacted:
         if position is not None:
             compare_all(names, record.label, sources)

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from namestore.core.commands import ReplaceDatabase, ReportDatabase, ServerState
 from namestore.core.databases import is_awaited
-from namestore.core.labels import has_server
+from namestore.core.identities import has_server
 from namestore.core.values import Comparison, Database, StateMeta
 from namestore.errors import InvalidRequest
 from namestore.rpc.request_ids import draw_request_id

@@ -22,7 +22,8 @@ from namestore.core.commands import (
     ReportDatabase,
     ResetDatabase,
 )
-from namestore.core.labels import admits, after_report, database_in
+from namestore.core.identities import database_in
+from namestore.core.labels import admits, after_report
 from namestore.core.values import Holder
 from tests.properties.registry_model import Answer, Holding, RegistryModel
 from tests.simulation.watch import Violation

@@ -5,9 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from namestore import Comparison, ServerState
-from namestore.core.commands import (
-    Command,
-)
+from namestore.core.commands import Command
 from namestore.errors import OutcomeUnknown, Refused, Unavailable, WrongDatabase
 from tests.simulation.callers import Caller, Client
 from tests.simulation.databases import NAMESPACE, identity_in
