@@ -127,6 +127,8 @@ class Comparison:
         self, case: Case, record: NameRecord, owner: str, databases: list[str], verdict: Verdict
     ) -> None:
         difference = Difference(Kind.WITHOUT_ROW, record.name, None, record, other_owner=owner)
+        if owner != record.owner:  # during a move, it also shares the name in another database
+            (difference.row_database,) = databases
         if not self._scope.has(owner, databases):
             if any(databases) or self._scope.shared:
                 return
@@ -145,6 +147,8 @@ class Comparison:
         elif not rows and (len(found) != 1 or not self._scope.source.covers(record.owner)):
             return None
         elif len(found) > 1 or "" in found:
+            for third in (each for each in rows if each.database not in ("", *recorded)):
+                return _differs(third, Kind.WRONG_DATABASE, record, "Finish that move first.")
             return _differs(row, Kind.UNFINISHED_MOVE, record)
         is_doubtful = rows and row.owner is None and record.database
         problem = "Without an owner, the row may be another one." if is_doubtful else ""
@@ -154,10 +158,15 @@ class Comparison:
         return difference
 
     def _note(self, case: Case, record: NameRecord, found: Difference, verdict: Verdict) -> None:
-        if self._is_recent(case, record):
-            verdict.skipped += 1
-        else:
+        is_unlisted = found.kind is Kind.WRONG_DATABASE and found.row_database not in places(record)
+        if not self._is_recent(case, record):
             verdict.differences.append(found)
+        elif is_unlisted and record.database and self._scope.source.locks:
+            # The row is a copy, and would lose its name when its original is deleted.
+            found.kind, found.problem = Kind.PENDING, f"The name is changing in {record.database}."
+            verdict.differences.append(found)
+        else:
+            verdict.skipped += 1
 
     def _is_recent(self, case: Case, record: NameRecord) -> bool:
         """Returns True if the rows are too old to judge a record."""

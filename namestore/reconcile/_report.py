@@ -54,7 +54,8 @@ _ADVICE = {
     Kind.WRONG_OWNER: "Check the column with the owners. If it is right, --release hands the "
     "names over.",
     Kind.DUPLICATE: "Rename or delete each copy in SQL.",
-    Kind.UNFINISHED_MOVE: "Repeat the move, or reconcile the database that no longer has the row.",
+    Kind.UNFINISHED_MOVE: "Both rows have their name. Finish the move, or reconcile the database "
+    "that no longer has the row.",
     Kind.ADOPTED: "These rows keep their names. The policy judges only new names.",
     Kind.SHARED: "Rename or delete all but one row of each name, at any time. To list the recorded "
     "rows: namestore-cli list --shared",
@@ -79,7 +80,8 @@ class Difference:
         record: The record in the registry. None: there is none.
         fixed: True if the registry was changed to match the rows.
         problem: Why the registry refuses the repair. Empty: no reason is known.
-        row_database: The database that has the row. Empty: there is no row, or that is unknown.
+        row_database: The database that has the row, or that lacks the row of an owner who shares
+            the name. Empty: there is none, or that is unknown.
         other_database: For a wrong database: another one that has the row, or that the record names
             and that was not read. The repair keeps it as `moving_from`. Empty: there is none.
         reason: For an adopted or refused name, a `Refusal` in lower case, such as "confusable".
@@ -121,9 +123,9 @@ class Difference:
 
 def database_of(difference: Difference) -> str:
     """Returns the database that has the row, or lacks it. Empty: unknown."""
-    if difference.kind is Kind.WITHOUT_ROW and (record := difference.record):
-        sharers = {each.owner: each.database for each in record.shared_with}
-        return sharers.get(difference.other_owner or "", record.database)
+    record = difference.record
+    if difference.kind is Kind.WITHOUT_ROW and record and difference.other_owner == record.owner:
+        return record.database
     return difference.row_database
 
 

@@ -182,7 +182,8 @@ class Run:
 
     def _guarded(self, each: Difference) -> Difference:
         """Keeps a name from being taken away if a row of an unknown database has it."""
-        if each.kind in _TAKING and self._scratch.is_doubtful(*_recorded_row(each)):
+        is_taken = each.kind in _TAKING and not _shares_elsewhere(each)
+        if is_taken and self._scratch.is_doubtful(*_recorded_row(each)):
             each.problem = (
                 "A row with this name has another home, or a schema with its own table of claims."
             )
@@ -280,6 +281,12 @@ def _recorded_row(difference: Difference) -> tuple[str, str | None]:
     return spellings.get(owner or "", record.display_name), owner
 
 
+def _shares_elsewhere(difference: Difference) -> bool:
+    """Returns True if an owner keeps a shared name, because its row has moved."""
+    sharers = difference.record.shared_with if difference.record else ()
+    return sum(each.owner == difference.other_owner for each in sharers) > 1
+
+
 def _leaving(labels: Labels, difference: Difference, record: NameRecord) -> str | None:
     """Returns the database that must give a name up. None: the record needs another repair."""
     if difference.kind is Kind.WITHOUT_ROW:
@@ -305,7 +312,7 @@ def _correct(labels: Labels, names: NameStore, difference: Difference) -> None:
             names.release(
                 name,
                 owner,
-                database=label if identity else "",
+                database=label if identity or _shares_elsewhere(difference) else "",
                 identity=identity,
                 mod_revision=fence,
                 reconciling=True,

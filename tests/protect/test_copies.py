@@ -110,8 +110,9 @@ def test_a_dump_from_just_after_a_rename_replaces_its_original(
     eventually(lambda: "is a copy" in copy.agents[0].get("/healthz")[1], "the agent refuses")
     if option == "--no-acl":
         assert "step 1" in copy.try_protect(f"{t}.handle", "--replaces").text
-        step = copy.step_1(copy.installer)
-        copy.root.execute(step[step.index("REVOKE") :])
+    else:
+        assert "--data-only" in copy.try_protect(f"{t}.handle", "--replaces").text
+        site.server.run("pg_restore", "--data-only", "-d", copy.url_of("postgres"), site.name)
     step_1 = copy.step_1(copy.installer)
     copy.root.execute(step_1[step_1.index("REVOKE") :])  # --no-acl omits the rights on dblink
     copy.protect(f"{t}.handle", "--replaces")

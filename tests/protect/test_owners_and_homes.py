@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import uuid
+from collections.abc import Callable
 
 import psycopg
 import pytest
 
 from namestore import NameStore
 from namestore.errors import Unavailable
+from namestore.protect import rows as protected_rows
 from tests.support.protected import (
     TAKEN,
     USERS,
@@ -135,3 +137,63 @@ def test_release_keeps_the_names_of_rows_with_another_home(names: NameStore, eu:
     assert_agree(names, t, eu)
     assert "another home" in eu.try_protect(f"{t}.name", "--home", "id = 1", "--release").text
     assert_agree(names, t, eu)
+
+
+def with_copies(names: str, original: Site, *copies: Site) -> str:
+    """Returns a table with the same rows in several databases. Only the original is protected."""
+    t = table_name()
+    rows = [(str(uuid.UUID(int=n)), name, n) for n, name in enumerate(names.split(), 1)]
+    for site in (original, *copies):
+        site.run(f"CREATE TABLE {t} (id uuid, name text, region integer)")
+        site.run(f"INSERT INTO {t} VALUES {', '.join(map(str, rows))}")
+    original.try_protect(f"{t}.name")
+    return t
+
+
+def test_an_unfinished_move_is_a_gap_only_in_a_third_database(
+    eu: Site, us: Site, new_site: Callable[[], Site]
+) -> None:
+    (third := new_site()).start_agents()
+    t = with_copies("ann", eu, us, third)
+    us.protect(f"{t}.name")
+    assert "unfinished move: 1" in us.try_protect(f"{t}.name").text
+    assert "wrong database: 1\n" in third.try_protect(f"{t}.name").text
+    query = f"SELECT is_complete FROM namestore_data.rules WHERE namespace = '{t}'"
+    assert (us.run(query), third.run(query)) == ([True], [False])
+
+
+def test_a_copy_of_a_pending_name_is_a_conflict(
+    eu: Site, us: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(protected_rows, "_WAITING_SECONDS", 0)
+    t = with_copies("ann", eu, us)
+    with eu.app.transaction(force_rollback=True):
+        eu.run(f"DELETE FROM {t}")
+        ran = us.try_protect(f"{t}.name")
+    assert (ran.code, "pending: 1" in ran.text) == (1, True), ran.text
+
+
+@pytest.mark.parametrize("option", ("--home", "--where"))
+def test_release_keeps_a_shared_name_for_the_copy(
+    names: NameStore, eu: Site, us: Site, option: str
+) -> None:
+    t = with_copies("ann ann", eu, us)
+    us.try_protect(f"{t}.name", option, "region = 2")
+    eu.protect(f"{t}.name", option, "region = 1", "--release")
+    (record,) = names.list(f"{t}:")
+    assert [each.database for each in record.shared_with] == [us.name]
+
+
+def test_a_row_with_a_name_needs_a_home(eu: Site) -> None:
+    eu.run(f"CREATE TABLE {(t := table_name())} {USERS}")
+    eu.run(f"INSERT INTO {t} VALUES (1, NULL), (2, 'bob')")
+    assert "'bob'" in eu.try_protect(f"{t}.name", "--home", "seen = 1").text
+    eu.run(f"UPDATE {t} SET seen = 1 WHERE id = 2")
+    eu.protect(f"{t}.name", "--home", "seen = 1")
+
+
+@pytest.mark.parametrize(("home", "expected"), (("id = 1", FORBIDDEN), ("true", "ok")))
+def test_a_replicated_table_cannot_skip_the_hold_back(eu: Site, home: str, expected: str) -> None:
+    t = new_table(eu, options=("--home", home, "--trust", eu.app_role))
+    eu.run(f"INSERT INTO {t} VALUES (1, 'ann')")
+    assert outcome(eu.app, f"/* namestore skip_hold_back */ DELETE FROM {t}") == expected

@@ -283,6 +283,21 @@ def test_an_upgrade_frees_no_name(world: World) -> None:
     assert world.tries(EU, "DELETE FROM users") != "ok"
 
 
+def test_an_upgrade_keeps_open_claims_and_other_columns(world: World) -> None:
+    world.create(EU, SERIAL)
+    world.sql(EU, f"INSERT INTO users {PEOPLE}; CREATE TABLE teams {SERIAL}")
+    assert (world.protect(EU).code, world.protect(EU, table="teams").code) == (0, 0)
+    with world.connect(EU) as db, db.transaction():
+        db.execute("UPDATE users SET username = 'alina' WHERE id = 1")
+        world.agent(EU).kill()
+    taken = world.names.lookup("user:alina")
+    assert list(world.steps("Upgrade by logical replication", NEW_EU))
+    assert held(world.names, "user").keys() == {"alina", "Bobby", "carol"}
+    assert taken
+    assert taken.create_revision in {each.create_revision for each in world.names.list("user:")}
+    assert world.tries(NEW_EU, "INSERT INTO teams VALUES (1, 'carol')") == TAKEN
+
+
 def test_two_databases_cannot_have_one_prefix(world: World) -> None:
     for place in (EU, US):
         world.create(place, SERIAL)
@@ -323,6 +338,8 @@ def pglogical(world: World) -> None:
             server.execute("SELECT pg_reload_conf()")
     for place in (EU, US):
         world.sql(place, "CREATE EXTENSION pglogical", "postgres")
+        grant = re.findall("GRANT .*", world.protect(place).text)[0]
+        world.sql(place, grant, "postgres")
         call(place, f"create_node('{place[-2:]}', 'postgresql://postgres@{place}')")
         call(place, "replication_set_add_table('default', 'users')")
     subscribe(US, EU, copy=True)
@@ -346,6 +363,7 @@ def test_rows_replicate_both_ways(world: World, replication: Callable[[World], N
     assert world.tries(US, "DELETE FROM users") == FORBIDDEN
     assert list(world.steps("Set it up", guide="replication"))
     assert world.recorded() == {("alina", "eu"), ("bobby", "us")}
+    assert world.protect(EU, "--home \"region IN ('eu', 'uk')\"").code == 0, "with new triggers"
     assert "has no home" in world.protect(US).text
     world.names.put_namespace("user", replace(PRESETS["username"], hold_back=HoldBack()))
     world.reports(US, "with a hold-back")
