@@ -110,9 +110,6 @@ def test_a_dump_from_just_after_a_rename_replaces_its_original(
     eventually(lambda: "is a copy" in copy.agents[0].get("/healthz")[1], "the agent refuses")
     if option == "--no-acl":
         assert "step 1" in copy.try_protect(f"{t}.handle", "--replaces").text
-    else:
-        assert "--data-only" in copy.try_protect(f"{t}.handle", "--replaces").text
-        site.server.run("pg_restore", "--data-only", "-d", copy.url_of("postgres"), site.name)
     step_1 = copy.step_1(copy.installer)
     copy.root.execute(step_1[step_1.index("REVOKE") :])  # --no-acl omits the rights on dblink
     copy.protect(f"{t}.handle", "--replaces")
@@ -120,6 +117,18 @@ def test_a_dump_from_just_after_a_rename_replaces_its_original(
     assert held(names, t).keys() == {"bob"}
     eventually(lambda: copy.agents[0].get("/healthz")[0] == 200, "no gap", 60)
     copy.server.run("pg_dump", copy.url_of(copy.app_role))
+
+
+def test_a_copy_of_the_schema_loses_no_claim_and_no_column(site: Site, new_site: NewSite) -> None:
+    t = new_table(site)
+    copy = restored(new_site, site, "--schema-only")
+    with site.app.transaction():
+        site.run(f"INSERT INTO {t} VALUES (1, 'ann')")
+        assert "--data-only" in copy.try_protect(f"{t}.name", "--replaces").text
+    (other := new_site()).start_agents()
+    t, _ = new_table(other), new_table(other)
+    copy = restored(new_site, other, "--schema-only")
+    assert "--data-only" in copy.try_protect(f"{t}.name", "--replaces").text
 
 
 def test_names_stay_enforced_during_an_upgrade(
