@@ -46,6 +46,13 @@ def test_the_dry_run_predicts_the_real_one(
     assert (dry.conflicts, real.conflicts, again.conflicts, again.fixed) == (5, 5, 5, 0)
 
 
+def test_a_huge_name_or_owner_stops_no_other_row(run: Run, names: NameStore) -> None:
+    rows = f"name,owner\n{'x' * 5000},1\nann,2\nbob,{'3' * 5000}\n"
+    result = run("reconcile", "user", "-", "--fix", "--database", "eu", stdin=rows)
+    assert "invalid 2" in result.stdout
+    assert [each.name for each in names.list(database="eu")] == ["user:ann"]
+
+
 def test_the_first_row_holds_a_name_although_its_page_is_slow(
     names: NameStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
