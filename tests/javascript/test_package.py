@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import yaml
 
-from namestore import NameStore, __version__
+from namestore import PRESETS, NameStore, __version__
 from namestore._config import CallersConfig, TokenConfig
 from namestore.client.slugs import slug_candidates
 from tests.support.certificates import Authority
@@ -79,6 +79,24 @@ await users.protect();
 for (const name of labels) await users.create({ name });
 await users.sweep();
 await users.reconcile({ fix: true });
+process.exit();
+"""
+ADOPT = """
+import { MongoClient } from "mongodb";
+import { Client, UniqueNames } from "namestore";
+import { mongodb } from "namestore/mongodb";
+const [url, database, node, ...tokens] = process.argv.slice(1);
+const store = mongodb(new MongoClient(url).db(database).collection("users"));
+for (const token of tokens) {
+  const client = new Client(node, { timeoutMs: 60_000, token });
+  const users = new UniqueNames({ client, store, database: "eu", fields: { name: "user" } });
+  for (const fix of [false, true]) {
+    const found = [];
+    const onDifference = ({ owner, kind }) => found.push(`${owner} ${kind}`);
+    await users.reconcile({ fix, release: fix, onDifference });
+    console.log(found.sort().join(", "));
+  }
+}
 process.exit();
 """
 REGISTER_WITHOUT_END = """
@@ -179,6 +197,27 @@ def test_reconciling_lets_a_closed_registry_open(mongodb: Any, tmp_path: Path) -
             reconcile(node.http)
             names.cluster.open()
             assert [each.name for each in names.list()] == ["user:ann", "user:bob"]
+
+
+def test_adopting_against_the_policy_needs_the_right_override(
+    mongodb: Any, authority: Authority, tmp_path: Path
+) -> None:
+    collection, server = mongodb.new_collection(), authority.issue("server")
+    old = {"a": "Ann", "b": "ann", "c": "x", "d": "modem", "e": "rnodem"}
+    collection.insert_many({"_id": key, "name": name} for key, name in old.items())
+    usual = ("register:user:", "change:user:", "read:user:", "list:user:", "claim:eu:")
+    rights = {"app": usual, "staff": (*usual, "override:user:")}
+    tokens = tuple(TokenConfig(key, sha256(key.encode()).digest(), rights[key]) for key in rights)
+    with served_node(tmp_path / "node") as node, NameStore(node.endpoint, timeout=60) as names:
+        names.put_namespace("user", PRESETS["username"])
+    callers = CallersConfig(server.certificate, server.key, tokens=tokens)
+    with served_node(tmp_path / "node", callers) as node:
+        arguments = (ADOPT, mongodb.url, collection.database.name, node.http, *rights)
+        env = os.environ | {"NODE_EXTRA_CA_CERTS": str(authority.certificate)}
+        done = run_program("node", "--input-type=module", "-e", *arguments, cwd=PACKAGE, env=env)
+    as_app = "a missing, b refused, c refused, d missing, e refused"
+    as_staff = "b shared, c adopted, e adopted"
+    assert done.stdout.splitlines() == [as_app, as_app, as_staff, as_staff], done.stderr
 
 
 def test_ids_come_from_the_driver_of_the_collection(

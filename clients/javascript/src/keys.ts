@@ -42,6 +42,13 @@ export function keyFrom(owner: string, fields: readonly string[], store: Store):
   return Object.fromEntries(fields.map((field, place) => [field, values[place]]));
 }
 
+/** Compares two documents by their owners, in which numbers count by value. Python does the same. */
+export function byKey(first: { owner: string }, second: { owner: string }): number {
+  const padded = (_: string, digits: string) => `${BigInt(digits) + 2n ** 63n}`.padStart(20, "0");
+  const place = (owner: string) => owner.replace(/int:(-?\d+)/g, padded);
+  return place(first.owner) < place(second.owner) ? -1 : 1;
+}
+
 /** Returns the document that a key has found. If there are two, a write could name both. */
 export function soleMatch(key: Key, found: readonly Document[]): Document | null {
   if (found.length < 2) return found[0] ?? null;

@@ -10,6 +10,7 @@ export class Label {
   /** The identity that got the label by `databases replace`, as far as is known. */
   successor = "";
   #announced = "";
+  #hasWarned = false;
 
   constructor(
     private readonly client: Client,
@@ -21,8 +22,14 @@ export class Label {
   async announce(identity: string): Promise<void> {
     if (this.#announced === identity) return;
     await this.report(identity);
-    if (this.#announced === identity) return; // another call was faster
     this.#announced = identity;
+    await this.warnOnce();
+  }
+
+  /** Warns if a field's policy is missing, or does not fit its scope. */
+  async warnOnce(): Promise<void> {
+    if (this.#hasWarned) return;
+    this.#hasWarned = true;
     await this.#warnOfPolicies().catch((error) => {
       if (!(error instanceof NamestoreError)) throw error;
     });

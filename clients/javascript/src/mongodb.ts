@@ -23,7 +23,7 @@ const DUPLICATE_KEY = 11000;
 const PRIMARY = { readPreference: "primary", promoteBuffers: false } as const;
 const READ = { ...PRIMARY, readConcern: { level: "linearizable" }, maxTimeMS: TIMEOUT_MS } as const;
 // Small batches, because the server closes a cursor that is idle for ten minutes.
-const SCAN = { ...PRIMARY, readConcern: "majority", sort: { _id: 1 }, batchSize: 1000 } as const;
+const SCAN = { ...PRIMARY, readConcern: "majority", batchSize: 1000 } as const;
 
 export interface MongoStore extends Store {
   /** Returns what `update` sends to MongoDB, for a `write` that adds to it. */

@@ -67,7 +67,7 @@ export interface Store {
   update(key: Key, stamp: string | null, values: Document): Promise<boolean>;
   /** Returns false if the condition failed. */
   delete(key: Key, stamp: string | null): Promise<boolean>;
-  /** Yields these fields of all documents, in the order of their keys if the store has one. */
+  /** Yields these fields of all documents, in any order. */
   scan(fields: readonly string[]): AsyncIterable<Document>;
   /** Without them, a sign-up first inserts its document without names, and with `SIGN_UP`. */
   transactions?: Transactions;
