@@ -97,7 +97,7 @@ def answer_in(result: Adoption) -> Answer:
     """Returns what a report needs of a result."""
     is_shared = result.outcome == "shared"
     holder = result.record if is_shared or result.refusal == "taken" else None
-    reason = "" if is_shared else "name" if result.outcome == "invalid" else result.refusal
+    reason = "" if is_shared else result.refusal
     other = result.other, holder.owner if holder else None
     return Answer(result.outcome, result.name, reason, result.detail, *other)
 

@@ -85,7 +85,7 @@ class Difference:
         other_database: For a wrong database: another one that has the row, or that the record names
             and that was not read. The repair keeps it as `moving_from`. Empty: there is none.
         reason: For an adopted or refused name, a `Refusal` in lower case, such as "confusable".
-            For an invalid row, "name" or "owner". Otherwise empty.
+            "owner": a row of a protected table has no valid owner. Otherwise empty.
         other_name: The name that this one equals or resembles. Empty: there is none.
         other_owner: The name's holder or, for a name without a row, the owner who lacks the row.
     """
@@ -116,7 +116,8 @@ class Difference:
             parts.append(f"row in {self.row_database}")
         if self.other_database:
             parts.append(f"the name stays for {self.other_database}, too, until that has no row")
-        if self.fixed or self.problem:
+        # A refusal's problem is advice for a newcomer, such as "choose another".
+        if self.fixed or (self.problem and self.kind is not Kind.REFUSED):
             parts.append("fixed" if self.fixed else f"cannot be fixed: {self.problem}")
         return "  ".join(parts)
 
