@@ -10,7 +10,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from bson import Int64
+from bson import Int64, json_util
 from bson.raw_bson import RawBSONDocument
 
 from namestore.documents._store import STAMP, Document, resolved, skipped_error
@@ -127,3 +127,30 @@ def _rules_for(scopes: Mapping[str, str | None]) -> list[Document]:
             for path, scope in scopes.items()
         ),
     ]
+
+
+def check_index(index: Document, paths: Sequence[str]) -> None:
+    """Raises `ConfigError` for a unique index that lets some documents share a name."""
+    names = [each for each in index["key"] if each in paths]
+    query = index.get("partialFilterExpression", {})
+    if index.get("unique") and names and not _covers_all_names(query, names):
+        field = names[0]
+        raise ConfigError(
+            f"the unique index on {field} applies only to {json_util.dumps(query)}, but namestore "
+            "keeps a name unique among all documents; replace that filter with "
+            f'{{"{field}": {{"$type": "string"}}}}, and unset {field} to free a document\'s name'
+        )
+
+
+def _covers_all_names(query: Document, names: Sequence[str]) -> bool:
+    """Whether the filter of an index leaves out only documents that lack these names."""
+
+    def passes(condition: object) -> bool:
+        return isinstance(condition, Mapping) and all(
+            operator in ("$exists", "$type") or (operator in ("$gt", "$gte") and value == "")
+            for operator, value in condition.items()
+        )
+
+    return all(_covers_all_names(each, names) for each in query.get("$and", ())) and all(
+        path in names and passes(condition) for path, condition in query.items() if path != "$and"
+    )

@@ -44,6 +44,28 @@ def test_a_capped_collection_is_refused_at_the_start(site: Site) -> None:
             call()
 
 
+@pytest.mark.parametrize(
+    "query",
+    (
+        {"deleted": False},
+        {"username": {"$gt": "m"}},
+        {"$and": [{"username": {"$exists": True}}, {"verified": {"$exists": True}}]},
+    ),
+)
+def test_an_index_that_lets_documents_share_a_name_is_refused(site: Site, query: Any) -> None:
+    site.raw.create_index("username", unique=True, partialFilterExpression=query)
+    users = site.open()
+    for call in (users.protect, lambda: users.create(ALICE)):
+        with pytest.raises(errors.ConfigError, match="index on username applies only"):
+            call()
+    site.raw.drop_indexes()
+    has_name = {"username": {"$type": "string", "$gt": ""}}
+    site.raw.create_index("username", unique=True, partialFilterExpression=has_name)
+    site.raw.create_index("email", partialFilterExpression=query)
+    site.raw.create_index("phone", unique=True, partialFilterExpression=query)
+    users.create(ALICE)
+
+
 def test_an_open_sign_up_keeps_its_names_and_its_key(site: Site) -> None:
     other = site.open()
 
