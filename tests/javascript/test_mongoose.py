@@ -68,13 +68,16 @@ def node(tmp_path: Path) -> Iterator[ServedNode]:
 
 
 @pytest.mark.parametrize("version", ("oldest", "newest"))
-def test_plugin(project: Path, tmp_path: Path, mongodb: Any, version: str) -> None:
+def test_plugin(
+    project: Path, tmp_path: Path, mongodb: Any, sharded_mongodb: Any, version: str
+) -> None:
     if version == "oldest":
         packages = ("mongoose@8.19.0", "mongoose-delete", "passport-local-mongoose")
         project = npm_project(tmp_path / "project", *packages)
     shutil.copytree(PACKAGE / "test", project / "test")
     with served_node(tmp_path / "node") as node, Mongod() as alone:
         variables = os.environ | {"MONGODB_URL": mongodb.url, "STANDALONE_URL": alone.url}
+        variables |= {"SHARDED_URL": sharded_mongodb.url}
         variables |= {"NAMESTORE_URLS": node.http, "NAMESTORE_ENDPOINTS": node.endpoint}
         variables |= {"NAMESTORE_CLI": str(Path(sys.executable).with_name("namestore-cli"))}
         program = ("node", "test/mongoose.test.mjs")

@@ -42,8 +42,7 @@ export class Collection {
     readonly fields: readonly NameField[],
     readonly label: Label,
   ) {
-    const paths = fields.flatMap(({ path, scope, title }) => [path, scope ?? path, title ?? path]);
-    this.paths = [...new Set(paths)];
+    this.paths = [...new Set(fields.flatMap((field) => field.paths))];
   }
 
   /** Asks the store which collection it is. */

@@ -71,6 +71,11 @@ export class NameField {
     this.isSlug = "populateFrom" in options;
   }
 
+  /** The dotted paths of the name, and of its scope and its title. */
+  get paths(): string[] {
+    return [this.path, this.scope, this.title].flatMap((each) => each || []);
+  }
+
   /** Returns the field's value, or null. Only text that is not empty is a name. */
   labelIn(values: Document): string | null {
     const value = values[this.path];

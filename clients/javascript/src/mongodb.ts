@@ -115,7 +115,8 @@ export function mongodb<Schema extends Document>(
       bson = bsonOf(hello.topologyVersion.processId, uuid);
       const digits = uuid.toHexString(false);
       const text = `mongodb/${hello.setName ?? ""}/${digits}/${keyFields.join()}`;
-      if (text !== lastOrigin) storedLocks = locksIn(() => collection.db); // they may be dropped, too
+      // If the whole database was dropped, the collection of the locks must be created again.
+      if (text !== lastOrigin) storedLocks = locksIn(() => collection.db);
       lastOrigin = text;
       return { text, key: keyFields };
     },

@@ -135,16 +135,9 @@ export function checkIndex(
   { key, unique, partialFilterExpression: filter }: Document,
   names: readonly string[],
 ): void {
-  const field = Object.keys(key).find((each) => names.includes(each));
-  if (
-    !unique ||
-    !field ||
-    coversAllNames(
-      filter ?? {},
-      Object.keys(key).filter((each) => names.includes(each)),
-    )
-  )
-    return;
+  const indexed = Object.keys(key).filter((each) => names.includes(each));
+  const [field] = indexed;
+  if (!unique || !field || coversAllNames(filter ?? {}, indexed)) return;
   throw new ConfigError(
     `the unique index on ${field} applies only to ${JSON.stringify(filter)}, but namestore ` +
       "keeps a name unique among all documents; replace that filter with " +

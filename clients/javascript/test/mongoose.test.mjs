@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import mongoose from "mongoose";
 import mongooseDelete from "mongoose-delete";
@@ -26,18 +27,18 @@ after(() => connection.close());
 const node = new Client(NAMESTORE_URLS, { timeoutMs: 60_000 });
 const TAKEN = "This name is already taken.";
 
-// Runs once, before the next claim is sent.
+// Each runs once: before the next claim is sent, and before its answer arrives.
 let beforeClaim;
+let afterClaim;
 const client = new Client(NAMESTORE_URLS, {
   timeoutMs: 60_000,
   waitForSettle: true, // so that the tests can look at the registry at once
   async fetch(url, init) {
-    if (beforeClaim && init.method === "PUT" && url.includes("/claims/")) {
-      const work = beforeClaim;
-      beforeClaim = undefined;
-      await work();
-    }
-    return fetch(url, init);
+    if (init.method !== "PUT" || !url.includes("/claims/")) return fetch(url, init);
+    const [earlier, later] = [beforeClaim, afterClaim];
+    beforeClaim = afterClaim = undefined;
+    await earlier?.();
+    return fetch(url, init).finally(later);
   },
 });
 
@@ -441,8 +442,18 @@ test("a refused sign-up has an error at each refused path", async () => {
   assert.deepEqual(Object.keys(error.errors), ["a", "b"]);
 });
 
-/** Returns the results of ordinary calls, the documents after each, and how many each read examines. */
-async function ordinaryCalls(model) {
+const ORDINARY = {
+  _id: Number,
+  username: { type: String, required: true, unique: true },
+  email: String,
+  role: { type: String, index: true },
+  bio: String,
+  visits: { type: Number, default: 0 },
+  tags: [String],
+};
+
+/** Returns the results of ordinary writes, and the documents after each write. */
+async function ordinaryWrites(model) {
   const person = (_id, username, more) => ({ _id, username, role: `r${_id % 2}`, ...more });
   const [upsert, returnDocument] = [true, "after"];
   const writes = [
@@ -505,6 +516,19 @@ async function ordinaryCalls(model) {
     () => model.findByIdAndDelete(7),
     () => model.deleteMany({ _id: { $in: [8, 13] } }),
   ];
+  const failure = ({ code, keyValue, insertedDocs, writeErrors }) =>
+    writeErrors
+      ? { code, insertedDocs, places: writeErrors.map((each) => each.index) }
+      : { code, keyValue };
+  const seen = [];
+  for (const call of writes) {
+    seen.push([`${call}`, await call().catch(failure), await model.find().sort("_id").lean()]);
+  }
+  return JSON.parse(JSON.stringify(seen));
+}
+
+/** Returns the indexes, the results of ordinary queries, and how much each query examines. */
+async function ordinaryReads(model) {
   const reads = [
     () => model.find().sort("username").limit(2),
     () => model.findOne({ username: "cid" }),
@@ -520,14 +544,7 @@ async function ordinaryCalls(model) {
         .group({ _id: "$role", count: { $sum: 1 } }),
     () => model.updateMany({ role: "r1" }, { bio: "y" }),
   ];
-  const failure = ({ code, keyValue, insertedDocs, writeErrors }) =>
-    writeErrors
-      ? { code, insertedDocs, places: writeErrors.map((each) => each.index) }
-      : { code, keyValue };
   const seen = [await model.listIndexes()];
-  for (const call of writes) {
-    seen.push([`${call}`, await call().catch(failure), await model.find().sort("_id").lean()]);
-  }
   await connection.db.command({ profile: 2 });
   for (const call of reads) seen.push([`${call}`, await call()]);
   await connection.db.command({ profile: 0 });
@@ -540,24 +557,77 @@ async function ordinaryCalls(model) {
   return JSON.parse(JSON.stringify(seen));
 }
 
-test("ordinary calls return and read the same with and without the plugin", async (t) => {
-  t.mock.method(console, "warn", () => {}); // the namespaces have no policies
-  const definition = {
-    _id: Number,
-    username: { type: String, required: true, unique: true },
-    email: String,
-    role: { type: String, index: true },
-    bio: String,
-    visits: { type: Number, default: 0 },
-    tags: [String],
-  };
-  const Plain = connection.model(unique("M"), new Schema(definition));
+/** Asserts that these calls have the same results on a model without the plugin. */
+async function compareWithPlain(Named, ...allCalls) {
+  const Plain = connection.model(unique("M"), new Schema(ORDINARY));
   await Plain.init();
-  const Named = await modelOf(schemaOf(definition, { username: unique("u"), email: unique("e") }));
-  const [expected, seen] = [await ordinaryCalls(Plain), await ordinaryCalls(Named)];
-  for (const [place, each] of seen.entries()) assert.deepEqual(each, expected[place]);
+  for (const calls of allCalls) {
+    const [expected, seen] = [await calls(Plain), await calls(Named)];
+    for (const [place, each] of seen.entries()) assert.deepEqual(each, expected[place]);
+  }
   const onDifference = (difference) => assert.fail(JSON.stringify(difference));
   assert.equal((await Named.names().reconcile({ onDifference })).username.matching, 11);
+}
+
+/** Returns a model with a new, protected collection on two shards. */
+async function shardedModelOf(t, schema, key) {
+  const router = mongoose.createConnection(process.env.SHARDED_URL, { dbName: unique("d") });
+  t.after(() => router.close());
+  await router.asPromise();
+  await router.db.admin().command({ shardCollection: `${router.name}.members`, key });
+  const model = router.model("Member", schema);
+  await model.init();
+  await model.names().protect();
+  return model;
+}
+
+test("ordinary calls return and read the same with and without the plugin", async (t) => {
+  t.mock.method(console, "warn", () => {}); // the namespaces have no policies
+  const Named = await modelOf(schemaOf(ORDINARY, { username: unique("u"), email: unique("e") }));
+  await compareWithPlain(Named, ordinaryWrites, ordinaryReads);
+});
+
+test("on two shards, ordinary writes return the same as with a unique index", async (t) => {
+  t.mock.method(console, "warn", () => {});
+  const definition = { ...ORDINARY, username: { type: String, required: true } };
+  const schema = schemaOf(definition, { username: unique("u"), email: unique("e") });
+  await compareWithPlain(await shardedModelOf(t, schema, { _id: "hashed" }), ordinaryWrites);
+});
+
+test("insertMany and upserts work on shards whose key is not _id", async (t) => {
+  const plugin = { key: ["region", "_id"] };
+  const schema = schemaOf({ region: Number, username: String, bio: String }, undefined, { plugin });
+  const Member = await shardedModelOf(t, schema, { region: "hashed" });
+  const options = { upsert: true, returnDocument: "after" };
+  const members = await Member.insertMany(
+    [0, 1, 2, 3].map((region) => ({ region, username: name() })),
+  );
+  for (const { region, username } of members) {
+    await refusedAt(Member.updateOne({ region: 4, username }, { bio: "x" }, options), "username");
+    await Member.updateOne({ region, username: name() }, { bio: "x" }, options);
+    for (const filter of [{ username }, { username: name() }]) {
+      const update = { bio: "x", $setOnInsert: { region } };
+      assert.equal((await Member.findOneAndUpdate(filter, update, options)).region, region);
+    }
+  }
+  await thrown(Member.updateOne({ username: name() }, { bio: "x" }, options), "InvalidRequest");
+  assert.equal(await Member.countDocuments({ bio: "x" }), 12);
+  assert.equal((await Member.names().reconcile()).username.matching, 12);
+});
+
+test("simultaneous upserts of one new document all succeed", async () => {
+  for (const more of [{}, { _id: new mongoose.Types.ObjectId() }]) {
+    const filter = { username: name(), ...more };
+    const visit = () => User.updateOne(filter, { $inc: { visits: 1 } }, { upsert: true });
+    let second;
+    afterClaim = () => {
+      second = visit().exec();
+      return Promise.race([second.catch(() => {}), sleep(500)]); // the first upsert stays open
+    };
+    await visit();
+    await second;
+    assert.equal((await User.findOne(filter)).visits, 2);
+  }
 });
 
 test("an upsert updates the document that another upsert has just created", async () => {

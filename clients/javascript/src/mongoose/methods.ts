@@ -9,6 +9,8 @@ import { DUPLICATE_KEY, type Send, type Writer } from "./writer.js";
 // biome-ignore lint/suspicious/noExplicitAny: the driver's methods have many signatures
 type Method = (...given: any[]) => unknown;
 
+// How long an upsert waits for another sign-up. That writer may be dead.
+const WAIT_MS_MAX = 5000;
 const NOT_UPDATED = {
   acknowledged: true,
   matchedCount: 0,
@@ -65,13 +67,7 @@ export function intercept(collection: object, writer: () => Writer): void {
         const result = await existing();
         if (result) return result;
         if (!options.upsert) return name === "updateOne" ? { ...NOT_UPDATED } : notFound(options);
-        try {
-          return await writer().upsert(filter, update, options, write);
-        } catch (error) {
-          // Another upsert may have created the document. MongoDB then tries again, too.
-          const hasRival = Object(error).code === DUPLICATE_KEY || error instanceof DocumentBusy;
-          return (hasRival && (await existing())) || Promise.reject(error);
-        }
+        return insertOrUpdate(() => writer().upsert(filter, update, options, write), existing);
       },
     );
   }
@@ -111,6 +107,26 @@ export function intercept(collection: object, writer: () => Writer): void {
     });
     return inTurn(writes, options, writer().mongoose);
   });
+}
+
+/** Inserts an upsert's document. If another writer is faster, updates it, as MongoDB does. */
+async function insertOrUpdate(insert: () => Promise<unknown>, update: () => Promise<unknown>) {
+  const deadline = performance.now() + WAIT_MS_MAX;
+  for (let pauseMs = 10; ; pauseMs *= 2) {
+    try {
+      return await insert();
+    } catch (error) {
+      const { code, errors = {} } = Object(error);
+      const isPending =
+        error instanceof DocumentBusy ||
+        Object.values<Document>(errors).some((each) => each.reason?.record?.pending);
+      if (!isPending && code !== DUPLICATE_KEY) throw error;
+      if (isPending) await new Promise((done) => setTimeout(done, pauseMs));
+      const result = await update();
+      if (result) return result;
+      if (!isPending || performance.now() >= deadline) throw error;
+    }
+  }
 }
 
 /** Returns the driver's result, or undefined if the write has matched no document. */

@@ -29,7 +29,7 @@ export class Saving {
     this.#cleanUp.register(document, [id, reference]);
   }
 
-  /** Sets a name in the documents with this `_id` that have asked for another. */
+  /** Sets a name in the documents with this `_id` that have asked for a different name. */
   tell(id: unknown, path: string, asked: unknown, granted: unknown): void {
     if (!granted || granted === asked) return;
     const wanted = textOf(id);
