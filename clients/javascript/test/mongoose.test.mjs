@@ -502,12 +502,14 @@ async function ordinaryWrites(model) {
         .findByIdAndUpdate(13, { bio: "no name" }, { upsert, includeResultMetadata: true })
         .then((each) => each.lastErrorObject),
     () =>
-      model.bulkWrite([
-        { insertOne: { document: person(14, "lea") } },
-        { updateOne: { filter: { _id: 15 }, update: { username: "max" }, upsert } },
-        { updateOne: { filter: { _id: 2 }, update: { username: "benny" } } },
-        { deleteOne: { filter: { _id: 4 } } },
-      ]),
+      model
+        .bulkWrite([
+          { insertOne: { document: person(14, "lea") } },
+          { updateOne: { filter: { _id: 15 }, update: { username: "max" }, upsert } },
+          { updateOne: { filter: { _id: 2 }, update: { username: "benny" } } },
+          { deleteOne: { filter: { _id: 4 } } },
+        ])
+        .then((each) => [each, each.getUpsertedIdAt(0), each.getWriteErrorCount()]),
     async () =>
       model.bulkSave([
         new model(person(16, "dan")),

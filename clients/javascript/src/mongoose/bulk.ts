@@ -62,11 +62,19 @@ export async function inTurn(
       if (ordered !== false) break;
     }
   }
+  const upserted = Object.entries(total.upsertedIds).map(([at, _id]) => ({
+    index: Number(at),
+    _id,
+  }));
   const result = Object.defineProperties(total, {
     ok: { value: 1 },
     isOk: { value: () => true },
     hasWriteErrors: { value: () => writeErrors.length > 0 },
     getWriteErrors: { value: () => writeErrors },
+    getWriteErrorCount: { value: () => writeErrors.length },
+    getWriteErrorAt: { value: (place: number) => writeErrors[place] },
+    getWriteConcernError: { value: () => undefined }, // such an error is thrown
+    getUpsertedIdAt: { value: (place: number) => upserted[place] },
   });
   if (!writeErrors[0]) return result;
   const { errmsg: message, code, keyPattern, keyValue } = writeErrors[0].err;
