@@ -68,14 +68,17 @@ def test_the_wait_for_a_frozen_agent_ends(eu: Site) -> None:
         pytest.skip("on PostgreSQL 16, only statement_timeout ends this wait")
     with Proxy(eu.agents[0].address) as route:
         t = new_table(eu, options=("--agent", route.address))
-        granted, failed = eu.connect(), eu.connect()
+        granted, failed, waiting = (eu.connect() for _ in range(3))
         granted.execute(f"BEGIN; {sign_up(t)}")
         route.cut()
         caught = f"DO $$ BEGIN {sign_up(t)}; EXCEPTION WHEN system_error THEN END $$"
         failed.execute(f"BEGIN; {caught}")
+        waiting.execute(f"SET statement_timeout = '60s'; BEGIN; {caught}; SELECT pg_sleep(1)")
     with socket.create_server((HOST, route.port)):  # the kernel accepts, and nothing answers
-        ended = outcome(eu.connect(), f"SET statement_timeout = '60s'; {sign_up(t)}")
-        assert ended == (UNAVAILABLE if version < 16 else "25P04")
+        began = time.monotonic()
+        assert outcome(waiting, sign_up(t)) == (UNAVAILABLE if version < 16 else "25P04")
+        assert version < 16 or time.monotonic() - began > 6.9  # no earlier timer has ended it
+        waiting.close()
     # These transactions are older than the limit, which must have ended with their calls.
     assert [outcome(each, "COMMIT") for each in (granted, failed)] == ["ok", "ok"]
 
