@@ -57,6 +57,7 @@ WAGTAIL = {"STATIC_URL": "/static/", "unmigrated": ["auth", "contenttypes", "wag
 APPLICATIONS: dict[str, tuple[str, dict[str, Any] | None]] = {
     "allauth": ("allauth", ALLAUTH_SITE),
     "allauth_migrations": ("allauth", {"apps": ["allauth", "allauth.account"], **ALLAUTH}),
+    "allauth_usernames": ("allauth", ALLAUTH_SITE | {"regions": []}),
     "bakery": ("model_bakery", {"apps": []}),
     "cachalot": ("cachalot", {"apps": ["cachalot"]}),
     "cacheops": ("cacheops", {"apps": ["cacheops"], **CACHEOPS}),

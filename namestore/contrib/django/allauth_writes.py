@@ -1,6 +1,6 @@
-"""Wraps the methods in which django-allauth writes a user's address, for which it has no hooks.
+"""Wraps the methods in which django-allauth writes a user's names, for which it has no hooks.
 
-Invariant: each of them runs in a transaction, so a refused address leaves nothing half done.
+Invariant: each of them runs in a transaction, so a refused name leaves nothing half done.
 """
 
 from __future__ import annotations
@@ -25,26 +25,28 @@ from django.utils.module_loading import import_string
 
 from namestore.client.values import Refusal
 from namestore.contrib.django.errors import NameRefused, RegistryUnavailable, validation_error
+from namestore.contrib.django.safeguards import allauth_field
+from namestore.contrib.django.views import PENDING_SOCIAL_LOGIN
 
 _ERRORS = (NameRefused, RegistryUnavailable)
 _FLOWS = "allauth.account.internal.flows"
-_PENDING_SOCIAL_LOGIN = "socialaccount_sociallogin"
 _Method = Callable[..., Any]
 
 
-class AddressRefused(ImmediateHttpResponse):  # type: ignore[misc]
+class WriteRefused(ImmediateHttpResponse):  # type: ignore[misc]
     """Ends the request with the error. allauth's middleware sends its `response`."""
 
 
 @cache
 def install() -> None:
     """Wraps the methods once. Raises `ImproperlyConfigured` if allauth lacks one of them."""
-    wrappers: dict[str, _Method] = {
-        "allauth.account.forms.BaseSignupForm.try_save": _sign_up,
-        "allauth.account.models.EmailAddress.set_as_primary": _change,
-        "allauth.account.models.EmailAddress.remove": _change,  # it falls back on another address
-        f"{_FLOWS}.email_verification_by_code.EmailVerificationProcess.change_to": _correct,
-    }
+    wrappers: dict[str, _Method] = {"allauth.account.forms.BaseSignupForm.try_save": _sign_up}
+    if allauth_field("email"):
+        wrappers |= {
+            "allauth.account.models.EmailAddress.set_as_primary": _change,
+            "allauth.account.models.EmailAddress.remove": _change,  # it saves another address
+            f"{_FLOWS}.email_verification_by_code.EmailVerificationProcess.change_to": _correct,
+        }
     if apps.is_installed("allauth.socialaccount"):
         wrappers["allauth.socialaccount.adapter.DefaultSocialAccountAdapter.save_user"] = _social
     for path, wrapper in wrappers.items():
@@ -54,7 +56,7 @@ def install() -> None:
             setattr(kind, name, partialmethod(wrapper, getattr(kind, name)))
         except (ImportError, AttributeError) as error:
             raise ImproperlyConfigured(
-                f"namestore cannot protect addresses with this version of django-allauth, because "
+                f"namestore cannot protect names with this version of django-allauth, because "
                 f"it has no {path}; use the version in docs/guides/other-packages.md"
             ) from error
 
@@ -70,14 +72,23 @@ def means_taken(refusal: Refusal | None) -> bool:
     return refusal not in (None, Refusal.INVALID_BY_POLICY, Refusal.RESERVED_WORD)
 
 
-def _is_about_address(error: Any) -> bool:
-    return bool(error.metadata.get("field") == app_settings.USER_MODEL_EMAIL_FIELD)
+def _form_field(error: NameRefused | RegistryUnavailable) -> str:
+    """Returns the name that allauth's forms have for the field of an error."""
+    field = error.metadata["field"]
+    known = {
+        app_settings.USER_MODEL_USERNAME_FIELD: "username",
+        app_settings.USER_MODEL_EMAIL_FIELD: "email",
+    }
+    return known.get(field, field)
 
 
 def _is_taken(error: Exception) -> bool:
-    return (
-        isinstance(error, NameRefused) and _is_about_address(error) and means_taken(error.refusal)
-    )
+    return isinstance(error, NameRefused) and means_taken(error.refusal)
+
+
+def _must_hide(error: NameRefused | RegistryUnavailable) -> bool:
+    """Returns True if the error would reveal an account that allauth hides."""
+    return _form_field(error) == "email" and _is_taken(error) and hides_accounts()
 
 
 def is_headless(request: Any) -> bool:
@@ -99,18 +110,19 @@ def _undoing(user: Any = None, *others: Any) -> Iterator[None]:
         raise
 
 
-def _answer(request: Any, error: NameRefused | RegistryUnavailable) -> AddressRefused:
+def _answer(request: Any, error: NameRefused | RegistryUnavailable) -> WriteRefused:
     """Returns the status 400 for the headless API, or else the same page with a message."""
-    taken = get_adapter().validation_error("email_taken")
-    shown = taken if _is_taken(error) else validation_error(error)
+    field, shown = _form_field(error), validation_error(error)
+    if _is_taken(error) and field in ("username", "email"):
+        shown = get_adapter().validation_error(f"{field}_taken")
     if is_headless(request):
         from allauth.headless.internal.restkit.response import ErrorResponse
 
         form = Form({})
-        form.errors["email"] = form.error_class([shown])
-        return AddressRefused(ErrorResponse(request, input=form))
+        form.errors[field] = form.error_class([shown])
+        return WriteRefused(ErrorResponse(request, input=form))
     get_adapter().add_message(request, messages.ERROR, message=shown.messages[0])
-    return AddressRefused(HttpResponseRedirect(request.build_absolute_uri()))
+    return WriteRefused(HttpResponseRedirect(request.build_absolute_uri()))
 
 
 def _sign_up(form: Any, original: _Method, request: Any) -> Any:
@@ -119,13 +131,13 @@ def _sign_up(form: Any, original: _Method, request: Any) -> Any:
         with _undoing():
             return original(form, request)
     except _ERRORS as error:
-        if not _is_about_address(error):
+        if _form_field(error) != "email" and not is_headless(request):
             raise  # for `NameErrorsMixin`
-        if _is_taken(error) and hides_accounts():
+        if _must_hide(error):
             form.account_already_exists = True
             return original(form, request)
-        if pending:  # allauth has dropped it, but the user needs it to try another address
-            request.session[_PENDING_SOCIAL_LOGIN] = pending
+        if pending:  # allauth has dropped it, but the user needs it to try again
+            request.session[PENDING_SOCIAL_LOGIN] = pending
         raise _answer(request, error) from error
 
 
@@ -133,7 +145,8 @@ def _social(
     adapter: Any, original: _Method, request: Any, sociallogin: Any, form: Any = None
 ) -> Any:
     """After a refusal, an automatic sign-up continues with the form."""
-    from allauth.socialaccount.internal.flows.signup import prevent_enumeration, redirect_to_signup
+    from allauth.account.utils import user_email
+    from allauth.socialaccount.internal.flows import signup
 
     if form is not None:  # `_sign_up` has called it
         return original(adapter, request, sociallogin, form)
@@ -143,17 +156,17 @@ def _social(
             try:
                 return original(adapter, request, sociallogin)
             finally:  # allauth may have chosen another of the provider's addresses
-                address = getattr(user, app_settings.USER_MODEL_EMAIL_FIELD)
+                address = user_email(user)
     except _ERRORS as error:
-        if _is_taken(error) and hides_accounts():
-            response = prevent_enumeration(request, email=address)
+        if _must_hide(error):
+            response = signup.prevent_enumeration(request, email=address)
         else:
-            response = redirect_to_signup(request, sociallogin)
+            response = signup.redirect_to_signup(request, sociallogin)
         if is_headless(request):
             from allauth.headless.base.response import AuthenticationResponse
 
             response = AuthenticationResponse.from_response(request, response)
-        raise AddressRefused(response) from error
+        raise WriteRefused(response) from error
 
 
 def _change(address: Any, original: _Method, *args: Any, **kwargs: Any) -> Any:
@@ -176,6 +189,6 @@ def _correct(process: Any, original: _Method, email: str, account_already_exists
                 user_email(process.user, email, commit=True)
             original(process, email, account_already_exists)
     except _ERRORS as error:
-        if not (_is_taken(error) and hides_accounts()):
+        if not _must_hide(error):
             raise _answer(process.request, error) from error
         original(process, email, account_already_exists=True)

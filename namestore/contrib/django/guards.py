@@ -124,7 +124,7 @@ def _matches_a_row(query: Any, using: str) -> bool:
 
 
 def _delete(compiler: Any, fields: Fields, as_sql: Callable[[], Any]) -> Any:
-    """Lets only the rows pass whose names `post_delete` will release."""
+    """Allows a deletion only if `post_delete` will release the names of its rows."""
     if getattr(compiler.query, _ANNOUNCED):
         fields = _of_other_models(fields, compiler.query)
     if fields:

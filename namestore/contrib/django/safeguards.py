@@ -45,18 +45,18 @@ def check_lockouts(**_: Any) -> list[checks.CheckMessage]:
     ]
 
 
-def allauth_email_field() -> UniqueNameField | None:
-    """Returns the name field in which django-allauth stores a user's address, if there is one."""
+def allauth_field(kind: str) -> UniqueNameField | None:
+    """Returns the name field in which django-allauth stores the "username" or "email", if any."""
     if not apps.is_installed("allauth.account"):
         return None
-    name = getattr(settings, "ACCOUNT_USER_MODEL_EMAIL_FIELD", "email")
+    name = getattr(settings, f"ACCOUNT_USER_MODEL_{kind.upper()}_FIELD", kind)
     fields = apps.get_model(settings.AUTH_USER_MODEL)._meta.fields
     return next((f for f in fields if f.name == name and isinstance(f, UniqueNameField)), None)
 
 
 def check_addresses(**_: Any) -> list[checks.CheckMessage]:
     """The system check that django-allauth asks the registry about addresses."""
-    field = allauth_email_field()
+    field = allauth_field("email")
     if field is None or _extends(getattr(settings, "ACCOUNT_ADAPTER", None), _ADAPTER):
         return []
     text = "django-allauth does not see the addresses that are taken in other databases."

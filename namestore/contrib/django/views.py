@@ -31,7 +31,7 @@ from namestore.errors import OutcomeUnknown, Unavailable
 __all__ = ["LiveCheckView", "NameErrorsAdminMixin", "NameErrorsMixin"]
 
 # The key under which django-allauth keeps a social log-in until its sign-up form is saved.
-_PENDING_SOCIAL_LOGIN = "socialaccount_sociallogin"
+PENDING_SOCIAL_LOGIN = "socialaccount_sociallogin"
 
 
 class LiveCheckView(View):
@@ -171,7 +171,7 @@ class NameErrorsMixin:
     def post(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
         """Handles the form. After an error, it handles it again, now as an invalid one."""
         post = super().post  # type: ignore[misc]
-        social_login = getattr(request, "session", {}).get(_PENDING_SOCIAL_LOGIN)
+        social_login = getattr(request, "session", {}).get(PENDING_SOCIAL_LOGIN)
         try:
             with ExitStack() as savepoints:
                 for connection in connections.all(initialized_only=True):
@@ -186,7 +186,7 @@ class NameErrorsMixin:
             _add_error(next(with_field, valid[0]), error)
         self._again = iter(self._forms)
         if social_login:  # allauth drops it before it saves the user
-            request.session[_PENDING_SOCIAL_LOGIN] = social_login
+            request.session[PENDING_SOCIAL_LOGIN] = social_login
         return post(request, *args, **kwargs)
 
 
