@@ -53,7 +53,7 @@ class Copy:
                 self._table(graph.rows[place].table).update(self._values(place), names)
 
     def recognise(self, found: Sequence[Row]) -> None:
-        """Takes the numbers of an earlier copy. They ascend in the order of insertion."""
+        """Learns the numbers of an earlier copy, which ascend in the order of insertion."""
         for table, column in {each[:2] for each in self._moving}:
             old = (each for each in self._moving if each[:2] == (table, column))
             new = (row.values[column] for row in found if row.table == self._table(table).name)

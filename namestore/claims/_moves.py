@@ -19,6 +19,7 @@ from namestore.claims._catalogue import Reader
 from namestore.claims._copies import Copy, Numbers, prepare_deletion
 from namestore.claims._dependents import Deletion, Dependents, Key
 from namestore.claims._graph import Graph, Models
+from namestore.claims._table import Undo
 from namestore.core.names import counted
 from namestore.errors import InvalidRequest, NameRefused
 
@@ -34,10 +35,6 @@ class Held(NamedTuple):
     name: str
     field: Any
     key: Key
-
-
-class _Undo(Exception):  # not an error
-    """Rolls a trial back."""
 
 
 class Place(Protocol[Row]):
@@ -93,17 +90,12 @@ class Place(Protocol[Row]):
         ...
 
 
-def move(
-    source: Place[Row],
-    target: Place[Row],
-    numbers: Numbers,
-    drop: Collection[str],
-) -> Row:
+def move(source: Place[Row], target: Place[Row], numbers: Numbers, drop: Collection[str]) -> Row:
     """Moves a row, and returns it as the target has it.
 
     Args:
         source: The database that has the row.
-        target: The database that is to have it.
+        target: The database that gets the row.
         numbers: The target's numbers for the rows that do not move.
         drop: The names of the tables whose dependent rows need no copy.
 
@@ -128,9 +120,10 @@ def move(
             )
         dependents = _deletable(source, original, drop)
         graph = Graph(dependents, source.models(), drop)
-        with suppress(_Undo), source.reader.atomic():  # an error must come before the copy
+        _check_drop(drop, dependents, graph.models)
+        with suppress(Undo), source.reader.atomic():  # an error must come before the copy
             prepare_deletion(graph, dependents, source.reader)
-            raise _Undo
+            raise Undo
         leaving = source.names(original)
         names: dict[Key, list[Held]] = {row.key: [] for row in graph.rows}
         for held in leaving:
@@ -156,6 +149,19 @@ def _check_numbers(numbers: object) -> None:
         for pairs in numbers.values()
     ):
         raise InvalidRequest("numbers must map integers for each table, as in {'boards': {3: 7}}")
+
+
+def _check_drop(drop: Collection[str], dependents: Dependents, models: Models) -> None:
+    """After a misspelling, the target would get rows that the caller wants deleted."""
+    known = {*models.references, *(key.table.name for key in dependents.foreign_keys)}
+    known |= {key.target.name for key in dependents.foreign_keys}
+    known |= {each.target.name for own in models.references.values() for each in own}
+    for name in drop:
+        if name not in known:
+            raise InvalidRequest(
+                f"drop has {name!r}, but no related table has that name; give the table's name in "
+                "the database, without its schema"
+            )
 
 
 def _deletable(source: Place[Row], original: Row, drop: Collection[str]) -> Dependents:

@@ -240,8 +240,8 @@ class Table(ABC):
                 self._limit_waiting(until)
                 self.insert(claim_id)
                 found = self._without_id(claim_id)
-                raise _Undo
-        except _Undo:
+                raise Undo
+        except Undo:
             return found
         except Exception as error:  # noqa: BLE001  # those of any database driver
             return self._meaning(error)
@@ -282,8 +282,8 @@ class Table(ABC):
         )
 
 
-class _Undo(Exception):  # not an error
-    """Rolls a probe back."""
+class Undo(Exception):  # not an error
+    """Rolls back the `atomic` block of a probe or a trial."""
 
 
 class _PostgreSQL(Table):

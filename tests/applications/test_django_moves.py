@@ -78,6 +78,9 @@ def test_rows_that_belong_to_it_move_unless_they_are_dropped(names: MemoryStore)
         move(Note.objects.get(), to="other", numbers={"django_site_user": {1: 1}})
     with pytest.raises(InvalidRequest, match="must map integers"):
         move(post, to="other", numbers={"django_site_user": 1})
+    for misspelled in ("post", Post):
+        with pytest.raises(InvalidRequest, match="no related table"):
+            move(user, to="other", drop=[misspelled])
     with pytest.raises(InvalidRequest, match="in eu already"):
         move(user, to="default")
     with atomic(), pytest.raises(InvalidRequest, match="outside transactions"):
