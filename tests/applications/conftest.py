@@ -44,8 +44,24 @@ def stack() -> Iterator[ExitStack]:
 
 @pytest.fixture(params=VENDORS)
 def database_url(request: pytest.FixtureRequest, databases: Databases) -> str:
-    """The URL of an empty database of each kind, for SQLAlchemy."""
-    return databases.new(request.param)
+    """The URL of a database of each kind, for SQLAlchemy.
+
+    It has no rows, but keeps the tables of the module's earlier tests. A test that changes the
+    schema needs the mark `own_database`.
+    """
+    return _without_rows(request, databases, request.param)
+
+
+@pytest.fixture
+def sqlite_url(request: pytest.FixtureRequest, databases: Databases) -> str:
+    """Like `database_url`, for a further database in SQLite."""
+    return _without_rows(request, databases, "sqlite")
+
+
+def _without_rows(request: pytest.FixtureRequest, databases: Databases, vendor: str) -> str:
+    if request.node.get_closest_marker("own_database"):
+        return databases.new(vendor)
+    return databases.shared(vendor, f"{request.path} {request.fixturename}")
 
 
 @pytest.fixture(scope="module")

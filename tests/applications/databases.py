@@ -20,17 +20,17 @@ VENDORS = ("sqlite", *SERVERS)
 # Values of a scope, and how every framework spells them in a name.
 SCOPES = {"münchen": "münchen", "a b": "a b", "a/b": "a%2Fb", "a%2Fb": "a%252Fb", None: "%"}
 
-# These files mostly test Python code that is the same for MySQL and MariaDB.
-_SAME_ON_MYSQL = ("test_django.py", "test_sqlalchemy.py")
+# Files whose names begin so mostly test Python code that is the same for MySQL and MariaDB.
+_SAME_ON_MYSQL = ("test_django", "test_sqlalchemy")
 
 
 def is_left_to_mariadb(item: Any) -> bool:
-    """MySQL repeats only the tests with the mark `mysql_too` of the frameworks' main files.
+    """MySQL repeats only the tests with the mark `mysql_too` of the frameworks' files.
 
     It differs from MariaDB in its locks, its server's id, its UUIDs, and its lack of RETURNING.
     """
     given = item.callspec.params if hasattr(item, "callspec") else {}
-    is_repeated = item.path.name in _SAME_ON_MYSQL and given.get("database_url") == "mysql"
+    is_repeated = item.path.name.startswith(_SAME_ON_MYSQL) and given.get("database_url") == "mysql"
     return is_repeated and not item.get_closest_marker("mysql_too")
 
 
@@ -49,6 +49,28 @@ def keep_deleted_rows(url: str, table: str) -> None:
             connection.exec_driver_sql(sql)
 
 
+def _empty(url: str) -> None:
+    """Deletes all rows, and lets serial ids begin with 1 again."""
+    with sa.create_engine(url, poolclass=sa.NullPool).begin() as connection:
+        quote = connection.dialect.identifier_preparer.quote
+        tables = sa.inspect(connection).get_table_names(sqlite_include_internal=True)
+        deletions = [f"DELETE FROM {quote(each)}" for each in tables]  # noqa: S608
+        statements = {
+            "sqlite": ["PRAGMA synchronous = OFF", *deletions],
+            "postgresql": [
+                "SET session_replication_role = replica",  # checks no foreign keys
+                "SELECT setval(seqrelid, 1, false) FROM pg_sequence",
+                *deletions,
+            ],
+            "mysql": [
+                "SET foreign_key_checks = 0",
+                *(f"TRUNCATE {quote(each)}" for each in tables),
+            ],
+        }
+        for sql in statements[connection.dialect.name]:
+            connection.exec_driver_sql(sql)
+
+
 class Databases:
     """Starts each server when a test first needs it."""
 
@@ -56,6 +78,7 @@ class Databases:
         self._folders, self._stack = folders, stack
         self._servers: dict[str, Any] = {}
         self._in_postgres: list[str] = []
+        self._shared: dict[tuple[str, str], str] = {}
 
     def server(self, vendor: str) -> Any:
         """Returns the `Postgres` or `MySQL` that all tests share."""
@@ -66,16 +89,22 @@ class Databases:
 
     def new(self, vendor: str) -> str:
         """Creates an empty database. Returns its URL for SQLAlchemy, with the usual driver."""
-        if vendor == "sqlite":
-            return f"sqlite:///{self._folders.mktemp('sqlite')}/application.db"
-        url: str = self.server(vendor).new_database()
+        url = self._create(vendor)
         if vendor == "postgresql":
             self._in_postgres.append(url.rpartition("/")[2])
-        return url.replace("postgresql:", "postgresql+psycopg:")
+        return url
+
+    def shared(self, vendor: str, key: str) -> str:
+        """Like `new`, but returns the same database for a key, with its tables and without rows."""
+        if url := self._shared.get((vendor, key)):
+            _empty(url)
+        else:
+            url = self._shared[vendor, key] = self._create(vendor)
+        return url
 
     @contextmanager
     def dropping(self) -> Iterator[None]:
-        """Drops the PostgreSQL databases that the block creates.
+        """Drops the PostgreSQL databases that the block creates with `new`.
 
         Each has 300 files. Once they are on a disk, deleting those of all tests can take minutes.
         """
@@ -87,3 +116,9 @@ class Databases:
     def has_writers(self) -> bool:
         """Returns True while a transaction that has written is open on any of the servers."""
         return any(server.has_writers() for server in self._servers.values())
+
+    def _create(self, vendor: str) -> str:
+        if vendor == "sqlite":
+            return f"sqlite:///{self._folders.mktemp('sqlite')}/application.db"
+        url: str = self.server(vendor).new_database()
+        return url.replace("postgresql:", "postgresql+psycopg:")

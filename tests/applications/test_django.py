@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from io import StringIO
-from pathlib import Path
 from signal import SIG_DFL, SIGTERM, getsignal, raise_signal
 from typing import Any
 from uuid import uuid4
@@ -61,10 +60,10 @@ class MailFailed(Exception):
 
 
 @pytest.fixture(autouse=True)
-def names(namestore: MemoryStore, database_url: str, tmp_path: Path) -> Iterator[MemoryStore]:
+def names(namestore: MemoryStore, database_url: str, sqlite_url: str) -> Iterator[MemoryStore]:
     for namespace, policy in POLICIES.items():
         namestore.put_namespace(namespace, policy_from(policy))
-    for alias, url in (("default", database_url), ("other", f"sqlite:///{tmp_path}/other.db")):
+    for alias, url in (("default", database_url), ("other", sqlite_url)):
         django_site.connect(alias, url, timeout=60, init_command="PRAGMA synchronous = OFF")
         django_site.create_tables(alias)
     yield namestore
@@ -377,6 +376,7 @@ def test_scopes_are_spelled_as_in_other_frameworks(names: MemoryStore) -> None:
 
 
 @pytest.mark.mysql_too
+@pytest.mark.own_database
 def test_a_row_that_stays_keeps_its_name(names: MemoryStore, database_url: str) -> None:
     user = sign_up("alice")
     pre_delete.send(User, instance=user, using="default")
@@ -569,6 +569,7 @@ def test_a_form_accepts_the_reservation_of_its_owner(names: MemoryStore) -> None
     assert [(each.name, each.expire_time) for each in names.list()] == [("user:alice", None)]
 
 
+@pytest.mark.own_database
 def test_reconciling_refuses_one_owner_for_all_rows(
     names: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -599,6 +600,7 @@ def test_a_database_with_the_same_name_leaves_the_other_one_s_claims_alone(
 
 
 @pytest.mark.parametrize("database_url", SERVERS[:1], indirect=True)
+@pytest.mark.own_database
 def test_the_table_of_claims_can_be_in_another_schema(names: MemoryStore) -> None:
     with connections["default"].cursor() as cursor:
         cursor.execute("CREATE SCHEMA shop; ALTER TABLE namestore_claims SET SCHEMA shop")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -38,13 +37,11 @@ PostForm = modelform_factory(Post, fields=["title"])
 
 
 @pytest.fixture(autouse=True)
-def names(namestore: MemoryStore, tmp_path: Path, monkeypatch: Any) -> Iterator[MemoryStore]:
+def names(namestore: MemoryStore, sqlite_url: str, monkeypatch: Any) -> Iterator[MemoryStore]:
     for namespace, policy in POLICIES.items():
         namestore.put_namespace(namespace, policy_from(policy))
     assert namestore.register("user:paypal", owner="in another region")
-    django_site.connect(
-        "default", f"sqlite:///{tmp_path}/db", init_command="PRAGMA synchronous = OFF"
-    )
+    django_site.connect("default", sqlite_url, init_command="PRAGMA synchronous = OFF")
     django_site.create_tables("default")
     cache.clear()
     monkeypatch.setattr(views, "time", SimpleNamespace(time=lambda: 6015.0))

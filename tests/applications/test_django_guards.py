@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -37,8 +36,8 @@ from tests.applications.test_django import command, held
 
 
 @pytest.fixture(autouse=True)
-def names(namestore: MemoryStore, database_url: str, tmp_path: Path) -> Iterator[MemoryStore]:
-    for alias, url in (("default", database_url), ("other", f"sqlite:///{tmp_path}/other.db")):
+def names(namestore: MemoryStore, database_url: str, sqlite_url: str) -> Iterator[MemoryStore]:
+    for alias, url in (("default", database_url), ("other", sqlite_url)):
         django_site.connect(alias, url, timeout=60, init_command="PRAGMA synchronous = OFF")
         django_site.create_tables(alias)
     yield namestore
@@ -58,6 +57,7 @@ def refuse(*operations: Callable[[], Any]) -> None:
     assert rows() == before
 
 
+@pytest.mark.mysql_too
 def test_an_update_of_a_guarded_column_passes_only_if_it_matches_no_row() -> None:
     assert User.objects.update(username=Lower("username"), uid=uuid4()) == 0
     user = Member.objects.create(username="ann")
@@ -93,6 +93,7 @@ def test_a_bulk_insert_is_refused_also_for_rows_without_names() -> None:
         User.objects.bulk_create([User(username="ann")], ignore_conflicts=True)
 
 
+@pytest.mark.mysql_too
 def test_a_deletion_without_signals_is_refused(names: MemoryStore) -> None:
     user = User.objects.create(username="ann")
     folder = Folder.objects.create()
@@ -112,6 +113,7 @@ def test_a_deletion_without_signals_is_refused(names: MemoryStore) -> None:
 
 
 @pytest.mark.parametrize("database_url", SERVERS, indirect=True)
+@pytest.mark.mysql_too
 def test_a_row_that_gets_its_name_after_the_check_keeps_it() -> None:
     def sign_up() -> None:
         User.objects.create(username="ann")

@@ -41,8 +41,9 @@ def vendor() -> str:
 def names(namestore: MemoryStore, databases: Databases, vendor: str) -> Iterator[MemoryStore]:
     for namespace, policy in POLICIES.items():
         namestore.put_namespace(namespace, policy_from(policy))
-    for alias, kind in (("default", vendor), ("other", "sqlite")):
-        django_site.connect(alias, databases.new(kind), init_command="PRAGMA synchronous = OFF")
+    urls = {"default": databases.shared(vendor, __name__), "other": databases.new("sqlite")}
+    for alias, url in urls.items():
+        django_site.connect(alias, url, init_command="PRAGMA synchronous = OFF")
     django_site.create_tables("default")
     with override_settings(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["testserver"]):
         yield namestore

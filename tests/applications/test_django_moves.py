@@ -19,15 +19,15 @@ from namestore.errors import InvalidRequest, NameRefused
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.applications import django_site
-from tests.applications.databases import SERVERS, Databases
+from tests.applications.databases import SERVERS
 from tests.applications.django_site.models import Folder, Label, Member, Note, Post, User
 from tests.support.labels import identity_of
 
 
 @pytest.fixture(autouse=True)
-def names(namestore: MemoryStore, database_url: str, databases: Databases) -> Iterator[MemoryStore]:
+def names(namestore: MemoryStore, database_url: str, sqlite_url: str) -> Iterator[MemoryStore]:
     namestore.put_namespace("user", policy_from({"preset": "username", "names_per_owner_max": 1}))
-    for alias, url in (("default", databases.new("sqlite")), ("other", database_url)):
+    for alias, url in (("default", sqlite_url), ("other", database_url)):
         django_site.connect(alias, url, timeout=0.05, init_command="PRAGMA synchronous = OFF")
         django_site.create_tables(alias)
     User.objects.using("other").create(username="local")  # it has the number 1, too
@@ -53,6 +53,7 @@ def test_the_code_of_the_guide_moves_users_and_posts(names: MemoryStore) -> None
     assert Post.objects.using("other").get().author.username == "alice"
 
 
+@pytest.mark.mysql_too
 def test_a_row_moves_with_all_its_tables_and_names(names: MemoryStore) -> None:
     owner = uuid4()
     names.register("user:admin", str(owner), b"data", override=True)
@@ -67,6 +68,7 @@ def test_a_row_moves_with_all_its_tables_and_names(names: MemoryStore) -> None:
     assert places(names) == {}
 
 
+@pytest.mark.mysql_too
 def test_rows_that_belong_to_it_move_unless_they_are_dropped(names: MemoryStore) -> None:
     user = User.objects.create(username="alice")
     Note.objects.create(author=user, title="Kept")
@@ -124,6 +126,7 @@ def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
     assert (User.objects.count(), places(names)) == (0, {"user:alice": "us"})
 
 
+@pytest.mark.mysql_too
 def test_a_move_that_finds_a_copy_protects_the_original_too(
     names: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -164,6 +167,7 @@ def test_a_copy_by_hand_is_refused_and_one_in_sql_can_get_its_name_back(names: M
 
 
 @pytest.mark.parametrize("database_url", SERVERS, indirect=True)
+@pytest.mark.mysql_too
 def test_a_move_copies_what_an_open_transaction_writes_to_the_original(database_url: str) -> None:
     user = User.objects.using("other").get()
     with sa.create_engine(database_url, poolclass=sa.NullPool).connect() as rival:
@@ -174,6 +178,8 @@ def test_a_move_copies_what_an_open_transaction_writes_to_the_original(database_
     assert moved.bio == "newer"
 
 
+@pytest.mark.own_database
+@pytest.mark.mysql_too
 def test_rows_in_a_table_without_a_model_are_not_lost() -> None:
     user = User.objects.using("other").get()
     with connections["other"].cursor() as cursor:
@@ -198,6 +204,7 @@ def test_a_name_of_another_owner_does_not_move(names: MemoryStore) -> None:
     assert (User.objects.count(), User.objects.using("other").count()) == (1, 1)
 
 
+@pytest.mark.mysql_too
 def test_the_original_stays_while_its_copy_is_being_deleted() -> None:
     """That is what a move in the other direction does."""
     user = User.objects.create(username="alice")

@@ -28,6 +28,8 @@ from tests.applications.pages import Base, Page, Site
 from tests.applications.test_django import command, held
 from tests.support.labels import identity_of
 
+pytestmark = pytest.mark.own_database
+
 
 @contextmanager
 def lost(url: str, table: str) -> Iterator[None]:

@@ -24,6 +24,8 @@ from tests.applications.django_site.models import User
 from tests.applications.pages import Base, Page, Site
 from tests.applications.test_tenants import enter, new_tenant
 
+pytestmark = pytest.mark.own_database
+
 
 class Other(DeclarativeBase):
     """Another module or service, which shares the database and two namespaces."""

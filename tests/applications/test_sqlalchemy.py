@@ -310,6 +310,7 @@ def test_a_commit_succeeds_if_settling_fails_and_a_sweep_completes_it(
 
 
 @pytest.mark.mysql_too
+@pytest.mark.own_database
 def test_a_copy_with_the_same_name_cannot_roll_a_claim_back(
     request: pytest.FixtureRequest, sql_engine: sa.Engine, session: Session, names: MemoryStore
 ) -> None:
@@ -445,6 +446,7 @@ def test_scopes_are_spelled_as_in_other_frameworks(
 @pytest.mark.filterwarnings("ignore:DELETE statement on table")
 @pytest.mark.parametrize("kind", (User, Admin))
 @pytest.mark.mysql_too
+@pytest.mark.own_database
 def test_a_row_that_stays_keeps_its_name(
     session: Session, names: MemoryStore, database_url: str, kind: type[User]
 ) -> None:

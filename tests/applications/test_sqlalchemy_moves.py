@@ -108,6 +108,7 @@ def places(names: MemoryStore) -> dict[str, str]:
     return {each.name: each.moving_from + each.database + "?" * each.pending for each in records}
 
 
+@pytest.mark.mysql_too
 def test_a_row_moves_with_all_its_tables(regions: list[Region], namestore: MemoryStore) -> None:
     eu, us = regions
     uid = eu.add(Singer(name="alice", voice="alto", motto=sa.null())).uid
@@ -121,6 +122,7 @@ def test_a_row_moves_with_all_its_tables(regions: list[Region], namestore: Memor
         eu.database.move(Singer, uuid4(), to=us.database)
 
 
+@pytest.mark.mysql_too
 def test_rows_that_belong_to_it_move_with_their_names(
     regions: list[Region], namestore: MemoryStore
 ) -> None:
@@ -148,6 +150,8 @@ def test_rows_that_only_a_relationship_leads_to_move_too(regions: list[Region]) 
 
 
 @pytest.mark.parametrize("rule", ("CASCADE", "NO ACTION", "RESTRICT", "SET NULL"))
+@pytest.mark.own_database
+@pytest.mark.mysql_too
 def test_rows_without_a_model_are_deleted_only_if_copied_or_given_up(
     regions: list[Region], rule: str
 ) -> None:
@@ -192,6 +196,7 @@ def test_arguments_of_the_wrong_type_are_explained(regions: list[Region]) -> Non
         eu.add(Person(name=5))
 
 
+@pytest.mark.mysql_too
 def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
     regions: list[Region], namestore: MemoryStore
 ) -> None:

@@ -34,4 +34,6 @@ def connect(alias: str, url: str, **sqlite_options: Any) -> None:
 
 
 def create_tables(alias: str) -> None:
-    call_command("migrate", database=alias, run_syncdb=True, verbosity=0, skip_checks=True)
+    """Creates the tables, unless an earlier test has left them."""
+    if "django_site_user" not in connections[alias].introspection.table_names():
+        call_command("migrate", database=alias, run_syncdb=True, verbosity=0, skip_checks=True)
