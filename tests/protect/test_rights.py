@@ -197,7 +197,8 @@ def test_forced_row_security_stays_in_force_for_the_application(names: NameStore
 def test_the_owner_can_be_the_installer(names: NameStore, new_site: NewSite) -> None:
     site = new_site()
     site.root.execute("DROP SCHEMA dblink CASCADE")
-    site.root.execute(site.step_1(site.app_role).partition("\n")[2])
+    site.run("CREATE SCHEMA dblink")
+    site.root.execute("CREATE EXTENSION dblink SCHEMA dblink")  # as a provider does for its role
     site.url = site.url_of(site.app_role)
     site.start_agents()
     t = new_table(site)
