@@ -7,7 +7,7 @@ LANGUAGE sql STABLE AS $$
     SELECT concat(
         -- `protect --home` compares by itself.
         CASE WHEN (is_complete OR home IS NULL) AND is_subscribed(tab) THEN 'subscribed' END,
-        CASE WHEN NOT is_complete AND problem(id) IS NOT NULL
+        CASE WHEN is_rewritten(id) OR NOT is_complete AND problem(id) IS NOT NULL
             THEN concat(seal(id, tab), storage(tab, numbers)) END)
     FROM rules WHERE id = number
 $$;

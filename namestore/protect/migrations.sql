@@ -2,6 +2,7 @@
 -- schema.py.
 --
 -- Invariant: `follow` accepts only a state without a `problem`, so a gap stays until `protect` runs.
+-- Only the gap of `is_rewritten` also ends when an agent has found that rows and names agree.
 
 -- A table and all that inherit from it. pg_partition_tree would wait for their locks.
 CREATE OR REPLACE FUNCTION namestore_protect.tree(root oid) RETURNS SETOF oid LANGUAGE sql STABLE AS $$
@@ -71,8 +72,15 @@ BEGIN
         FROM rules JOIN places() ON rule = id WHERE id = number);
 END $$;
 
--- Why writes may have got past the triggers of a rule, and what to do. NULL: none has.
-CREATE OR REPLACE FUNCTION namestore_protect.problem(number integer) RETURNS text
+-- True if a migration has rewritten the values of a rule's columns, and so may have changed them.
+CREATE OR REPLACE FUNCTION namestore_protect.is_rewritten(number integer) RETURNS boolean
+LANGUAGE sql STABLE AS $$
+    SELECT stored[1] <> seen_storage[1] AND stored[2] <> seen_storage[2]
+    FROM rules, storage(tab, numbers) AS stored WHERE id = number
+$$;
+
+-- Like `problem`, but only those that no agent can end.
+CREATE OR REPLACE FUNCTION namestore_protect.lasting_problem(number integer) RETURNS text
 LANGUAGE sql STABLE AS $$
     SELECT CASE
         WHEN NOT EXISTS (SELECT FROM pg_class WHERE oid = rules.tab)
@@ -96,16 +104,23 @@ LANGUAGE sql STABLE AS $$
             'its triggers or partitions were changed'), '; repeat namestore-cli protect')
         WHEN EXISTS (SELECT FROM pg_class WHERE oid IN (SELECT tree(rules.tab)) AND relpersistence <> 'p')
             THEN 'a crash would empty the table; set it LOGGED, and repeat namestore-cli protect'
-        WHEN stored[1] <> seen_storage[1] AND stored[2] <> seen_storage[2]
-            THEN 'a migration has rewritten its values; repeat namestore-cli protect'
         END
-    FROM rules JOIN places() ON rule = id, storage(rules.tab, numbers) AS stored WHERE id = number
+    FROM rules JOIN places() ON rule = id WHERE id = number
+$$;
+
+-- Why writes may have got past the triggers of a rule, and what to do. NULL: none has.
+CREATE OR REPLACE FUNCTION namestore_protect.problem(number integer) RETURNS text
+LANGUAGE sql STABLE AS $$
+    SELECT coalesce(lasting_problem(number), CASE WHEN is_rewritten(number) THEN
+        'a migration has rewritten its values; if this stays after an agent has compared them, '
+        'repeat namestore-cli protect' END)
 $$;
 
 -- Accepts plain renames and other harmless migrations. `protect` and each sweep call it.
 CREATE OR REPLACE FUNCTION namestore_protect.follow() RETURNS void LANGUAGE sql SET jit = off AS $$
     UPDATE rules SET is_complete = false WHERE id IN (
-        SELECT id FROM rules WHERE is_complete AND problem(id) IS NOT NULL FOR UPDATE SKIP LOCKED);
+        SELECT id FROM rules WHERE is_complete AND lasting_problem(id) IS NOT NULL
+        FOR UPDATE SKIP LOCKED);
     WITH changed AS (
         SELECT id, present.* FROM rules JOIN places() ON rule = id, LATERAL (
             SELECT ARRAY[schema_name, table_name], all_columns,

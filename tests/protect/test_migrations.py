@@ -139,7 +139,6 @@ def test_a_rename_does_not_hide_a_swap(
 @pytest.mark.parametrize(
     "migration",
     (
-        "ALTER TABLE {t} ALTER id TYPE bigint",
         (
             "ALTER TABLE {t} DROP name; INSERT INTO {t} VALUES (2); ALTER TABLE {t} ADD name text; "
             "UPDATE {t} SET name = 'ann' WHERE id = 1"
@@ -156,7 +155,6 @@ def test_one_protect_closes_the_gap(names: NameStore, eu: Site, migration: str) 
 @pytest.mark.parametrize(
     "migration",
     (
-        "ALTER TABLE {t} ALTER name TYPE text USING name || 'e'",
         "ALTER TABLE {t} ALTER id TYPE bigint USING id + 100",
         (
             f"INSERT INTO {{t}} VALUES (2, 'bob'); {'; '.join(SWAPS['table'])} WHERE id = 1; "
@@ -169,6 +167,19 @@ def test_one_protect_with_release_follows_changed_values(
 ) -> None:
     t = with_ann(names, eu)
     eu.run(migration.format(t=t))
+    assert_repaired(names, eu, t, "--release")
+
+
+def test_agents_close_the_gap_of_a_rewrite_only_if_no_name_has_changed(
+    names: NameStore, eu: Site
+) -> None:
+    t = with_ann(names, eu)
+    eu.run(f"ALTER TABLE {t} ALTER id TYPE bigint")
+    eventually(lambda: not swept_gaps(eu, t), "the end of the gap", 60)
+    compared = f"SELECT compared_gap FROM namestore_data.rules WHERE namespace = '{t}'"
+    eventually(lambda: eu.run(compared) == [""], "a comparison after the gap", 60)
+    eu.run(f"ALTER TABLE {t} ALTER name TYPE text USING name || 'e'")
+    eventually(lambda: eu.run(compared) != [""], "a comparison during the gap", 60)
     assert_repaired(names, eu, t, "--release")
 
 

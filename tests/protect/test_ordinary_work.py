@@ -17,6 +17,7 @@ import pytest
 
 from namestore import NameStore
 from namestore.localcluster.process import HOST
+from tests.support.eventually import eventually
 from tests.support.postgres import program_of_postgres
 from tests.support.programs import run_program
 from tests.support.protected import TAKEN, Site, assert_agree, outcome, table_name
@@ -87,7 +88,7 @@ STEPS = (
     Step(f"{ALTER} RENAME name TO x; DELETE FROM {{t}} WHERE x = 'kim'; {ALTER} RENAME x TO name"),
     Step(f"{ALTER} RENAME TO x; DELETE FROM x WHERE name = 'eve'; ALTER TABLE x RENAME TO {{t}}"),
     Step(f"{ALTER} ENABLE ROW LEVEL SECURITY, REPLICA IDENTITY FULL"),
-    Step(f"{ALTER} ALTER id TYPE bigint", is_gap=True),
+    Step(f"{ALTER} ALTER id TYPE bigint"),
     Step(f"{ALTER} DISABLE TRIGGER USER; {ALTER} ENABLE TRIGGER USER", is_gap=True),
     Step(f"BEGIN; {ALTER} DROP name; INSERT INTO {{t}} DEFAULT VALUES; ROLLBACK"),
     Step("BEGIN; DROP TABLE {t}; ROLLBACK"),
@@ -134,7 +135,7 @@ def assert_protected(names: NameStore, site: Site, t: str, *, is_gap: bool = Fal
     assert site.fails(f"UPDATE {t} SET name = 'far' WHERE name = 'old'") == TAKEN
     names.release(f"{t}:far")
     assert_agree(names, t, site)
-    assert has_gap(site) == is_gap
+    eventually(lambda: has_gap(site) == is_gap, "the comparison of rewritten values", 60)
     if is_gap:
         site.protect(f"{t}.name")
         assert not has_gap(site)
@@ -205,7 +206,7 @@ def test_django_migrates_and_dumps(names: NameStore, site: Site, tmp_path: Path)
     migrate("AutoField", "max_length=150, db_comment='public'")
     assert_protected(names, site, t)
     migrate("BigAutoField", "max_length=150")
-    assert_protected(names, site, t, is_gap=True)
+    assert_protected(names, site, t)
 
     manage("dumpdata", "--output=rows.json")
     site.run(f"DELETE FROM {t}")
