@@ -39,7 +39,9 @@ def claim(address: str, claims: ExitStack, *, loopback: bool = False) -> list[so
     taken = []
     for family, where in places:
         try:
-            claimed = claims.enter_context(socket.socket(family, socket.SOCK_STREAM))
+            # asyncio sets TCP_NODELAY only if the protocol is given. Else answers wait 40 ms.
+            claimed = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+            claims.enter_context(claimed)
             # Ignore the remains of an earlier process's connections.
             claimed.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             claimed.bind((where[0], port, *where[2:]))

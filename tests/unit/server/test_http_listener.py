@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -224,3 +225,11 @@ async def test_a_renewed_certificate_is_used(authority: Authority, tmp_path: Pat
             trust = ssl.create_default_context(cafile=mine.certificate)
             answered = await served.connect(get("/"), trust)
             assert (await answered.readuntil(b"done")).startswith(b"HTTP/1.1 200")
+
+
+async def test_a_body_does_not_wait_until_the_caller_acknowledges_the_headers() -> None:
+    async with serving() as served:
+        await (await served.connect(get("/"))).readuntil(b"done")
+        (connection,) = served.server._connections
+        accepted = connection.protocol.transport.get_extra_info("socket")
+        assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
