@@ -34,6 +34,17 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(1500)]
 
 ROOT = Path(__file__).resolve().parents[2]
 NEWEST_VARIABLE = "NEWEST_POSTGRES_BIN"
+# The other tests of claims reach no further code of the engine, and each creates its own tables.
+CLAIMS = [
+    f"tests/contract/test_claims.py::test_{each}"
+    for each in (
+        "a_pending_name_is_held_and_only_settling_changes_it",
+        "a_moving_name_stays_until_both_rows_give_it_up",
+        "an_override_that_rolls_back_leaves_the_hold_back_to_its_owner",
+        "claims_are_listed_by_database_across_pages",
+        "the_claims_of_a_name_are_limited",
+    )
+]
 
 
 def run(needed: str, *arguments: object) -> str:
@@ -47,13 +58,13 @@ def run(needed: str, *arguments: object) -> str:
 @pytest.mark.full
 @pytest.mark.parametrize(
     ("server", "files"),
-    (("cockroach", "claims export http one_name_for_each watch"), ("pgbouncer", "claims export")),
+    (("cockroach", "export http one_name_for_each watch"), ("pgbouncer", "export")),
 )
 def test_the_contract_holds(server: str, files: str, tmp_path: Path) -> None:
-    """These files use every statement. The others would take minutes, and test the server."""
+    """These tests use every statement. The others would take minutes, and test the server."""
     paths = [f"tests/contract/test_{each}.py" for each in files.split()]
     options = "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/run", f"--engine={server}"
-    assert " passed" in run(server, "pytest", "--full", *options, *paths)
+    assert " passed" in run(server, "pytest", "--full", *options, *CLAIMS, *paths)
 
 
 @pytest.mark.full
@@ -61,7 +72,7 @@ def test_all_of_this_holds_on_the_newest_postgresql(tmp_path: Path) -> None:
     programs = os.environ.get(NEWEST_VARIABLE, "")
     if not Path(programs, "initdb").exists():
         pytest.skip(f"set {NEWEST_VARIABLE} to the programs of PostgreSQL, as .ci/run does")
-    paths = "tests/database", "tests/contract/test_claims.py", "tests/contract/test_export.py"
+    paths = "tests/database", *CLAIMS, "tests/contract/test_export.py"
     paths += tuple(f"tests/protect/test_{each}.py" for each in ("statements", "rights"))
     paths += ("tests/protect/test_faults.py::test_the_second_agent_takes_over",)
     paths += ("tests/protect/test_outages.py::test_the_wait_for_a_frozen_agent_ends",)
