@@ -14,7 +14,7 @@ from typing import Any, NoReturn, TypeVar
 import click
 
 from namestore._config import VOTERS_MAX, NodeConfig
-from namestore._terminal import SafeGroup, emit, show_usage, table, tell
+from namestore._terminal import SafeGroup, emit, end_process, show_usage, table, tell
 from namestore.client.values import NodeStatus
 from namestore.errors import ConfigError, NamestoreError
 from namestore.localcluster.cluster import BASE_PORT_DEFAULT, NODES_DEFAULT, LocalCluster
@@ -367,7 +367,8 @@ def main() -> NoReturn:
         sys.exit(_EXIT_UNUSABLE)
     except (click.Abort, KeyboardInterrupt):
         tell("interrupted")
-        sys.exit(_EXIT_INTERRUPTED)
+        # At a normal exit, the destructors of half-built objects would print tracebacks.
+        end_process(_EXIT_INTERRUPTED)
     sys.exit(0)
 
 

@@ -124,6 +124,20 @@ def test_an_interrupted_up_leaves_nothing_running(
     assert LocalCluster(place).running() == []
 
 
+def test_an_interrupt_while_the_event_loop_is_created_shows_no_traceback(tmp_path: Path) -> None:
+    script = """
+import signal, socket
+from namestore.localcluster.cli import main
+
+socket.socketpair = lambda: signal.raise_signal(signal.SIGTERM)
+main()
+"""
+    command = [sys.executable, "-c", script, "up", "--nodes", "1", "--base-port", "0"]
+    up = subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=60, check=False)
+    assert LocalCluster(tmp_path / ".namestore").kill("n1") is False
+    assert (up.returncode, up.stderr.strip()) == (130, b"interrupted")
+
+
 @pytest.mark.parametrize(
     ("arguments", "message"),
     (
