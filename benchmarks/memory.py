@@ -6,6 +6,7 @@ One node with TLS and frequent backups serves short-lived clients, over gRPC and
 from __future__ import annotations
 
 import argparse
+import os
 import re
 import ssl
 import sys
@@ -24,7 +25,17 @@ from namestore.localcluster import LocalCluster
 from namestore.localcluster.files import TLS, tls_files
 
 _HTTPS_PER_VISIT = 4
-_ROW_EVERY_S = 15.0
+_ROW_EVERY_S = 60.0
+
+
+def _fill_caches(cluster: LocalCluster) -> None:
+    """Writes and reads more than the caches hold. While they fill, a leak could not be seen."""
+    with cluster.connect(timeout=30) as store:
+        pages = [[f"user:{uuid.uuid4().hex}" for _ in range(500)] for _ in range(140)]
+        for page in pages:
+            store.register_many(page, OWNER, os.urandom(1000))
+        for page in pages:
+            store.lookup_many(page)
 
 
 def _visit(cluster: LocalCluster, context: ssl.SSLContext) -> None:
@@ -62,6 +73,7 @@ def main(arguments: Sequence[str]) -> int:
             path, nodes=1, base_port=0, tls=True, settings=settings
         ) as cluster:
             cluster.bring_up()
+            _fill_caches(cluster)
             context = ssl.create_default_context(cafile=tls_files(path, "n1").authority)
             print("| seconds | connections | lowest, MiB | highest, MiB |\n|---:|---:|---:|---:|")
             start, until_s, connections = time.monotonic(), 0.0, 0
