@@ -17,7 +17,7 @@ from namestore.localcluster import LocalCluster
 from namestore.localcluster.cli import main
 from namestore.localcluster.process import free_ports, reserve_block
 from tests.support.eventually import eventually
-from tests.support.programs import run_program
+from tests.support.programs import run_program, run_python
 
 pytestmark = pytest.mark.cluster
 
@@ -126,16 +126,15 @@ def test_an_interrupted_up_leaves_nothing_running(
 
 def test_an_interrupt_while_the_event_loop_is_created_shows_no_traceback(tmp_path: Path) -> None:
     script = """
-import signal, socket
-from namestore.localcluster.cli import main
+        import signal, socket
+        from namestore.localcluster.cli import main
 
-socket.socketpair = lambda: signal.raise_signal(signal.SIGTERM)
-main()
-"""
-    command = [sys.executable, "-c", script, "up", "--nodes", "1", "--base-port", "0"]
-    up = subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=60, check=False)
+        socket.socketpair = lambda: signal.raise_signal(signal.SIGTERM)
+        main()
+    """
+    up = run_python(script, "up", "--nodes", 1, "--base-port", 0, cwd=tmp_path, timeout=60)
     assert LocalCluster(tmp_path / ".namestore").kill("n1") is False
-    assert (up.returncode, up.stderr.strip()) == (130, b"interrupted")
+    assert (up.returncode, up.stderr.strip()) == (130, "interrupted")
 
 
 @pytest.mark.parametrize(
