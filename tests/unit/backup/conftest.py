@@ -25,10 +25,21 @@ from namestore.server.service.node import Node
 from namestore.v1 import namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import eventually
-from tests.support.running_node import until
 
 INTERVAL_S = 3600
 _SECONDS = 30.0
+
+
+async def whole_round(archiver: Archiver) -> None:
+    """Runs a round, and waits until a state that is due is archived and old ones are removed.
+
+    Waiting for the state's file is not enough: it appears before the archiver has finished.
+    """
+    if archiver._making is not None:
+        await archiver._making
+    await archiver.round()
+    if archiver._making is not None:
+        await archiver._making
 
 
 class Registry:
@@ -102,17 +113,12 @@ class Registry:
         await self._note_state()
 
     async def archive_state(self, archiver: Archiver) -> None:
-        """Waits until the archive has the present state, which is due."""
+        """Lets the interval pass, and waits until the archiver has archived the present state."""
         self.later_s += INTERVAL_S
         await self.node.catch_up(_SECONDS)
         now = Moment.of(self.replica.meta)
-
-        async def has_it() -> bool:
-            found = await archives(self.url)
-            return any([now in await archive.bases() for archive in found])
-
-        await archiver.round()
-        await until(has_it)
+        await whole_round(archiver)
+        assert any([now in await archive.bases() for archive in await archives(self.url)])
 
     async def use(self, count: int = 1, *, noted: bool = True) -> None:
         """Does anything to some names, and notes the state."""

@@ -33,25 +33,11 @@ from namestore.v1.registry_pb2 import EraseRequest, RegisterManyRequest
 from tests.support.eventually import eventually
 from tests.support.running_node import until
 from tests.support.served_node import served_node
-from tests.unit.backup.conftest import INTERVAL_S, Registry
+from tests.unit.backup.conftest import INTERVAL_S, Registry, whole_round
 
 pytestmark = pytest.mark.slow
 
 DAY_S = 24 * 3600
-
-
-async def archive_and_prune(registry: Registry, archiver: Archiver) -> None:
-    registry.later_s += INTERVAL_S
-    await whole_round(archiver)
-
-
-async def whole_round(archiver: Archiver) -> None:
-    """Also waits until a state that is due is archived, and old ones are removed."""
-    if archiver._making is not None:
-        await archiver._making
-    await archiver.round()
-    if archiver._making is not None:
-        await archiver._making
 
 
 async def restored(archive: Archive, until: Until, directory: Path) -> tuple[Moment, list[str]]:
@@ -103,8 +89,7 @@ async def test_a_node_from_a_disk_snapshot_does_not_mix_its_log_into_the_backup(
                 await registry.use(10)
                 await registry.archive_state(archiver)
                 await registry.use(10)
-            await archiver.round()
-            await asyncio.wait([archiver._making or asyncio.create_task(asyncio.sleep(0))])
+            await whole_round(archiver)
             return registry.replica.meta
         finally:
             await asyncio.to_thread(registry.replica.stop, 60)
@@ -284,7 +269,7 @@ async def test_unchanged_pieces_are_reused_and_old_ones_are_removed(
     assert first > 3 * last
     await registry.set_time(40 * DAY_S)
     registry.later_s += 40 * DAY_S
-    await archive_and_prune(registry, archiver)
+    await registry.archive_state(archiver)
     archive = await registry.archive()
     assert len(await archive.bases()) == 2  # the older one is needed until the new one
     assert len(list(folder.glob("*/pieces/*/*"))) < len(uploads) + last
@@ -300,11 +285,11 @@ async def test_states_are_removed_only_if_both_times_agree_and_only_a_few(
     archiver = await registry.begun()
     for _ in range(5):
         await registry.set_time(1)
-        await archive_and_prune(registry, archiver)
+        await registry.archive_state(archiver)
     before = await (await registry.archive()).bases()
     await registry.set_time(cluster_days * DAY_S)
     registry.later_s += wall_days * DAY_S
-    await archive_and_prune(registry, archiver)
+    await registry.archive_state(archiver)
     assert (await (await registry.archive()).bases())[:-1] == before[removed:]
 
 
