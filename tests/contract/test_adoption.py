@@ -93,6 +93,24 @@ def test_only_the_last_row_passes_the_policy(names: NameStore) -> None:
     assert not write(names, "ann", "", "user:al")
 
 
+def test_a_row_cannot_take_back_a_name_that_staff_are_removing(names: NameStore) -> None:
+    names.put_namespace("user", USERNAME)
+    names.adopt([("user:al", "ann")], database="eu")
+    names.claims.claim("staff", "eu", "ann", old_name="user:al", skip_hold_back=True)
+    with pytest.raises(InvalidName):
+        names.claims.claim("back", "eu", "ann", names=["user:al"], follows=["staff"])
+
+
+def test_a_look_alike_can_return_after_a_rollback(names: NameStore) -> None:
+    names.put_namespace("user", USERNAME)
+    assert write(names, "new", "", "user:paypal")
+    names.adopt([("user:paypa1", "old")], database="eu")
+    assert write(names, "old", "user:paypa1", "")
+    names.claims.claim("undone", "eu", "old", names=["user:paypa1"])
+    names.claims.settle("eu", rolled_back=["undone"])
+    assert write(names, "old", "", "user:paypa1")
+
+
 def test_a_stricter_policy_keeps_every_name(names: NameStore) -> None:
     alike = ["user:z" + "".join(each) for each in product("l1", repeat=7)]
     assert all(names.register_many([*ROWS, *alike], database="eu"))
@@ -132,6 +150,18 @@ def test_a_shared_name_passes_to_the_next_row(names: NameStore, end: str) -> Non
     assert (record.owner, record.database, record.display_name) == ("third", "us", "user:BOB")
     assert not names.resolve("user:former")
     assert not list(names.list(shared=True))
+
+
+def test_the_next_row_keeps_imitations_out_and_gets_the_longest_hold_back(names: NameStore) -> None:
+    names.put_namespace("user", USERNAME)
+    names.adopt([("user:ian", "first")], database="eu")
+    assert names.check("user:lan")
+    names.adopt([("user:Ian", "second")], database="eu")
+    for row in (("first", "user:ian"), ("second", "user:Ian")):
+        assert names.check("user:lan").refusal is Refusal.CONFUSABLE
+        assert write(names, *row, "")
+    assert not names.check("user:lan")
+    assert names.check("user:ian").until > datetime.now(UTC) + timedelta(days=89)
 
 
 def test_a_name_with_too_many_rows_stays_closed(

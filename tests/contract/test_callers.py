@@ -31,6 +31,7 @@ from namestore.certificates import issue_certificate
 from namestore.cli.main import cli
 from namestore.client import connection
 from namestore.policy import Policy
+from namestore.reconcile import Kind, _source, reconcile
 from namestore.server.access.callers import Callers
 from namestore.server.grpc import server as grpc_server
 from tests.support.certificates import Authority
@@ -51,6 +52,7 @@ TOKENS = (
     TokenConfig("page", sha256(b"page-token").digest(), ("register:user:", "check:user:")),
     TokenConfig("import", sha256(b"import-token").digest(), ("register", "change"), 2),
     TokenConfig("blog", sha256(b"blog-token").digest(), ("*:blog:", "claim:eu:")),
+    TokenConfig("old", sha256(b"old-token").digest(), ("register:old:", "read:old:", "list:old:")),
 )
 
 
@@ -113,6 +115,16 @@ def test_a_session_settles_only_the_claims_of_its_callers_names(
             blog.claims.settle("eu", rolled_back=["own", "other"])
         assert blog.claims.settle("eu", rolled_back=["own"]) == ["own"]
         assert admin.claims.settle("eu", rolled_back=["other"]) == ["other"]
+
+
+def test_a_dry_run_predicts_that_sharing_needs_the_right_override(
+    node: ServedNode, authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_source, "BATCH_REQUESTS_MAX", 1)
+    with opened(node, authority, token="old-token") as names:
+        for fix in (False, True):
+            report = reconcile(names, "old", lambda: [("ann", "1"), ("ann", "2")], fix=fix)
+            assert report.counts == {Kind.MISSING: 1, Kind.REFUSED: 1}
 
 
 def test_a_token_gives_its_rights(node: ServedNode, authority: Authority) -> None:

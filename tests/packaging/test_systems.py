@@ -6,13 +6,15 @@ import os
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from namestore import NameStore
 from namestore.localcluster.process import free_ports
-from tests.support.programs import run_python
+from tests.support.programs import run_program, run_python
 
 pytestmark = pytest.mark.slow
 
@@ -106,6 +108,24 @@ def test_the_tests_of_the_example_site_need_no_node(tmp_path: Path, system: str)
     result = run_python(program, "test", cwd=site, env=ENVIRONMENT)
     assert result.returncode == 0, result.stderr
     assert "Ran 0 tests" not in result.stderr
+
+
+def test_pip_asks_for_rocksdict_only_where_it_exists() -> None:
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"][
+        "optional-dependencies"
+    ]
+    (marker,) = (Requirement(each).marker for each in extras["server"] if "rocksdict" in each)
+    assert [marker.evaluate({"python_version": each}) for each in ("3.14", "3.15")] == [True, False]
+
+
+def test_make_says_how_to_get_a_python_for_nodes(tmp_path: Path) -> None:
+    newest = tmp_path / "python"
+    pretend = "import sys, venv, ensurepip; sys.version_info = (3, 15, 0)"
+    newest.write_text(f'#!/bin/sh\nexec "{sys.executable}" -c "{pretend}; $2"\n')
+    newest.chmod(0o755)
+    command = "bash", ROOT / "tools/make_env.sh", tmp_path / "venv", "dev"
+    result = run_program(*command, env=os.environ | {"NAMESTORE_PYTHON": str(newest)})
+    assert (result.returncode, "uv python install" in result.stderr) == (1, True)
 
 
 def test_on_windows_ctrl_c_ends_a_call_and_errors_have_the_text_of_the_system() -> None:

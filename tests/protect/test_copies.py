@@ -68,6 +68,10 @@ def test_a_role_that_reads_everything_changes_no_name(names: NameStore, site: Si
         "SELECT ask(agents[1], '') FROM settings",
     ):
         assert refusal(reader, statement).sqlstate == "42501"
+    # These would fail at dblink, too, but a site may have opened dblink to all roles.
+    for function in ("ask", "link_open"):
+        refused = refusal(reader, f"SELECT {function}('', '')")
+        assert refused.message_primary == f"permission denied for function {function}"
     assert_agree(names, t, site)
 
 
@@ -89,6 +93,18 @@ def test_one_statement_makes_only_a_copy_writable(
         copy.connect(f"{site.name}_guest").execute(UNPROTECT)
     owner.execute(f"{UNPROTECT}; {insert}; DELETE FROM {t}; TRUNCATE {t}")
     assert_agree(names, t, site)
+
+
+@pytest.mark.parametrize("options", ((), ("--schema-only",)))
+def test_an_old_snapshot_cannot_unprotect_a_copy_that_has_become_the_original(
+    site: Site, new_site: NewSite, options: tuple[str, ...]
+) -> None:
+    t = new_table(site)
+    copy = restored(new_site, site, *options)
+    copy.start_agents()
+    (old := copy.connect()).execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+    copy.protect(f"{t}.name", "--replaces")
+    assert refusal(old, UNPROTECT).sqlstate == "40001"
 
 
 def test_unprotect_works_in_a_copy_of_the_schema(site: Site, new_site: NewSite) -> None:

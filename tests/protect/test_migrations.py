@@ -214,6 +214,19 @@ def test_a_second_column_joins_one_with_a_condition(names: NameStore, eu: Site) 
     assert held(names, t).keys() == {"ann"}
 
 
+def test_another_column_does_not_release_the_names_of_a_swapped_one(
+    names: NameStore, eu: Site
+) -> None:
+    t = with_ann(names, eu)
+    other = new_table(eu, options=("--namespace", t))
+    eu.run(f"INSERT INTO {other} VALUES (1, 'bob')")
+    eu.run("; ".join(SWAPS["table"]).format(t=t))
+    held(names, t)
+    ran = eu.try_protect(f"{other}.name", "--namespace", t, "--release")
+    assert held(names, t).keys() == {"ann", "bob"}
+    assert "may have been swapped" in ran.text
+
+
 def test_a_column_that_was_swapped_out_and_back_is_compared(names: NameStore, eu: Site) -> None:
     t = with_ann(names, eu)
     names.register(f"{t}:bob", "another owner")

@@ -28,7 +28,7 @@ from namestore.core.values import Cause, StateMeta
 from namestore.errors import ConfigError, DiskDamaged
 from namestore.raft.raft import KIND_NOTHING
 from namestore.raft.settings import timing
-from namestore.server.recovery.archiver import PAUSE_S, Archiver
+from namestore.server.recovery.archiver import PAUSE_S
 from namestore.v1.registry_pb2 import EraseRequest, RegisterManyRequest
 from tests.support.eventually import eventually
 from tests.support.running_node import until

@@ -92,6 +92,22 @@ def test_a_repetition_sends_only_the_remaining_rows_and_estimates_their_time(
     assert "checking names: 1 of 1, about 0 s left" in said
 
 
+def test_several_pages_are_under_way_but_not_all(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One at a time would be slow with a distant registry, and all would fill the memory."""
+    monkeypatch.setattr(_source, "BATCH_REQUESTS_MAX", 1)
+    rows = iter([_source.Row(key, f"user:{key}", str(key), "eu") for key in range(100)])
+    pair = threading.Barrier(2)
+
+    def send(page: list[_source.Row]) -> None:
+        if page[0].owner in ("0", "1"):
+            pair.wait(60)
+
+    results = _adoption.in_pages(_source.RowSource(print), rows, send, _progress.Step(print, ""))
+    next(results)
+    assert len(list(rows)) > 80
+    list(results)
+
+
 def test_a_report_is_short_and_keeps_its_differences_out_of_memory() -> None:
     report = Report()
     tracemalloc.start()
