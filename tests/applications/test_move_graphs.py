@@ -21,7 +21,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
 from namestore.contrib.sqlalchemy import attach, unique_name
 from namestore.errors import InvalidRequest
 from namestore.testing import MemoryStore
-from tests.applications.databases import VENDORS, Databases
+from tests.applications.databases import MYSQLS, VENDORS, Databases
 
 MOMENT = datetime(2015, 10, 25, 1, 30, 0, 123456, UTC)
 VALUES: list[tuple[Any, list[Any]]] = [
@@ -109,9 +109,12 @@ class Region:
         self.run = stack.enter_context(plain.connect()).execute
         Base.metadata.create_all(engine)
         REPLIES.create(engine, checkfirst=True)
-        self.database = attach(engine, names, database=name)
+        self.engine, self.database = engine, attach(engine, names, database=name)
         for tag in sorted((1, 2), reverse=name == "us"):
             self.run(BOARDS.insert().values(tag=tag))
+
+    def sql(self, statement: str) -> Any:
+        return self.run(sa.text(statement))
 
     def grow(self, random: Random) -> tuple[UUID, set[int]]:
         """Adds a writer with rows. Returns the owner, and the boards that the rows refer to."""
@@ -214,3 +217,95 @@ def test_a_target_that_cannot_store_the_same_rows_is_refused(
     with pytest.raises(InvalidRequest, match=message):
         eu.database.move(Writer, uid, to=us.database, numbers={"boards": {1: 2, 2: 1}})
     assert (eu.rows(), us.run(WRITERS.select()).all(), [*namestore.list()]) == (before, [], [])
+
+
+class Notes:
+    """A writer in "eu", and in both regions a table `notes` without a model."""
+
+    def __init__(self, databases: Databases, names: MemoryStore, stack: ExitStack) -> None:
+        self._new = lambda name, vendor: Region(name, databases.new(vendor), names, stack)
+        self._uid = uuid4()
+
+    def create(self, vendor: str, columns: str) -> tuple[Region, Region]:
+        self._eu, self._us = self._new("eu", vendor), self._new("us", vendor)
+        reference = "FOREIGN KEY (writer) REFERENCES writers (id)"
+        for region in (self._eu, self._us):
+            region.sql(f"CREATE TABLE notes (writer integer, {columns}, {reference})")
+        self.add_writer(self._eu)
+        return self._eu, self._us
+
+    def add_writer(self, region: Region) -> None:
+        region.run(WRITERS.insert().values(tag=1, uid=self._uid, name="alice"))
+
+    def move(self) -> None:
+        self._eu.database.move(Writer, self._uid, to=self._us.database)
+
+
+@pytest.fixture
+def notes(databases: Databases, namestore: MemoryStore, stack: ExitStack) -> Notes:
+    return Notes(databases, namestore, stack)
+
+
+def test_a_repeated_move_notices_deleted_rows_and_swapped_values(notes: Notes) -> None:
+    eu, us = notes.create("sqlite", "title text, is_public integer")
+    notes.add_writer(us)
+    us.sql("INSERT INTO notes VALUES (1, 'a', 0), (1, 'b', 1)")
+    with pytest.raises(InvalidRequest, match="differ in notes;"):
+        notes.move()
+    eu.sql("INSERT INTO notes VALUES (1, 'a', 1), (1, 'b', 0)")
+    with pytest.raises(InvalidRequest, match="differ in notes;"):
+        notes.move()
+
+
+def test_rows_that_cannot_be_deleted_are_not_copied(notes: Notes) -> None:
+    eu, us = notes.create("sqlite", "title text")
+    eu.sql("INSERT INTO notes VALUES (1, 'a')")
+    eu.sql("CREATE TRIGGER t BEFORE DELETE ON notes BEGIN SELECT RAISE(ABORT, 'kept'); END")
+    with pytest.raises(sa.exc.IntegrityError, match="kept"):
+        notes.move()
+    assert not us.rows()
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_a_dependent_row_cannot_change_while_it_is_copied(notes: Notes) -> None:
+    eu, us = notes.create("postgresql", "title text")
+    eu.sql("INSERT INTO notes VALUES (1, 'a')")
+    unlocked = []
+
+    @sa.event.listens_for(us.engine, "before_cursor_execute", named=True)
+    def look(statement: str, **_: object) -> None:
+        if statement.startswith("INSERT") and "notes" in statement:
+            unlocked.append(eu.sql("SELECT * FROM notes FOR NO KEY UPDATE SKIP LOCKED").all())
+
+    notes.move()
+    assert unlocked == [[]]
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_postgresql_keeps_dates_and_intervals_in_any_style(notes: Notes) -> None:
+    eu, us = notes.create("postgresql", "day date, span interval")
+    eu.sql("INSERT INTO notes VALUES (1, '2015-02-03', '-1 day -5 seconds')")
+    with eu.engine.begin() as pooled:
+        pooled.exec_driver_sql("SET DateStyle = 'SQL, DMY'; SET IntervalStyle = sql_standard")
+    notes.move()
+    assert us.sql("SELECT * FROM notes").all() == [(1, date(2015, 2, 3), -timedelta(1, 5))]
+
+
+@pytest.mark.parametrize("vendor", MYSQLS)
+def test_mysql_keeps_floats_automatic_times_and_its_time_zone(notes: Notes, vendor: str) -> None:
+    eu, us = notes.create(
+        vendor,
+        "id integer PRIMARY KEY, parent integer, size float, changed datetime ON UPDATE now(), "
+        "FOREIGN KEY (parent) REFERENCES notes (id)",
+    )
+    eu.sql("INSERT INTO notes VALUES (1, 1, 1, 16777215, '2015-02-03')")  # a circle needs an UPDATE
+    notes.move()
+    assert us.sql("SELECT parent, size + 0e0, year(changed) FROM notes").one() == (
+        1,
+        16777215,
+        2015,
+    )
+    with eu.engine.connect() as pooled:
+        assert pooled.exec_driver_sql("SELECT @@time_zone").scalar() == "+02:00"
