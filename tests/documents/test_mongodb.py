@@ -100,6 +100,20 @@ def test_a_sweep_finds_a_sign_up_that_commits_just_before_it_takes_the_lock(site
     assert swept == [Swept(committed=1, rolled_back=0, open=0)]
 
 
+def test_a_sweep_that_cannot_commit_its_lock_frees_no_name(site: Site) -> None:
+    """A former primary grants the lock although the sign-up is open on its successor."""
+
+    async def fail(_: Callable[[], Any]) -> None:
+        raise TimeoutError("no majority")
+
+    with site.dying("commit", after=False):
+        site.users.create({"_id": "1", **ALICE})
+    assert not site.raw.find_one()
+    with site.around("commit", fail), pytest.raises(errors.DocumentsSkipped, match="no majority"):
+        site.users.sweep(grace=0)
+    assert site.users.sweep(grace=0) == Swept(committed=0, rolled_back=1, open=0)
+
+
 def expire(site: Site) -> None:
     """Deletes the document "1" as its TTL index would, but without the wait of a minute."""
     site.raw.create_index("unverified_since", expireAfterSeconds=3600)
@@ -124,7 +138,9 @@ def test_the_name_of_an_expired_document_gets_the_hold_back_of_its_policy(site: 
     assert raised.value.refusal is Refusal.HELD_BACK
 
 
-@pytest.mark.parametrize("doubt", ("no index", "exists", "shared", "another label", "replaced"))
+@pytest.mark.parametrize(
+    "doubt", ("no index", "exists", "shared", "moving", "another label", "replaced")
+)
 def test_a_name_stays_taken_unless_its_document_has_surely_expired(site: Site, doubt: str) -> None:
     holder = site.other().open(database="us") if doubt == "another label" else site.users
     holder.create({"_id": "1", **ALICE})
@@ -132,6 +148,10 @@ def test_a_name_stays_taken_unless_its_document_has_surely_expired(site: Site, d
         site.insert(_id="2", **ALICE)
         site.users.reconcile(fix=True)
         assert site.names.lookup("user:alice").shared_with
+    if doubt == "moving":
+        site.names.update(
+            "user:alice", "1", database="eu", moving_from="us", identity=site.users.identity()
+        )
     if doubt == "replaced":
         site.raw.drop()
     expire(site)
@@ -139,9 +159,11 @@ def test_a_name_stays_taken_unless_its_document_has_surely_expired(site: Site, d
         site.raw.drop_indexes()
     if doubt == "exists":
         site.insert(_id="1", **ALICE)
+    before = site.names.lookup("user:alice")
     with pytest.raises(errors.NameRefused):
         site.users.create(ALICE)
     assert site.held() == {"user:alice": "1"}
+    assert site.names.lookup("user:alice") == before
 
 
 def test_a_record_that_changes_during_the_search_for_its_document_is_kept(site: Site) -> None:
@@ -156,3 +178,20 @@ def test_a_record_that_changes_during_the_search_for_its_document_is_kept(site: 
     with site.around("origin", after_a_repair), pytest.raises(errors.NameRefused):
         site.users.create(ALICE)
     site.assert_has(alice="1")
+
+
+def test_a_name_that_becomes_pending_is_not_released(site: Site, monkeypatch: Any) -> None:
+    site.users.create({"_id": "1", **ALICE})
+    expire(site)
+
+    async def after_a_claim(call: Callable[[], Any]) -> bool:
+        site.names.claims.claim(
+            "open", "eu", "1", old_name="user:alice", identity=site.users.identity()
+        )
+        return await call()
+
+    released = []
+    monkeypatch.setattr(site.names, "release", lambda name, *_, **__: released.append(name))
+    with site.around("expires_documents", after_a_claim), pytest.raises(errors.NameRefused):
+        site.users.create(ALICE)
+    assert not released

@@ -641,6 +641,21 @@ test("an upsert updates the document that another upsert has just created", asyn
   await refusedAt(Other.updateOne({ username }, {}, { upsert: true }), "username");
 });
 
+test("an upsert in bulkWrite claims the name in its filter", async () => {
+  const username = name();
+  await User.bulkWrite([
+    { updateOne: { filter: { username }, update: { age: 20 }, upsert: true } },
+  ]);
+  await held({ [username]: true });
+});
+
+test("an upsert without an acknowledgement updates an existing document once", async () => {
+  const { username } = await User.create({ username: name() });
+  const options = { upsert: true, writeConcern: { w: 0 } };
+  await User.updateOne({ username }, { $inc: { visits: 1 } }, options);
+  assert.equal((await User.findOne({ username })).visits, 1);
+});
+
 test("insertMany and upserts generate slugs, also nested and with a scope", async () => {
   const fields = { "url.slug": slug("page", { populateFrom: "title", scope: "site" }) };
   const Page = await modelOf(
@@ -702,6 +717,8 @@ test("what is not supported is refused when the model is made", () => {
   );
   wrong(() => modelWith(schemaOf({ username: { type: String, index: partial } })), /applies only/);
   wrong(() => modelWith(schemaOf({ username: String }, undefined, { capped: 1024 })), /capped/);
+  const timeseries = { timeField: "at" };
+  wrong(() => modelWith(schemaOf({ username: String }, undefined, { timeseries })), /timeseries/);
   wrong(
     () => modelWith(new Schema({})).discriminator(unique("M"), schemaOf({ username: String })),
     /base schema/,
