@@ -19,6 +19,7 @@ import pytest
 
 from namestore import PRESETS, HoldBack, NameStore
 from namestore._config import CallersConfig, TokenConfig
+from namestore.errors import Unavailable
 from namestore.localcluster.process import HOST
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually
@@ -49,6 +50,13 @@ CREATE_ROLE, SET_UP = re.findall(r"(?s)```sql\n(.*?)```", GUIDE.read_text("utf-8
     "\n", 1
 )
 
+# A pg_dump that dies in the middle of its rows.
+DYING_DUMP = """pg_dump() {
+    cut='/carol/,$d; /^COPY namestore_data.rules/,$d'
+    command pg_dump "$@" | sed "$cut"; sed -i.old "$cut" ./*.sql; return 1
+}
+"""
+
 
 def has_pglogical() -> bool:
     return (program_of_postgres("postgres").parents[1] / "lib/pglogical.so").exists()
@@ -75,6 +83,7 @@ class World:
         endpoints = os.environ["NAMESTORE_ENDPOINTS"]
         self.agents = {each: Agent(endpoints, directory / f"{each}.log") for each in ("a1", "a2")}
         self.tokens = {EU: "eu", US: "us", NEW_EU: "eu"}
+        self.interrupts = False
 
     def close(self) -> None:
         for agent in self.agents.values():
@@ -127,6 +136,18 @@ class World:
         with token("successor" if "--replaces" in words else self.tokens[place]):
             return run_cli(*shlex.split(self.real(words)))
 
+    def _interrupt(self, words: str) -> None:
+        """Stops `protect --replaces` when the registry has changed, but the database has not."""
+        replace_label = type(self.names.databases).replace
+
+        def stop(*arguments: Any, **options: Any) -> None:
+            replace_label(*arguments, **options)
+            raise Unavailable("the answer was lost")
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(type(self.names.databases), "replace", stop)
+            assert "the answer was lost" in self._cli(words).text
+
     def shell(self, command: str, text: str = "") -> None:
         done = subprocess.run(
             ["/bin/bash", "-o", "pipefail", "-c", self.real(command)],
@@ -143,7 +164,8 @@ class World:
         """Runs the commands and the SQL of a section. Yields each after it has run."""
         text = (GUIDES / f"protect-{guide}.md").read_text("utf-8")
         section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-        pattern = r"(?m)```(?:sql|postgresql|text)\n([^`]*)```|^    (.*)|\(#end-a-subscription\)"
+        pattern = r"(?m)```(?:sql|postgresql|text)\n([^`]*)```|\(#end-a-subscription\)"
+        pattern += r"|^    (pg_dump .*\n    .*|.*)"
         for sql, command in re.findall(pattern, section):
             words = command.removeprefix("namestore-cli ")
             if sql:
@@ -154,10 +176,14 @@ class World:
             elif words.startswith("agent "):
                 self.start_agent(words.split()[1].partition("@")[2])
             elif words != command:
+                if self.interrupts and "--replaces" in words:
+                    self._interrupt(words)
                 ran = self._cli(words)
                 is_shared = ran.code == 1 and re.search(r"(?s)shared: (\d).*conflicts \1", ran.text)
                 assert ran.code == 0 or is_shared, ran.text
             else:
+                if "--data-only" in command:  # a part of the rows must not pass for all
+                    self.shell(f"{DYING_DUMP}! {{ {command}; }}")
                 self.shell(command)
             yield sql or command
 
@@ -272,6 +298,7 @@ def test_moving_a_tenant_frees_no_name(world: World) -> None:
 
 
 def test_an_upgrade_frees_no_name(world: World) -> None:
+    world.interrupts = True
     world.create(EU, SERIAL)
     world.sql(EU, f"INSERT INTO users {PEOPLE}")
     assert world.protect(EU).code == 0
