@@ -121,6 +121,9 @@ def test_a_sweep_heals_lost_commits(
     assert site.held() == ["page:about", "page:home", "page:new"]
     assert [each.database for each in namestore.lookup("page:home").shared_with] == ["eu"]
 
+    rename(site, "about", None)
+    assert "page:about" not in site.held()
+    site.database.sweep()  # only this sweep reads the row
     statements: list[str] = []
     sa.event.listen(site.engine, "before_cursor_execute", lambda *all_: statements.append(all_[2]))
     site.database.sweep()

@@ -89,7 +89,8 @@ def test_reports_are_kept_and_an_owner_prefix_has_one_label(names: NameStore) ->
     with pytest.raises(InvalidRequest, match="'eu' has the same owner prefix"):
         report("us", "other", uses={"post": ["eu."]})
     assert names.databases.get("us") is None
-    report("eu", "db", forgets=["user"])
+    assert names.databases.replace("eu", "dump").namespaces[0].comparison is None
+    report("eu", "dump", forgets=["user"])
     report("us", "other", uses={"post": ["eu."]})
 
 
@@ -177,6 +178,32 @@ def test_healing_opens_only_the_hold_backs_of_lost_sign_ups(names: NameStore) ->
     for name, owner in (("user:lost-a", "lost-a"), ("user:gone-a", "stranger")):
         with pytest.raises(NameNotFound):
             names.release(name, owner, lost=True, **PROMOTED)
+
+
+@pytest.mark.parametrize("has_row", (False, True))
+def test_healing_comes_back_to_a_pending_name(names: NameStore, has_row: bool) -> None:
+    """The failover loses a deletion, or else a sign-up."""
+
+    class Survivors(RowSource):
+        def of_owners(self, owners: object) -> list[Row]:
+            return [Row(0, "mail:a", "ann", "eu")] * has_row
+
+        def has_all_rows(self) -> bool:
+            return True
+
+    write(names, EU, "ann", "", "mail:a")
+    if has_row:
+        write(names, EU, "ann", "mail:a", "")
+        names.claims.claim("open", owner="bob", names=["mail:a"], **US)
+    else:
+        names.claims.claim("open", owner="ann", old_name="mail:a", **EU)
+    fail_over(names)
+    since, position = names.databases.get("eu").since_revision, 0
+    for _ in range(2):
+        sources = {"mail": Survivors(print)}
+        position, _ = heal(names, "eu", "db/2", position, sources, release_until=since)
+        names.claims.settle(rolled_back=["open"], **(US if has_row else PROMOTED))
+    assert [each.owner for each in names.list()] == ["ann"] * has_row
 
 
 def test_a_lost_copy_leaves_the_name_with_its_original(names: NameStore) -> None:

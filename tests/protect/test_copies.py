@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Callable
 
 import psycopg
 import pytest
 
-from namestore import NameStore
+from namestore import NameStore, aio
 from namestore.protect import schema
+from namestore.protect.label import Label
+from namestore.protect.settler import Database, Settler
 from tests.support.eventually import eventually
 from tests.support.protected import TAKEN, Site, assert_agree, held, new_table, refusal
 
@@ -105,6 +108,21 @@ def test_an_old_snapshot_cannot_unprotect_a_copy_that_has_become_the_original(
     (old := copy.connect()).execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
     copy.protect(f"{t}.name", "--replaces")
     assert refusal(old, UNPROTECT).sqlstate == "40001"
+
+
+async def test_the_agent_of_a_dump_takes_no_free_label(site: Site, new_site: NewSite) -> None:
+    await asyncio.to_thread(new_table, site)
+    copy = restored(new_site, site)
+    copy.root.execute("UPDATE namestore_data.settings SET database = 'free'")
+    async with aio.NameStore(site.endpoints, timeout=60) as names:
+        database = Database(copy.url)
+        label = Label(names, database, Settler(names, database, 60), 60)
+        reporting = asyncio.create_task(label.keep_reporting())
+        await label.next_report()
+        reporting.cancel()
+        await database.close()
+        assert database.copy
+        assert await names.databases.get("free") is None
 
 
 def test_unprotect_works_in_a_copy_of_the_schema(site: Site, new_site: NewSite) -> None:

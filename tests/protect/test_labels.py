@@ -11,6 +11,8 @@ import pytest
 from namestore import PRESETS, NameStore
 from namestore._config import dev_config
 from namestore.backup.rebuild import NEWEST
+from namestore.claims import SOURCES
+from namestore.protect.settler import Database
 from namestore.server.recovery.restore import restore
 from tests.support.eventually import eventually
 from tests.support.postgres import Postgres
@@ -107,6 +109,27 @@ def test_healing_releases_nothing_during_a_gap(names: NameStore, site: Site) -> 
     with lost(names, site, t):
         site.run(f"UPDATE {t} SET name = 'new'")
     assert held(names, t).keys() == {"old", "new"}
+
+
+def test_healing_releases_nothing_that_a_field_may_have(names: NameStore, site: Site) -> None:
+    t = new_table(site, options=("--owner-prefix", ""))
+    site.run(f"""
+        CREATE TABLE {SOURCES} (namespace, schema_name, table_name, column_name)
+        AS VALUES ('{t}', 'public', 'teams', 'name')""")
+    with lost(names, site, t):
+        identity = names.databases.get(site.name).identity
+        names.adopt([(f"{t}:reds", "7")], database=site.name, identity=identity)
+    assert held(names, t).keys() == {"reds"}
+
+
+@pytest.mark.parametrize(
+    ("hosts", "reported"),
+    (("localhost", ()), ("%2Frun", ()), ("db:1", ("db:1",)), ("a:1,b:2", ("a:1", "b:2"))),
+)
+def test_an_agent_reports_no_address_that_a_clone_has_too(
+    hosts: str, reported: tuple[str, ...]
+) -> None:
+    assert Database(f"postgresql://{hosts}/eu").hosts == reported
 
 
 def test_a_restart_together_with_the_agent_needs_no_person(names: NameStore, site: Site) -> None:

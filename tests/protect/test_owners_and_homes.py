@@ -19,6 +19,7 @@ from tests.support.protected import (
     held,
     new_table,
     outcome,
+    refusal,
     table_name,
 )
 
@@ -104,6 +105,14 @@ def test_a_move_needs_a_trusted_role_and_a_source(names: NameStore, eu: Site, us
     us.run(f"DELETE FROM {t}")
     assert held(names, t).keys() == {"ann"}
     assert [(e.database, e.moving_from) for e in names.list(f"{t}:")] == [(eu.name, "")]
+
+
+def test_a_move_with_serial_ids_asks_for_uuids(eu: Site, us: Site) -> None:
+    t = new_table(eu, us, options=("--trust", us.app_role))
+    eu.run(copy := f"INSERT INTO {t} VALUES (1, 'ann')")
+    options = f"-c namestore.from_database={eu.name}"
+    with psycopg.connect(us.url_of(us.app_role), options=options, autocommit=True) as mover:
+        assert "UUIDs" in str(refusal(mover, copy).message_hint)
 
 
 def test_only_its_home_changes_the_name_of_a_row(names: NameStore, eu: Site) -> None:
