@@ -191,14 +191,16 @@ class World:
         ((written,),) = run("SELECT pg_current_wal_lsn()")
         has_followed = f"SELECT 1 FROM pg_stat_replication WHERE replay_lsn >= '{written}'"
         eventually(partial(run, has_followed), "replication", PATIENCE, 0.2)
-        run("ALTER ROLE replicator NOLOGIN")
+        # This line admits no standby. Patroni restores the file when it starts the server again,
+        # and needs a replication connection to it to see that it must be rewound.
+        ((file,),) = run("SHOW hba_file")
+        run(f"COPY (SELECT 'host all all {HOST}/32 trust') TO '{file}'; SELECT pg_reload_conf()")
         end = "SELECT pg_terminate_backend(pid) FROM pg_stat_replication"
         eventually(lambda: not run(end), "the end of replication", PATIENCE, 0.2)
         lost = self.sign_up(self.eu)
         self.patroni.power_off(old)
         yield
         self.patroni.wait_for(new, "primary")
-        run("ALTER ROLE replicator LOGIN")
         assert lost not in {name for name, _, _ in self.rows()}
 
     def recover(self) -> None:
