@@ -50,4 +50,6 @@ def is_allowed(txn: Transaction, name: str, judgements: Iterable[Judgement], row
 
 def had_name(txn: Transaction, name: str, row: Row) -> bool:
     """Whether the feed knows that a row had a name, even if other owners have had it since."""
-    return bool(row.owner and row.database and txn.get(keys.evidence_key(name, row)))
+    if not (row.owner and row.database):
+        return False
+    return keys.spelling_key(name, row) in txn.evidence(keys.evidence_key(name, row))

@@ -146,9 +146,9 @@ def _remove_chunk(txn: Transaction, first: int) -> int:
             txn.changes[keys.holding_key(name, first + place)] = None
     noted = {keys.evidence_key(name, row): first + place for place, name, row in chunk.rows}
     txn.prefetch(noted)
-    for key, revision in noted.items():
-        if txn.get(key) == keys.number(revision):
-            txn.put(key, None)
+    for key, last in noted.items():
+        later = {each: revision for each, revision in txn.evidence(key).items() if revision > last}
+        txn.put(key, encode(later) if later else None)
     if chunk.skipped and txn.restored is not None:
         txn.restored = txn.restored._replace(skipped=txn.restored.skipped - chunk.skipped)
     return first + len(chunk.kinds) + chunk.skipped

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from namestore.core import keys
 from namestore.core.commands import (
@@ -109,3 +110,24 @@ def test_evidence_ends_with_its_event(registry: RegistryDriver) -> None:
     registry.pass_hours(1)
     registry.decide(KeepEvents(b"k", 1000, 1000))
     assert key not in registry.state.content
+
+
+@pytest.mark.parametrize(
+    ("later_spellings", "by_staff", "wanted", "verdict"),
+    (
+        (31, False, "first", Verdict.SHARED),
+        (32, False, "first", Verdict.TAKEN),
+        (1, True, "first", Verdict.TAKEN),
+        (1, False, "never used", Verdict.TAKEN),
+    ),
+)
+def test_evidence_covers_a_rows_recent_spellings_until_staff_remove_the_name(
+    later_spellings: int, by_staff: bool, wanted: str, verdict: Verdict
+) -> None:
+    registry = RegistryDriver()
+    for number, written in enumerate(("first", *map(str, range(later_spellings)))):
+        registry.decide(register([replace(row("ann"), request_id=b"%d" % number, written=written)]))
+        skip = by_staff and number == later_spellings
+        registry.decide(Release(b"r%d" % number, "user:a", "ann", skip_hold_back=skip))
+    registry.decide(register([row("bob")]))
+    assert registry.decide(register([replace(row("ann"), written=wanted)]))[0].verdict is verdict
