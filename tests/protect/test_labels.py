@@ -182,6 +182,22 @@ def test_a_clone_is_refused_until_it_replaces_its_original_and_that_can_be_undon
         assert_agree(names, t, site)
 
 
+def test_a_successor_can_restart_before_its_agent_has_reported(
+    names: NameStore, site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    t = new_table(site)
+    site.agents[0].kill()
+    names.databases.replace(site.name, "former/server")
+    monkeypatch.setattr("namestore.protect.routes.wait_for_agent", lambda *_, **__: None)
+    site.protect(f"{t}.name", "--replaces")
+    site.server.kill()
+    site.server.start()
+    site.start_agents()
+    reconnect(site)
+    insert = f"INSERT INTO {t} (name) VALUES ('ann')"
+    eventually(lambda: outcome(site.app, insert) == "ok", "a sign-up", 60, 0.2)
+
+
 def test_a_second_database_cannot_use_a_label(
     names: NameStore, us: Site, new_site: NewSite
 ) -> None:

@@ -11,6 +11,7 @@ import pytest
 from namestore import NameStore
 from namestore.errors import Unavailable
 from namestore.protect import rows as protected_rows
+from tests.support.eventually import eventually
 from tests.support.protected import (
     TAKEN,
     USERS,
@@ -73,6 +74,19 @@ def test_an_interrupted_change_of_owners_continues(
     assert held(names, t) == rows | {"bob": f"{eu.name}.{t}.2"}
     eu.protect(*words, "--release")
     assert held(names, t) == rows
+
+
+def test_agents_repair_nothing_during_a_change_of_owners(names: NameStore, eu: Site) -> None:
+    t = new_table(eu)
+    eu.run(f"INSERT INTO {t} VALUES (1, 'ann')")
+    owner, rule = held(names, t)["ann"], f"WHERE namespace = '{t}'"
+    is_idle = f"SELECT 1 FROM namestore_data.rules {rule} AND compare_at > now()"
+    eu.root.execute(f"UPDATE namestore_data.rules SET former_prefix = 'former.' {rule}")
+    eventually(lambda: eu.run(is_idle), "no comparison is due", 60)
+    names.release(f"{t}:ann", owner)
+    eu.root.execute(f"UPDATE namestore_data.rules SET compare_at = now() {rule}")
+    eventually(lambda: eu.run(is_idle), "the comparison", 60)
+    assert not held(names, t)
 
 
 def test_an_invalid_name_stops_no_change_of_owners(eu: Site) -> None:
