@@ -14,6 +14,7 @@ import logging
 import os
 import sys
 import time
+from contextlib import suppress
 from logging.handlers import QueueHandler, QueueListener
 from queue import SimpleQueue
 from typing import Any, Literal, TextIO, cast
@@ -199,7 +200,8 @@ def flush() -> bool:
     """
     handlers = logging.getLogger().handlers
     for handler in handlers:
-        handler.flush()
+        with suppress(OSError, ValueError):  # the process must end even if its log is closed
+            handler.flush()
     return all(handler.is_written for handler in handlers if isinstance(handler, _Aside))
 
 

@@ -127,3 +127,11 @@ def test_the_library_logs_nothing_until_configured(capfd: pytest.CaptureFixture[
     root.handlers[:] = [logging.NullHandler()]
     logs.get_logger("namestore.test").info("client.connected")
     assert capfd.readouterr() == ("", "")
+
+
+def test_a_closed_log_does_not_keep_a_process_from_ending(monkeypatch: pytest.MonkeyPatch) -> None:
+    with io.TextIOWrapper(io.BytesIO()) as stream:
+        handler = logging.StreamHandler(stream)
+    with monkeypatch.context() as patch:
+        patch.setattr(logging.getLogger(), "handlers", [handler])
+        assert logs.flush()
