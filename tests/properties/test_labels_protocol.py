@@ -66,13 +66,15 @@ def reported(s: Fleet, who: str, is_silent: bool, without: str) -> Fleet:
         {"tickets": 0, "more than silence": 99}.get(without, server.ticket),
         0 if without == "timelines" else server.timeline,
         "" if without == "the agent's URL" else server.previous,
-        server.address,
+        server.address if s.hosts else "localhost",
         () if without == "hosts" else s.hosts,
     )
-    holder = replace(s.holder, ticket=1) if without == "tickets" else s.holder
+    holder = replace(s.holder, ticket=1, arrived_with=None) if without == "tickets" else s.holder
     closure = 0 if without == "doubt" else s.closure
     is_silent = is_silent or without == "silence"
-    holder = after_report(holder, server.identity, state, is_silent=is_silent, closure=closure)
+    holder = after_report(
+        holder, (), server.identity, state, now_ms=0, is_silent=is_silent, closure=closure
+    )
     if who == "production":
         s = s._replace(shown=max(s.shown, server.ticket), has_reported=True)
     if admits(holder, server.identity):
@@ -86,10 +88,16 @@ def reported(s: Fleet, who: str, is_silent: bool, without: str) -> Fleet:
 def ranked(s: Fleet) -> Fleet:
     """Only the order of tickets matters, so there are finitely many states."""
     parts = s.holder, s.production, s.copy, s.backup
-    rank = sorted({0, s.shown, *(each.ticket for each in parts if each)}).index
+    last = [each.arrived_with[1] for each in (s.holder, s.backup) if each and each.arrived_with]
+    rank = sorted({0, s.shown, *last, *(each.ticket for each in parts if each)}).index
+
+    def with_ranks(holder: Holder) -> Holder:
+        shown = holder.arrived_with and (holder.arrived_with[0], rank(holder.arrived_with[1]))
+        return replace(holder, ticket=rank(holder.ticket), arrived_with=shown)
+
     return s._replace(
-        holder=replace(s.holder, ticket=rank(s.holder.ticket)),
-        backup=s.backup and replace(s.backup, ticket=rank(s.backup.ticket)),
+        holder=with_ranks(s.holder),
+        backup=s.backup and with_ranks(s.backup),
         production=s.production._replace(ticket=rank(s.production.ticket)),
         copy=s.copy and s.copy._replace(ticket=rank(s.copy.ticket)),
         shown=rank(s.shown),

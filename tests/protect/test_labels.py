@@ -12,6 +12,7 @@ from namestore import PRESETS, NameStore
 from namestore._config import dev_config
 from namestore.backup.rebuild import NEWEST
 from namestore.claims import SOURCES
+from namestore.protect import install
 from namestore.protect.settler import Database
 from namestore.server.recovery.restore import restore
 from tests.support.eventually import eventually
@@ -188,6 +189,8 @@ def test_a_successor_can_restart_before_its_agent_has_reported(
     t = new_table(site)
     site.agents[0].kill()
     names.databases.replace(site.name, "former/server")
+    with install.connected(site.url) as db, install.entered(db) as settings:
+        names.databases.replace(site.name, settings.server)  # as by a `protect` that was killed
     monkeypatch.setattr("namestore.protect.routes.wait_for_agent", lambda *_, **__: None)
     site.protect(f"{t}.name", "--replaces")
     site.server.kill()
@@ -212,10 +215,13 @@ def test_a_second_database_cannot_use_a_label(
     assert t not in [each.name for each in names.databases.get(us.name).namespaces]
 
 
+@pytest.mark.parametrize("is_half_done", (False, True))
 def test_an_admitted_dump_heals_and_ends_the_claims_of_its_original(
-    names: NameStore, site: Site, new_site: NewSite
+    names: NameStore, site: Site, new_site: NewSite, is_half_done: bool
 ) -> None:
+    """Its agent and its server crash just as it is admitted."""
     t = new_table(site)
+    site.wait_for_reports()
     site.run(f"INSERT INTO {t} (name) VALUES ('ann')")
     site.server.run("pg_dump", "-Fc", "-f", site.name, site.url_of("postgres"))
     site.run(f"DELETE FROM {t}")
@@ -227,7 +233,14 @@ def test_an_admitted_dump_heals_and_ends_the_claims_of_its_original(
     copy.use_own_agents()
     (refused,) = eventually(lambda: names.databases.get(site.name).refused, "a refused copy", 60)
     assert refused.address.endswith(f":{site.server.port}")
+    copy.agents[0].kill()
     names.databases.replace(site.name, refused.identity)
+    if is_half_done:
+        install.make_original(copy.url, refused.identity)
+    site.server.kill()
+    site.server.start()
+    reconnect(copy)
+    copy.start_agents()
     wait_until_healed(names, copy)
     copy.run(f"INSERT INTO {t} (name) VALUES ('bob')")
     assert_agree(names, t, copy)

@@ -23,7 +23,7 @@ from namestore.core.commands import (
     ResetDatabase,
 )
 from namestore.core.identities import database_in
-from namestore.core.labels import admits, after_report
+from namestore.core.labels import Copies, admits, after_refusal, after_report, successor
 from namestore.core.values import Holder
 from tests.properties.registry_model import Answer, Holding, RegistryModel
 from tests.simulation.watch import Violation
@@ -48,6 +48,7 @@ class LabelModel(RegistryModel):
 
     def _forget_label(self) -> None:
         self._holder, self._interval_ms = Holder(), 5000
+        self._refused: Copies = ()
         self._created_ms = self._heard_ms = self._taken_at = 0
         self._compared_at: int | None = None  # None: it has no namespace
 
@@ -83,17 +84,30 @@ class LabelModel(RegistryModel):
         old = new = self._holder
         if isinstance(command, ReplaceDatabase):
             self._replacements.add(command.request_id)
-            new = old if admits(old, identity) else Holder(identity, now_ms)
+            new = old if admits(old, identity) else successor(self._refused, identity, now_ms)
             new, self._heard_ms = replace(new, confirmed_in=closure), now_ms
         elif isinstance(command, ReportDatabase):
             is_silent = now_ms - max(self._heard_ms, closure // 1000) >= 3 * self._interval_ms
-            new = after_report(old, identity, command.server, is_silent=is_silent, closure=closure)
+            new = after_report(
+                old,
+                self._refused,
+                identity,
+                command.server,
+                now_ms=self.time_ms,
+                is_silent=is_silent,
+                closure=closure,
+            )
         self._holder, has_moved = new, new.identity != old.identity
         self._taken_at = self.revision if has_moved else self._taken_at
         is_other = database_in(new.identity) != database_in(old.identity)
         if is_other or (closure and (has_moved or new.is_outdated)):
             self._compared_at = self._compared_at and 0
+        self._refused = tuple(
+            each for each in self._refused if not admits(new, each.server.identity)
+        )
         if new.identity != identity or new.is_outdated:
+            server = getattr(command, "server", None)
+            self._refused = after_refusal(self._refused, identity, server, self.time_ms)
             return False
         if isinstance(command, ReportDatabase):
             ((_, found),) = command.compared

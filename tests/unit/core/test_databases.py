@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from namestore.core.commands import (
     Open,
     Release,
     Repair,
+    ReplaceDatabase,
     ReportDatabase,
     ServerState,
     Wanted,
@@ -52,12 +54,58 @@ def test_a_restarted_server_waits_for_silence_and_a_clone_waits_in_vain(
     registry.clock_ms += 5000
     newest = report(registry, "db/1", cloned).until_ms
     report(registry, "db/1", newest)
+    report(registry, "db/1", cloned)  # of a second agent, and late
     registry.clock_ms += 14_999
     assert report(registry, "db/2", newest).verdict is Verdict.WRONG_SERVER
     registry.clock_ms += 1
     assert report(registry, "db/clone", cloned).verdict is Verdict.WRONG_SERVER
     assert report(registry, "db/clone", newest + 1).verdict is Verdict.WRONG_SERVER  # never given
     assert report(registry, "db/2", newest).verdict is Verdict.ACCEPTED
+
+
+@pytest.mark.parametrize(
+    "steps",
+    (
+        "restart report replace",
+        "restart replace",
+        "replace restart",
+        "replace report restart",  # before it has stored its new ticket
+        "replace restart report restart",
+        "replace failover",
+    ),
+)
+def test_a_successor_needs_a_person_only_once_and_no_copy_overtakes_it(steps: str) -> None:
+    def is_accepted(identity: str, server: ServerState) -> bool:
+        registry.clock_ms += 15_000
+        (outcome,) = registry.decide(ReportDatabase("eu", identity, server=server))
+        return outcome.verdict is Verdict.ACCEPTED
+
+    server = ServerState(7, 2, address="a", hosts=("b",))
+    for database, (copy, is_known) in product(
+        ("db", "dump"),
+        (
+            (server, True),  # it is from the same backup, but has run beside the successor
+            (replace(server, address="staging"), False),
+            (replace(server, ticket=6), False),
+            (replace(server, ticket=9), False),  # as the former holder
+            (replace(server, timeline=1, address="b"), False),
+        ),
+    ):
+        registry, successor, state = RegistryDriver(), f"{database}/2", server
+        assert is_accepted("db/1", ServerState(9, 2, address="a"))
+        assert not (is_known and is_accepted(f"{database}/copy", copy))
+        assert not is_accepted(successor, state)
+        registry.decide(register([row("ann", successor)]))  # a refused call without a report
+        for step in steps.split():
+            if step == "replace":
+                registry.decide(ReplaceDatabase(b"r", "eu", f"{database}/2"))
+            elif step == "report":
+                is_accepted(successor, state)
+            else:
+                successor += "+"
+                state = ServerState(0, 3, address="b") if step == "failover" else state
+        assert not is_accepted(f"{database}/copy", copy)
+        assert is_accepted(successor, state)
 
 
 @pytest.mark.parametrize(
