@@ -147,8 +147,10 @@ def _remove_chunk(txn: Transaction, first: int) -> int:
     noted = {keys.evidence_key(name, row): first + place for place, name, row in chunk.rows}
     txn.prefetch(noted)
     for key, last in noted.items():
-        later = {each: revision for each, revision in txn.evidence(key).items() if revision > last}
-        txn.put(key, encode(later) if later else None)
+        known = txn.evidence(key)
+        later = {each: revision for each, revision in known.items() if revision > last}
+        if later != known:
+            txn.put(key, encode(later) if later else None)
     if chunk.skipped and txn.restored is not None:
         txn.restored = txn.restored._replace(skipped=txn.restored.skipped - chunk.skipped)
     return first + len(chunk.kinds) + chunk.skipped

@@ -215,9 +215,9 @@ def test_a_second_database_cannot_use_a_label(
     assert t not in [each.name for each in names.databases.get(us.name).namespaces]
 
 
-@pytest.mark.parametrize("is_half_done", (False, True))
+@pytest.mark.parametrize("is_failover", (False, True))
 def test_an_admitted_dump_heals_and_ends_the_claims_of_its_original(
-    names: NameStore, site: Site, new_site: NewSite, is_half_done: bool
+    names: NameStore, site: Site, new_site: NewSite, is_failover: bool
 ) -> None:
     """Its agent and its server crash just as it is admitted."""
     t = new_table(site)
@@ -229,13 +229,14 @@ def test_an_admitted_dump_heals_and_ends_the_claims_of_its_original(
     site.run(f"BEGIN; INSERT INTO {t} (name) VALUES ('open')")
     copy = new_site(site.server, like=site)
     site.server.run("pg_restore", "-e", "-d", copy.url_of("postgres"), site.name)
-    copy.start_agents()
+    other_host = f"@localhost:{site.server.port},"  # the same server under another address
+    copy.agents[0].start(copy.url.replace("@", other_host) if is_failover else copy.url)
     copy.use_own_agents()
     (refused,) = eventually(lambda: names.databases.get(site.name).refused, "a refused copy", 60)
     assert refused.address.endswith(f":{site.server.port}")
     copy.agents[0].kill()
     names.databases.replace(site.name, refused.identity)
-    if is_half_done:
+    if not is_failover:  # the agent's first step
         install.make_original(copy.url, refused.identity)
     site.server.kill()
     site.server.start()

@@ -104,8 +104,20 @@ def test_a_successor_needs_a_person_only_once_and_no_copy_overtakes_it(steps: st
             else:
                 successor += "+"
                 state = ServerState(0, 3, address="b") if step == "failover" else state
-        assert not is_accepted(f"{database}/copy", copy)
+        for _ in range(2):
+            assert not is_accepted(f"{database}/copy", copy)
         assert is_accepted(successor, state)
+
+
+def test_a_successor_can_restart_with_the_ticket_of_another_registry(
+    registry: RegistryDriver,
+) -> None:
+    foreign = report(registry, "db/1", 5).until_ms + 1
+    registry.clock_ms += 15_000
+    assert report(registry, "db/2", foreign).verdict is Verdict.WRONG_SERVER
+    registry.decide(ReplaceDatabase(b"r", "eu", "db/2"))
+    registry.clock_ms += 15_000
+    assert report(registry, "db/3", foreign).verdict is Verdict.ACCEPTED
 
 
 @pytest.mark.parametrize(
@@ -134,6 +146,7 @@ def test_the_comparison_of_a_former_primary_does_not_count(registry: RegistryDri
     registry = restored(registry, registry.clock_ms + 10**6)
     assert report(registry, "db/clone", 3).verdict is Verdict.WRONG_SERVER  # no silence yet
     assert report(registry, "db/1", 5).until_ms == 5
+    assert not registry.decide(ReportDatabase("eu", "db/1"))[0].until_ms  # `protect` gets no ticket
     compare(registry, "db/1")
     report(registry, "db/2", 9)
     assert registry.decide(Open())[0].verdict is Verdict.NOT_COMPARED
