@@ -54,7 +54,8 @@ def heal(names: NameStore, stamps: Stamps, run: Run, record: Database, skipped: 
     store, fields = stamps.collection.store, stamps.collection.fields
     sources = {each.namespace: _Documents(stamps, each, run, skipped) for each in fields}
     if record.replaced and not record.position:  # replacing sets it to 0
-        compare_all(names, record.label, sources)
+        if not compare_all(names, record.label, sources):
+            return
         names.databases.report(record.label, record.identity, position=record.revision)
     if store.keeps_position:
         key = f"position.{record.label}.{record.identity}"

@@ -9,7 +9,7 @@ from namestore.client.databases import Database
 from namestore.client.sync_client import NameStore
 from namestore.core.identities import database_in
 from namestore.errors import RevisionCompacted
-from namestore.reconcile import Report, reconcile
+from namestore.reconcile import Kind, Report, reconcile
 from namestore.reconcile._healing import heal
 from namestore.reconcile._source import RowSource
 
@@ -26,19 +26,25 @@ def catch_up(
     try:
         healed = heal(names, record.label, database_in(record.identity), position or 0, sources)
     except RevisionCompacted:
-        if position is not None:
-            compare_all(names, record.label, sources)
-        return record.revision
+        if position is None or compare_all(names, record.label, sources):
+            return record.revision
+        return position
     _log_differences(record.label, healed.report)
     return healed.position
 
 
-def compare_all(names: NameStore, label: str, sources: Mapping[str, RowSource]) -> None:
-    """Registers the missing names that need no exception, and logs all differences."""
+def compare_all(names: NameStore, label: str, sources: Mapping[str, RowSource]) -> bool:
+    """Registers the missing names that need no exception, and logs all differences.
+
+    Returns False if a missing name was pending, so that the next sweep must compare again.
+    """
+    is_decided = True
     for namespace, rows in sources.items():
         rows.may_adopt = False
         report = reconcile(names, namespace, rows, fix=True, databases=[label], shared=True)
         _log_differences(label, report)
+        is_decided &= not report.counts[Kind.PENDING]
+    return is_decided
 
 
 def _log_differences(label: str, report: Report) -> None:
