@@ -139,6 +139,22 @@ def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None
     assert (code, "has data" in str(refused["message"])) == (3, True)
 
 
+def test_a_backup_keeps_labels_and_the_former_names_of_rows(tmp_path: Path) -> None:
+    url, row = (tmp_path / "backups").as_uri(), ("user:ann", "a")
+    with embedded.open(tmp_path / "old") as names:
+        names.adopt([row], database="eu", identity="db")
+        names.claims.claim("c", "eu", "a", old_name="user:ann", identity="db")
+        names.claims.settle("eu", committed=["c"], identity="db")
+        names.register("user:ann", owner="b")
+    assert run(tmp_path / "old", "create", url)[0] == 0
+    assert run(tmp_path / "new", "restore", url)[0] == 0
+    with embedded.open(tmp_path / "new") as names:
+        assert [(each.label, each.identity) for each in names.databases.list()] == [("eu", "db")]
+        names.cluster.open(without=["eu"])
+        (result,) = names.adopt([row], database="eu", identity="db", may_override=False)
+        assert result.outcome == "shared"
+
+
 def test_a_backup_without_a_counter_is_refused(tmp_path: Path) -> None:
     """Its checksums are right. After a restore, the first release would stop every node."""
     url = (tmp_path / "backups").as_uri()

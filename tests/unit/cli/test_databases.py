@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from namestore import errors
+from namestore import Comparison, errors
 from tests.support.observed_store import ObservedStore, observed_store, run_cli
 
 
@@ -39,6 +39,17 @@ def test_the_list_shows_each_label_and_its_refused_copies(store: ObservedStore) 
         assert text in listed
     assert "staging" not in run_cli(store, "databases", "list", "us").stdout
     assert run_cli(store, "databases", "list", "ap").exit_code == 1
+
+
+def test_the_list_shows_sweeps_comparisons_and_counts(store: ObservedStore) -> None:
+    names = store.names
+    names.claims.claim("c2", "eu", "o", names=["user:new"], identity="eu-1")
+    names.adopt([("user:ann", "x"), ("user:bob", "y")], database="eu", identity="eu-1")
+    names.databases.report("eu", "eu-1", swept=True, compared=[Comparison("user", 0, 9, 4, 3, 2)])
+    listed = run_cli(store, "databases", "list", "eu").stdout
+    assert "never" not in listed
+    assert "pending=1  shared=2" in listed
+    assert "rows 9, matching 4, missing 3, other differences 2" in listed
 
 
 def test_the_only_copy_becomes_the_successor_after_a_yes(store: ObservedStore) -> None:
