@@ -108,9 +108,9 @@ def database_message(record: Database, meta: StateMeta) -> pb.Database:
         is_closed=bool(closure),
     )
     for copy in record.refused:
-        if meta.time_ms - copy.last_ms < _REFUSED_SHOWN_MS:
+        if meta.time_ms - copy.time_ms < _REFUSED_SHOWN_MS:
             address, _ = copy.server.arrived_with or ("", 0)
-            time = timestamp(copy.last_ms)
+            time = timestamp(copy.time_ms)
             message.refused.add(identity=copy.server.identity, address=address, time=time)
     for use in record.uses:
         added = message.namespaces.add(

@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from namestore import PRESETS, NameStore
+from namestore import PRESETS, NameStore, ServerState
 from namestore._config import dev_config
 from namestore.backup.rebuild import NEWEST
 from namestore.claims import SOURCES
+from namestore.errors import WrongDatabase
+from namestore.localcluster.process import HOST
 from namestore.protect import install
 from namestore.protect.settler import Database
 from namestore.server.recovery.restore import restore
@@ -215,9 +217,9 @@ def test_a_second_database_cannot_use_a_label(
     assert t not in [each.name for each in names.databases.get(us.name).namespaces]
 
 
-@pytest.mark.parametrize("is_failover", (False, True))
+@pytest.mark.parametrize("mishap", ("restart", "failover", "late failover"))
 def test_an_admitted_dump_heals_and_ends_the_claims_of_its_original(
-    names: NameStore, site: Site, new_site: NewSite, is_failover: bool
+    names: NameStore, site: Site, new_site: NewSite, mishap: str
 ) -> None:
     """Its agent and its server crash just as it is admitted."""
     t = new_table(site)
@@ -230,13 +232,16 @@ def test_an_admitted_dump_heals_and_ends_the_claims_of_its_original(
     copy = new_site(site.server, like=site)
     site.server.run("pg_restore", "-e", "-d", copy.url_of("postgres"), site.name)
     other_host = f"@localhost:{site.server.port},"  # the same server under another address
-    copy.agents[0].start(copy.url.replace("@", other_host) if is_failover else copy.url)
+    copy.agents[0].start(copy.url.replace("@", other_host) if mishap == "failover" else copy.url)
     copy.use_own_agents()
     (refused,) = eventually(lambda: names.databases.get(site.name).refused, "a refused copy", 60)
     assert refused.address.endswith(f":{site.server.port}")
     copy.agents[0].kill()
     names.databases.replace(site.name, refused.identity)
-    if not is_failover:  # the agent's first step
+    if mishap == "late failover":  # to a standby that lacks all that the agent has written since
+        former = ServerState(timeline=1, hosts=[f"{HOST}:{site.server.port}"], interval=0.5)
+        names.databases.report(site.name, refused.identity, server=former)
+    elif mishap == "restart":  # after the agent's first step
         install.make_original(copy.url, refused.identity)
     site.server.kill()
     site.server.start()
@@ -291,3 +296,18 @@ def test_the_agent_compares_if_a_restored_registry_has_opened_without_it(
         assert run_cli("--endpoints", node.endpoint, "cluster", "open", "--yes", *without).code == 0
         site.start_agents("--endpoints", node.endpoint)
         eventually(lambda: new.lookup(f"{t}:ann"), "the comparison", 60)
+
+
+def test_an_operator_can_confirm_a_holder_that_a_restored_registry_doubts(tmp_path: Path) -> None:
+    backup = (tmp_path / "backup").as_uri()
+    with served_node(tmp_path / "lost") as node:
+        assert run_cli("--endpoints", node.endpoint, "backup", "create", backup).code == 0
+    restore(backup, NEWEST, dev_config(tmp_path / "restored"), "dev")
+    with served_node(tmp_path / "restored") as node, NameStore(node.endpoint, timeout=60) as new:
+        new.databases.report("eu", "db/1", server=ServerState(5))
+        for identity, ticket in (("staging/1", 9), ("db/1", 5)):
+            with pytest.raises(WrongDatabase):
+                new.databases.report("eu", identity, server=ServerState(ticket))
+        words = "databases", "replace", "eu", "--identity", "db/1", "--yes"
+        assert run_cli("--endpoints", node.endpoint, *words).code == 0
+        new.databases.report("eu", "db/1", server=ServerState(5))

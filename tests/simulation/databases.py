@@ -84,7 +84,8 @@ class LabelModel(RegistryModel):
         old = new = self._holder
         if isinstance(command, ReplaceDatabase):
             self._replacements.add(command.request_id)
-            new = old if admits(old, identity) else successor(self._refused, identity, now_ms)
+            now_ms = max(now_ms, self._heard_ms + 1)
+            new = old if admits(old, identity) else successor(old, self._refused, identity, now_ms)
             new, self._heard_ms = replace(new, confirmed_in=closure), now_ms
         elif isinstance(command, ReportDatabase):
             is_silent = now_ms - max(self._heard_ms, closure // 1000) >= 3 * self._interval_ms

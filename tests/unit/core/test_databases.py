@@ -81,19 +81,18 @@ def test_a_successor_needs_a_person_only_once_and_no_copy_overtakes_it(steps: st
         return outcome.verdict is Verdict.ACCEPTED
 
     server = ServerState(7, 2, address="a", hosts=("b",))
-    for database, (copy, is_known) in product(
+    for database, copy in product(
         ("db", "dump"),
         (
-            (server, True),  # it is from the same backup, but has run beside the successor
-            (replace(server, address="staging"), False),
-            (replace(server, ticket=6), False),
-            (replace(server, ticket=9), False),  # as the former holder
-            (replace(server, timeline=1, address="b"), False),
+            replace(server, address="staging"),
+            replace(server, ticket=6),
+            replace(server, ticket=9),  # as the former holder
+            replace(server, timeline=1, address="b"),
         ),
     ):
         registry, successor, state = RegistryDriver(), f"{database}/2", server
         assert is_accepted("db/1", ServerState(9, 2, address="a"))
-        assert not (is_known and is_accepted(f"{database}/copy", copy))
+        assert not is_accepted("other/1", server)
         assert not is_accepted(successor, state)
         registry.decide(register([row("ann", successor)]))  # a refused call without a report
         for step in steps.split():
@@ -104,9 +103,51 @@ def test_a_successor_needs_a_person_only_once_and_no_copy_overtakes_it(steps: st
             else:
                 successor += "+"
                 state = ServerState(0, 3, address="b") if step == "failover" else state
-        for _ in range(2):
-            assert not is_accepted(f"{database}/copy", copy)
+        assert not is_accepted("other/1", server)
+        assert not is_accepted(f"{database}/copy", copy)
         assert is_accepted(successor, state)
+
+
+@pytest.mark.parametrize(
+    ("ticket", "before", "after"),
+    (
+        (7, "staging new", "staging"),
+        (7, "staging new staging", "restarted-staging"),
+        (7, "new restarted staging restarted", "staging"),
+        (9, "new", "1"),
+    ),
+)
+def test_a_copy_that_looks_like_the_successor_does_not_get_its_label(
+    registry: RegistryDriver, ticket: int, before: str, after: str
+) -> None:
+    report(registry, "db/1", 9)
+    for server in before.split():
+        registry.clock_ms += 1
+        report(registry, f"db/{server}", ticket)
+    registry.decide(ReplaceDatabase(b"r", "eu", "db/new"))
+    registry.clock_ms += 20_000
+    assert report(registry, f"db/{after}", ticket).verdict is Verdict.WRONG_SERVER
+
+
+def test_no_ticket_of_a_replaced_server_counts(registry: RegistryDriver) -> None:
+    newest = report(registry, "db/1", 9).until_ms
+    registry.decide(ReplaceDatabase(b"r", "eu", "db/new"))  # in the same millisecond
+    registry.clock_ms += 20_000
+    assert report(registry, "db/1", newest).verdict is Verdict.WRONG_SERVER
+
+
+def test_a_registry_that_has_forgotten_a_replacement_waits_for_the_successor(
+    registry: RegistryDriver,
+) -> None:
+    registry = restored(registry, registry.clock_ms + 10**6)
+    report(registry, "db/1", 5)
+    compare(registry, "db/1")
+    assert report(registry, "dump/1", 9).verdict is Verdict.WRONG_DATABASE
+    assert report(registry, "db/1", 5).verdict is Verdict.WRONG_SERVER
+    assert registry.decide(Open())[0].verdict is Verdict.NOT_COMPARED
+    registry.decide(ReplaceDatabase(b"r", "eu", "dump/1"))
+    compare(registry, "dump/1")
+    assert registry.decide(Open())[0].verdict is Verdict.ACCEPTED
 
 
 def test_a_successor_can_restart_with_the_ticket_of_another_registry(
