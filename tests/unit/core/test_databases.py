@@ -129,6 +129,22 @@ def test_a_copy_that_looks_like_the_successor_does_not_get_its_label(
     assert report(registry, f"db/{after}", ticket).verdict is Verdict.WRONG_SERVER
 
 
+def test_a_successor_that_was_replaced_at_once_does_not_come_back(registry: RegistryDriver) -> None:
+    report(registry, "db/1", 9)
+    for identity in ("db/mistaken", "db/meant"):
+        report(registry, identity, 7)
+        registry.decide(ReplaceDatabase(identity.encode(), "eu", identity))
+    registry.clock_ms += 20_000
+    assert report(registry, "db/mistaken", 7).verdict is Verdict.WRONG_SERVER
+
+
+def test_the_ticket_of_another_database_stops_no_restart(registry: RegistryDriver) -> None:
+    report(registry, "db/1", 5)
+    report(registry, "other/1", 9)
+    registry.clock_ms += 20_000
+    assert report(registry, "db/2", 5).verdict is Verdict.ACCEPTED
+
+
 def test_no_ticket_of_a_replaced_server_counts(registry: RegistryDriver) -> None:
     newest = report(registry, "db/1", 9).until_ms
     registry.decide(ReplaceDatabase(b"r", "eu", "db/new"))  # in the same millisecond
