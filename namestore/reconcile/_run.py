@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from copy import copy
 from datetime import datetime
 from functools import partial
+from itertools import groupby
 
 from namestore.client.sync_client import NameStore
 from namestore.client.values import Adoption, NameRecord
@@ -115,7 +116,7 @@ class Run:
         if is_closed and not has_match and not self._source.locks:
             self._refuse_other_rows(having(*_TAKING))
         step = self._step("correcting records", len(found))
-        correct = partial(_correct, self.labels)
+        correct = partial(_correct, self.labels, {})
         self._apply(correct, having(*taking), step)  # first: they can prevent missing names
         self._apply(_confirm, having(Kind.MISSING), step)
         self._apply(correct, having(Kind.WRONG_DATABASE), step)
@@ -263,10 +264,15 @@ class Run:
         differences: Iterable[Difference],
         step: Step,
     ) -> None:
+        def repair_in_turn(of_one_name: list[Difference]) -> None:
+            for each in of_one_name:
+                repair(self._names, each)
+
         with ThreadPoolExecutor(_CALLS_AT_ONCE) as threads:
             for page in pages(differences):
                 copies = [copy(each) for each in page]  # the caller reads the originals again
-                list(threads.map(partial(repair, self._names), copies))
+                groups = groupby(copies, lambda each: (each.record or each).name)
+                list(threads.map(repair_in_turn, (list(group) for _, group in groups)))
                 for each in copies:
                     self.report.add(each)
                 step.advance(len(page))
@@ -298,18 +304,22 @@ def _leaving(labels: Labels, difference: Difference, record: NameRecord) -> str 
     return None
 
 
-def _correct(labels: Labels, names: NameStore, difference: Difference) -> None:
+def _correct(
+    labels: Labels, fences: dict[str, int], names: NameStore, difference: Difference
+) -> None:
     """Releases a name, or gives it its row's owner and database, unless it has changed since.
 
     A row can give a name up and take it again without changing its `create_revision`.
+    A shared name can need several repairs, so `fences` has the revision of this run's last release.
     """
     if (record := difference.record) is None:
         return
-    name, owner, fence = record.name, difference.other_owner or "", record.mod_revision
+    name, owner = record.name, difference.other_owner or ""
+    fence = fences.get(name, record.mod_revision)
     try:
         if (label := _leaving(labels, difference, record)) is not None:
             identity = labels.identity(label)
-            names.release(
+            revision = names.release(
                 name,
                 owner,
                 database=label if identity or _shares_elsewhere(difference) else "",
@@ -318,6 +328,8 @@ def _correct(labels: Labels, names: NameStore, difference: Difference) -> None:
                 reconciling=True,
                 repair=True,
             )
+            if record.shared_with:
+                fences[name] = revision
         else:  # also an unknown database: the former owner's would release the name
             names.update(
                 name,

@@ -207,6 +207,16 @@ def test_release_keeps_a_shared_name_for_the_copy(
     assert [each.database for each in record.shared_with] == [us.name]
 
 
+def test_one_release_removes_all_owners_that_have_left_a_shared_name(
+    names: NameStore, eu: Site, us: Site
+) -> None:
+    t = with_copies("ann ann ann bob bob cat", eu, us)
+    us.try_protect(f"{t}.name", "--where", "region < 4")
+    eu.protect(f"{t}.name", "--where", "region = 6", "--release")
+    assert held(names, t).keys() == {"ann", "cat"}
+    assert [each.name for each in names.list(f"{t}:", database=eu.name)] == [f"{t}:cat"]
+
+
 def test_a_row_with_a_name_needs_a_home(eu: Site) -> None:
     eu.run(f"CREATE TABLE {(t := table_name())} {USERS}")
     eu.run(f"INSERT INTO {t} VALUES (1, NULL), (2, 'bob')")
