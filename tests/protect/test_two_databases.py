@@ -50,9 +50,9 @@ CREATE_ROLE, SET_UP = re.findall(r"(?s)```sql\n(.*?)```", GUIDE.read_text("utf-8
     "\n", 1
 )
 
-# A pg_dump that dies in the middle of its rows.
+# A pg_dump that dies in the middle of its rows or its schema.
 DYING_DUMP = """pg_dump() {
-    cut='/carol/,$d; /^COPY namestore_data.rules/,$d'
+    cut='/carol/,$d; /^COPY namestore_data.rules/,$d; /^CREATE TRIGGER/,$d'
     command pg_dump "$@" | sed "$cut"; sed -i.old "$cut" ./*.sql; return 1
 }
 """
@@ -182,7 +182,7 @@ class World:
                 is_shared = ran.code == 1 and re.search(r"(?s)shared: (\d).*conflicts \1", ran.text)
                 assert ran.code == 0 or is_shared, ran.text
             else:
-                if "--data-only" in command:  # a part of the rows must not pass for all
+                if command.startswith("pg_dump"):  # a part of a dump must not pass for all
                     self.shell(f"{DYING_DUMP}! {{ {command}; }}")
                 self.shell(command)
             yield sql or command
