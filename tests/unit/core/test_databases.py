@@ -145,6 +145,13 @@ def test_the_ticket_of_another_database_stops_no_restart(registry: RegistryDrive
     assert report(registry, "db/2", 5).verdict is Verdict.ACCEPTED
 
 
+def test_a_first_protect_that_its_server_did_not_survive_can_be_repeated() -> None:
+    registry = RegistryDriver()
+    reports = (ReportDatabase("eu", each) for each in ("db/1", "db/2", "other/1"))
+    verdicts = [registry.decide(each)[0].verdict for each in reports]
+    assert verdicts == [Verdict.ACCEPTED, Verdict.ACCEPTED, Verdict.WRONG_DATABASE]
+
+
 def test_no_ticket_of_a_replaced_server_counts(registry: RegistryDriver) -> None:
     newest = report(registry, "db/1", 9).until_ms
     registry.decide(ReplaceDatabase(b"r", "eu", "db/new"))  # in the same millisecond
