@@ -87,6 +87,13 @@ def test_a_replacement_can_be_repeated_and_undone(store: ObservedStore) -> None:
         refuse(store, former)
 
 
+def test_repeating_a_replacement_does_not_undo_it(store: ObservedStore) -> None:
+    for copy, code in (("dump", 0), ("eu-1/server", 1)):
+        refuse(store, copy)
+        result = run_cli(store, "databases", "replace", "eu", stdin="y\n")
+        assert (result.exit_code, holder(store)) == (code, "dump")
+
+
 def test_a_reset_shows_the_names_and_asks_first(store: ObservedStore) -> None:
     for options, code in (((), 1), (("--dry-run", "--yes"), 0)):
         result = run_cli(store, "databases", "reset", "eu", *options, stdin="n\n")
