@@ -283,6 +283,14 @@ def test_the_agent_compares_daily_and_if_the_feed_lacks_the_position(
         eventually(lambda: names.lookup(f"{t}:ann"), "the comparison", 60)
 
 
+def test_rows_that_remain_after_a_reset_get_their_names_back(names: NameStore, site: Site) -> None:
+    t = new_table(site)
+    site.run(f"INSERT INTO {t} (name) VALUES ('ann')")
+    assert_agree(names, t, site)
+    assert names.databases.reset(site.name).names == 1
+    eventually(lambda: names.lookup(f"{t}:ann"), "the comparison", 60)
+
+
 def test_the_agent_compares_if_a_restored_registry_has_opened_without_it(
     site: Site, tmp_path: Path
 ) -> None:
