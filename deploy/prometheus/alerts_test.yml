@@ -149,3 +149,41 @@ tests:
           - {labels: '{alertname="NamestoreComparisonOld", job="namestore", database="us"}', value: 1}
           - {labels: '{alertname="NamestoreCopyRefused", job="namestore", database="us"}', value: 1}
           - {labels: '{alertname="NamestoreNameShared", job="namestore"}', value: 1}
+
+  - name: two servers raise their alerts, and a failover does not
+    interval: 1m
+    input_series:
+      - {series: 'namestore_label_servers{job="namestore", database="eu"}', values: 1x26 2x3}
+      - {series: 'namestore_label_servers{job="namestore", database="us"}', values: 1x20 2x9}
+      - {series: 'namestore_agent_other_server_calls_total{job="agent-namestore-eu"}', values: 0x25 2x4}
+      - {series: 'namestore_agent_other_server_calls_total{job="agent-namestore-us"}', values: 0x5 1x20 2x3}
+    promql_expr_test:
+      - expr: count by (alertname, job, database, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="NamestoreTwoServers", job="namestore", database="us", severity="page"}', value: 1}
+          - {labels: '{alertname="NamestoreOtherServerRefused", job="agent-namestore-us", severity="page"}', value: 1}
+
+  - name: the alert for names without a row has the command that frees them
+    interval: 1m
+    input_series:
+      - {series: 'namestore_label_names_without_row{job="namestore", database="eu", namespace="post", protected="true"}', values: 0x30}
+      - {series: 'namestore_label_names_without_row{job="namestore", database="eu", namespace="user", protected="true"}', values: 3x30}
+      - {series: 'namestore_label_names_without_row{job="namestore", database="us", namespace="user", protected="false"}', values: 2x30}
+    alert_rule_test:
+      - alertname: NamestoreNamesWithoutRow
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: namestore, database: eu, namespace: user, protected: "true", severity: ticket}
+            exp_annotations:
+              summary: 3 names in user have no row in the database eu
+              description: >-
+                If a failover or a restore has lost their rows, these users cannot repeat their sign-up. To free the names,
+                add --release to your usual command: namestore-cli protect URL TABLE.COLUMN --namespace user --database eu
+                --agent ADDRESSES --release
+          - exp_labels: {job: namestore, database: us, namespace: user, protected: "false", severity: ticket}
+            exp_annotations:
+              summary: 2 names in user have no row in the database us
+              description: >-
+                If a failover or a restore has lost their rows, these users cannot repeat their sign-up. To free the names,
+                reconcile with fix and release. In Django: manage.py namestore_reconcile --fix --release

@@ -31,3 +31,13 @@ EVENTS_KEPT_MAX = 5_000_000
 EVENTS_KEPT_MS = 90 * 24 * 60 * 60 * 1000
 # Younger events are kept however many there are, so that no caller can push out those of others.
 EVENTS_KEPT_MS_MIN = 24 * 60 * 60 * 1000
+
+# The usual and the longest time between two sweeps of an agent. After a restart, a label has two
+# servers for three sweeps, which must end before the alert for two servers fires.
+SWEEP_INTERVAL_MS = 30_000
+SWEEP_INTERVAL_MS_MAX = 60_000
+# A server that misses this many sweeps no longer counts.
+MISSED_SWEEPS = 3
+# How many servers, and how many refused copies, the record of a label has.
+SIGHTINGS_MAX = 4
+DESCRIPTION_CHARS_MAX = 200

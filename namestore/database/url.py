@@ -29,6 +29,9 @@ _DEFAULTS = {
     "keepalives_interval": 1,
     "tcp_user_timeout": 5000,
 }
+_OF_A_HOST = ("host", "hostaddr", "port")
+
+Host = dict[str, str]
 
 
 def connection_parameters(config: DatabaseConfig, *, allow_insecure: bool) -> dict[str, Any]:
@@ -59,6 +62,15 @@ def url_parameters(url: str, source: str) -> dict[str, Any]:
             f"{source} does not have the form postgresql://user:password@host:5432/database; in "
             "the password, write %40 for @, %2F for / and %25 for %"
         ) from None
+
+
+def hosts_in(parameters: dict[str, Any]) -> list[Host]:
+    """Returns the parameters of each host, if there are several."""
+    lists = {key: str(parameters[key]).split(",") for key in _OF_A_HOST if parameters.get(key)}
+    count = max(map(len, lists.values()), default=1)
+    if count == 1 or any(len(values) not in (1, count) for values in lists.values()):
+        return []  # the driver explains lists of different lengths
+    return [{key: each[n % len(each)] for key, each in lists.items()} for n in range(count)]
 
 
 def _read(config: DatabaseConfig) -> tuple[str, str]:

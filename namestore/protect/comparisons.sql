@@ -12,8 +12,8 @@ LANGUAGE sql STABLE AS $$
     FROM rules WHERE id = number
 $$;
 
--- The namespaces to compare now. `awaited` has those for which a closed registry waits. A column that
--- is gone or may have been swapped has no rows that could be read.
+-- The namespaces to compare now. `awaited` has those of which the registry needs a comparison. A column
+-- that is gone or may have been swapped has no rows that could be read.
 CREATE OR REPLACE FUNCTION namestore_protect.due(awaited text[]) RETURNS SETOF text
 LANGUAGE sql STABLE AS $$
     SELECT DISTINCT namespace FROM rules AS own WHERE CASE

@@ -1,4 +1,4 @@
-"""Tests the routes from a database to its agents, with an empty call of the triggers' function."""
+"""Tests the routes from a database to its agents, and those from an agent's URL to its database."""
 
 from __future__ import annotations
 
@@ -7,14 +7,16 @@ import json
 import logging
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
+from namestore.database.url import hosts_in
 from namestore.errors import ConfigError
 from namestore.protect import schema
-from namestore.protect.settler import Database
+from namestore.protect.settler import Database, Settler
 
 PING = json.dumps({"changes": [], "kept": {}, "wishes": "", "trusted": []})
 
@@ -75,7 +77,8 @@ class Routes:
         broken: A sentence for each other address.
     """
 
-    def __init__(self, url: str, every_seconds: float) -> None:
+    def __init__(self, url: str, settler: Settler, every_seconds: float) -> None:
+        self._settler = settler
         # Its own connection, because the agent needs the other one to admit the call.
         self._database, self._every_seconds = Database(url), every_seconds
         self.working = 0
@@ -89,15 +92,34 @@ class Routes:
                     await self._test()
                 except (ConfigError, psycopg.Error):  # sweeps report these
                     self.working, self.broken = 0, []
+                await self._look_for_primaries()
                 pause = self._every_seconds
                 is_well = self.working and not self.broken
                 await asyncio.sleep(pause if is_well else min(pause, _RETRY_SECONDS))
         finally:
             await self._database.close()
 
+    async def _look_for_primaries(self) -> None:
+        """A URL with several hosts can lead to a former primary, which lacks the newest rows."""
+        url = self._database.url
+        for host in hosts_in(schema.connection_options(url)):
+            database = Database(url, host)
+            try:
+                with suppress(ConfigError, psycopg.Error):  # a standby, or a host that is down
+                    async with database.transaction() as (connection, settings):
+                        place = f"{connection.info.host}:{connection.info.port}, found"
+                    if self._settler.server not in ("", settings.server):
+                        self._settler.note_other_server(settings.server, place)
+            finally:
+                await database.close()
+
     async def _test(self) -> None:
+        """Lets the database make an empty call of the triggers' function to each agent."""
         async with self._database.transaction() as (_, settings):
             agents = settings.agents
+        if self._settler.server not in ("", settings.server):  # one connection is out of date
+            self._database.reconnect()
+            return
         broken = [_described(each, why) for each in agents if (why := await self._failure(each))]
         for line in broken:
             if line not in self.broken:

@@ -1,7 +1,7 @@
 """The server's side of PostgreSQL's protocol, as far as the triggers need it: one query.
 
 See "Frontend/Backend Protocol" in PostgreSQL's manual, and RFC 5802 for SCRAM. The caller's user
-names its password, and its database is the SHA-256 of the only query that it may send.
+names its password and its server, and its database is the SHA-256 of the only query it may send.
 
 Invariant: until a caller has proved the password, it can send only `_LOG_IN_BYTES` at a time.
 """
@@ -37,10 +37,18 @@ class Turned(Exception):
 
 
 class Verifier:
-    """Checks proofs of a password."""
+    """Checks proofs of the password of one server; see `password` in objects.sql.
 
-    def __init__(self, password: str) -> None:
-        self.user = hashlib.sha256(password.encode()).hexdigest()[:32].encode()
+    Attributes:
+        key: That of the server's database.
+        start_time: That of the server.
+        user: The user as which the server logs in.
+    """
+
+    def __init__(self, key: str, start_time: str) -> None:
+        self.key, self.start_time = key, start_time
+        password = hashlib.sha256(f"{key}{start_time}".encode()).hexdigest()
+        self.user = f"{hashlib.sha256(password.encode()).hexdigest()[:32]}/{start_time}".encode()
         self.salt = secrets.token_bytes(16)
         # One iteration: more would protect only a password that can be guessed.
         salted = hashlib.pbkdf2_hmac("sha256", password.encode(), self.salt, 1)
@@ -91,8 +99,8 @@ class Caller:
 
     async def log_in(
         self, verifier_of: Callable[[bytes], Awaitable[Verifier]], tls: Tls | None
-    ) -> None:
-        """Returns once the caller has proved the password of its user."""
+    ) -> Verifier:
+        """Returns the verifier of the caller's user, once the caller has proved its password."""
         start = await self._body(_LOG_IN_BYTES)
         if int.from_bytes(start) == _WANTS_TLS:
             self._writer.write(b"S" if tls else b"N")
@@ -114,6 +122,7 @@ class Caller:
         self._send(b"R", _AUTHENTICATED.to_bytes(4))
         self._send(b"S", b"client_encoding\0UTF8\0")
         self._send(b"Z", b"I")
+        return verifier
 
     async def query(self) -> bytes:
         """Returns the caller's query."""

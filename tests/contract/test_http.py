@@ -156,6 +156,18 @@ def test_a_metric_shows_the_age_of_the_oldest_pending_name(node: ServedNode) -> 
         eventually(lambda: metrics_of(node)[age] == 0, "no name is pending")
 
 
+def test_names_without_a_row_are_not_counted_beside_another_server(node: ServedNode) -> None:
+    metric = "namestore_label_names_without_row"
+    without_row = named(metric, database="ap", namespace="user", protected="true")
+    servers = named("namestore_label_servers", database="ap")
+    with NameStore(node.endpoint, timeout=30) as names:
+        found = Comparison("user", 0, 9, 9, differences=3, without_row=2)
+        names.databases.report("ap", "db/1", swept=True, compared=[found])
+        assert (metrics_of(node)[without_row], metrics_of(node)[servers]) == (2, 1)
+        names.databases.report("ap", "db/2", swept=True)
+        assert (metrics_of(node)[without_row], metrics_of(node)[servers]) == (0, 2)
+
+
 def test_metrics_show_the_sweeps_comparisons_and_copies_of_a_label(node: ServedNode) -> None:
     """The namespace with the oldest comparison counts."""
 

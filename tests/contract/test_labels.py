@@ -10,8 +10,8 @@ from uuid import uuid4
 
 import pytest
 
-from namestore import PRESETS, Comparison, NameStore, ServerState
-from namestore.errors import InvalidRequest, NameNotFound, NameTaken, StaleFence, WrongDatabase
+from namestore import PRESETS, Comparison, NameStore
+from namestore.errors import InvalidRequest, NameTaken, WrongDatabase
 from namestore.reconcile._healing import heal
 from namestore.reconcile._source import Row, RowSource
 from namestore.server.service import databases
@@ -38,10 +38,6 @@ def write(names: NameStore, at: Any, owner: str, old: str, new: str, **options: 
     return bool(names.claims.settle(committed=[claim_id], **at))
 
 
-def fail_over(names: NameStore) -> None:
-    names.databases.report("eu", "db/2", server=ServerState(previous="db/1"))
-
-
 def give_back(names: NameStore, name: str, owner: str, at: Any = EU) -> str:
     return names.adopt([(name, owner)], may_override=False, **at)[0].outcome
 
@@ -54,7 +50,7 @@ def test_a_copy_changes_nothing_until_a_person_admits_it(names: NameStore) -> No
     write(names, EU, "ann", "", "user:ann")
     names.claims.claim("open", owner="bob", names=["user:bob"], **EU)
     before = names.databases.report("eu", "db").revision  # the fields of the same database
-    for identity in ("", "db/2", "dump"):
+    for identity in ("", "other/2", "dump"):
         for call in (
             lambda at: write(names, at, "ann", "user:ann", ""),
             lambda at: names.claims.settle(rolled_back=["open"], **at),
@@ -68,15 +64,15 @@ def test_a_copy_changes_nothing_until_a_person_admits_it(names: NameStore) -> No
                 call({"database": "eu", "identity": identity})
     (known,) = names.databases.list()
     assert (known.revision, known.pending, known.last_sweep) == (before, 1, None)
-    assert [each.identity for each in known.refused] == ["dump", "", "db/2"]
+    assert [each.identity for each in known.refused] == ["dump", "", "other"]
     assert names.adopt([("user:ann", "ann")], database="eu", dry_run=True)[0].outcome == "present"
 
     known = names.databases.replace("eu", "dump")
-    assert (known.since_revision, known.replaced, len(known.refused)) == (before, ("db",), 2)
+    assert (known.replaced, len(known.refused)) == (("db",), 2)
     with pytest.raises(WrongDatabase):
         names.claims.settle(committed=["open"], **EU)
     names.databases.replace("eu", "db/1")
-    assert names.claims.settle(committed=["open"], **EU) == ["open"]
+    assert names.claims.settle(committed=["open"], **PROMOTED) == ["open"]
 
 
 def test_reports_are_kept_and_an_owner_prefix_has_one_label(names: NameStore) -> None:
@@ -136,82 +132,77 @@ def test_a_shared_name_comes_back_unless_staff_took_it(names: NameStore, owner: 
     assert [give_back(names, name, owner) for name in shared] == ["shared", *["refused"] * 3]
 
 
-def test_the_name_of_a_lost_row_is_free_only_in_its_database(names: NameStore) -> None:
+def test_after_a_release_the_name_of_a_lost_row_is_free_only_in_its_protected_database(
+    names: NameStore,
+) -> None:
     names.put_namespace("user", PRESETS["username"])
-    for name in ("user:alice", "mail:a"):
+    for name in ("user:alice", "mail:a", "mail:field"):
         write(names, EU, "lost", "", name)
-    fail_over(names)
-    for name in ("user:alice", "mail:a"):
-        names.release(name, "lost", lost=True, **PROMOTED)
-        names.claims.claim(name[0], owner="failed", names=[name], **PROMOTED)
-        names.claims.settle(rolled_back=[name[0]], **PROMOTED)
-        assert not write(names, US, "bob", "", name)
-        assert names.check(name, database="eu")
-        assert write(names, PROMOTED, "again", "", name)
-        with pytest.raises(StaleFence):  # this row is younger than the failover
-            names.release(name, "again", lost=True, **PROMOTED)
-        write(names, PROMOTED, "again", name, "")
-        assert write(names, PROMOTED, "third", "", name) == (name == "mail:a")  # the hold-back
+    names.release("user:alice", "lost", reconciling=True, **PROMOTED)
+    names.release("mail:a", "lost", reconciling=True, **PROMOTED)
+    names.release("mail:field", "lost", reconciling=True, database="eu", identity="db")
+    names.claims.claim("failed", owner="failed", names=["mail:a"], **PROMOTED)
+    names.claims.settle(rolled_back=["failed"], **PROMOTED)
+    assert not write(names, US, "bob", "", "mail:a")
+    assert write(names, PROMOTED, "again", "", "mail:a")
+    assert not write(names, PROMOTED, "again", "", "user:alice")  # the policy's hold-back
+    assert not write(names, PROMOTED, "again", "", "mail:field")  # the 30 days of reconciling
 
 
-def test_healing_opens_only_the_hold_backs_of_lost_sign_ups(names: NameStore) -> None:
-    class Survivors(RowSource):
-        def of_owners(self, owners: object) -> list[Row]:
-            return [Row(0, "user:kept-b", "kept", "eu")]
-
-        def has_all_rows(self) -> bool:
-            return True
-
-    names.put_namespace("user", PRESETS["username"])
-    for owner in ("lost", "kept", "gone"):
-        write(names, EU, owner, "", f"user:{owner}-a")
-        write(names, EU, owner, f"user:{owner}-a", f"user:{owner}-b")
-        write(names, EU, owner, f"user:{owner}-b", f"user:{owner}-c" * (owner != "gone"))
-    fail_over(names)
-    since = names.databases.get("eu").since_revision
-    heal(names, "eu", "db/2", 0, {"user": Survivors(print)}, release_until=since)
-    assert not write(names, US, "new", "", "user:lost-a")
-    for name in ("lost-a", "lost-b", "kept-a", "gone-a", "gone-b"):
-        assert write(names, PROMOTED, name, "", f"user:{name}") == name.startswith("lost")
-
-    write(names, PROMOTED, "lost-a", "user:lost-a", "")
-    for name, owner in (("user:lost-a", "lost-a"), ("user:gone-a", "stranger")):
-        with pytest.raises(NameNotFound):
-            names.release(name, owner, lost=True, **PROMOTED)
-
-
-@pytest.mark.parametrize("has_row", (False, True))
-def test_healing_comes_back_to_a_pending_name(names: NameStore, has_row: bool) -> None:
-    """The failover loses a deletion, or else a sign-up."""
+def test_healing_comes_back_to_a_pending_name_and_frees_none(names: NameStore) -> None:
+    """The failover loses a deletion and a sign-up."""
 
     class Survivors(RowSource):
         def of_owners(self, owners: object) -> list[Row]:
-            return [Row(0, "mail:a", "ann", "eu")] * has_row
-
-        def has_all_rows(self) -> bool:
-            return True
+            return [Row(0, "mail:a", "ann", "eu")]
 
     write(names, EU, "ann", "", "mail:a")
-    if has_row:
-        write(names, EU, "ann", "mail:a", "")
-        names.claims.claim("open", owner="bob", names=["mail:a"], **US)
-    else:
-        names.claims.claim("open", owner="ann", old_name="mail:a", **EU)
-    fail_over(names)
-    since, position = names.databases.get("eu").since_revision, 0
+    write(names, EU, "ann", "mail:a", "")
+    write(names, EU, "lost", "", "mail:b")
+    names.claims.claim("open", owner="bob", names=["mail:a"], **US)
+    position = 0
     for _ in range(2):
-        sources = {"mail": Survivors(print)}
-        position, _ = heal(names, "eu", "db/2", position, sources, release_until=since)
-        names.claims.settle(rolled_back=["open"], **(US if has_row else PROMOTED))
-    assert [each.owner for each in names.list()] == ["ann"] * has_row
+        position, _ = heal(names, "eu", "db/2", position, {"mail": Survivors(print)})
+        names.claims.settle(rolled_back=["open"], **US)
+    assert [each.owner for each in names.list()] == ["ann", "lost"]
 
 
 def test_a_lost_copy_leaves_the_name_with_its_original(names: NameStore) -> None:
     write(names, US, "ann", "", "user:ann")
     write(names, EU, "ann", "user:ann", "user:ann", from_database="us")
-    fail_over(names)
-    names.release("user:ann", "ann", lost=True, **PROMOTED)
+    names.release("user:ann", "ann", reconciling=True, **PROMOTED)
     assert [(each.database, each.moving_from) for each in names.list()] == [("us", "")]
+
+
+def test_a_comparison_is_in_doubt_while_the_label_has_another_server(names: NameStore) -> None:
+    found = Comparison("user", 0, 5, 5, differences=2, without_row=2)
+    known = names.databases.report("eu", "db/1", swept=True, compared=[found])
+    assert (known.namespaces[0].comparison.without_row, known.namespaces[0].is_in_doubt) == (
+        2,
+        False,
+    )
+    known = names.databases.report("eu", "db/1", swept=True, servers={"db/2": "db2:5432"})
+    assert [(each.identity, each.description) for each in known.servers] == [
+        ("db/1", ""),
+        ("db/2", "db2:5432"),
+    ]
+    assert known.namespaces[0].is_in_doubt
+
+
+@pytest.mark.parametrize(
+    "options",
+    (
+        {"servers": {"dump/1": ""}},
+        {"servers": {"db": ""}},
+        {"servers": {"db/2": "\x1b[2J"}},
+        {"servers": {"db/2": "x" * 201}},
+        {"servers": {f"db/{each}": "" for each in range(5)}},
+        {"sweep_interval": 61},
+    ),
+)
+def test_a_report_about_servers_has_limits(names: NameStore, options: Any) -> None:
+    with pytest.raises(InvalidRequest):
+        names.databases.report("eu", "db/1", swept=True, **options)
 
 
 def test_changes_come_in_pages(names: NameStore) -> None:

@@ -76,6 +76,7 @@ def guarded(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> I
                 compared = [Comparison("user", 1, rows=1200, matching=1199, missing=1)]
                 uses: dict[str, list[str]] = {"user": [], "email": []}
                 names.databases.report("us", "first", swept=True, uses=uses, compared=compared)
+                names.databases.report("ap", "db/new", swept=True, servers={"db/old": "db1:5432"})
                 with pytest.raises(errors.WrongDatabase):
                     names.databases.report("us", "staging")
                 names.register_many([f"page:{each}" for each in range(60)])
@@ -414,6 +415,8 @@ def test_the_console_shows_databases_and_their_copies(page: Any) -> None:
         row.get_by_text(text).wait_for()
     assert (row.locator(".good").count(), row.locator(".warning").count()) == (1, 2)
     page.get_by_role("table", name="Refused copies").get_by_text("staging").wait_for()
+    for text in ("db/new", "db/old", "db1:5432"):
+        page.get_by_role("table", name="Several servers").get_by_text(text).wait_for()
 
 
 def test_the_console_shows_a_pending_first_policy(page: Any) -> None:

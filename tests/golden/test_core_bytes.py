@@ -39,7 +39,6 @@ from namestore.core.commands import (
     ReportDatabase,
     ResetDatabase,
     Restore,
-    ServerState,
     SetTime,
     Settle,
     Update,
@@ -134,13 +133,20 @@ def life() -> RegistryDriver:
     )
     registry.apply(Close(), release("r3", "post:c"), Repair(register_each("b4", "post:f")))
     registry.apply(Open())
-    server = ServerState(7, 2, "db/0", "a:5432", ("a:5432", "b:5432"), 1000)
-    compared = (("post", Comparison(3, 9, 6, 1, 2)),)
-    report = ReportDatabase("eu", "db/1", swept=True, uses=(("post", ("eu.",)),), server=server)
+    servers = (("db/0", "a:5432"),)
+    compared = (("post", Comparison(3, 9, 6, 1, 2, 1)),)
+    report = ReportDatabase("eu", "db/1", swept=True, uses=(("post", ("eu.",)),), servers=servers)
     registry.apply(report, ReplaceDatabase(b"d1", "eu", "new/1"), report)
     registry.apply(
-        replace(report, identity="new/1", compared=compared, forgets=("user",), position=5),
-        Release(b"r5", "post:old", "eve", database="eu", identity="new/1", lost=True),
+        replace(
+            report,
+            identity="new/1",
+            servers=(("new/0", "b"),),
+            compared=compared,
+            forgets=("user",),
+            position=5,
+        ),
+        Release(b"r5", "post:old", "eve", database="eu", identity="new/1", reconciling=True),
         ResetDatabase((keys.name_key("post:b"),), "us", 9, 0, "ops"),
     )
     registry.apply(SetTime(registry.meta.time_ms - 500, 0))

@@ -18,7 +18,6 @@ from namestore.core.commands import (
     ReplaceDatabase,
     ReportDatabase,
     ResetDatabase,
-    ServerState,
     Settle,
     Wanted,
     register,
@@ -34,21 +33,18 @@ from tests.support.registry_driver import RegistryDriver
 def drawn(rng: Random, registry: RegistryDriver) -> Command:
     view, unique = registry.view(), rng.randbytes(8)
     known, revision = databases.stored(queries.trial(view), LABEL), view.meta.revision
-    holder = known.holder.identity if known else "db/1"
+    holder = f"{known.identity}/1" if known else "db/1"
     identity = rng.choice([*[holder] * 6, "db/1", "db/2", "dump/1"])
     name, other = rng.sample([f"{NAMESPACE}:{each}" for each in "abc"], 2)
     owner = rng.choice(["ann", "bob"])
     claims = [each.claim_id for each in queries.open_claims(view)] or ["none"]
     rows = [key for key, value in view.content.items() if belongs_to(LABEL, key, value)] or [b"q"]
-    server = ServerState(
-        rng.randrange(9), rng.randrange(3), rng.choice(["", holder]), interval_ms=99
-    )
     compared = ((NAMESPACE, Comparison(revision, 3, rng.randrange(3))),)
     row = Wanted(
         name, unique, owner, database=LABEL, adopted=True, may_override=True, identity=identity
     )
     weights: dict[Command, float] = {
-        ReportDatabase(LABEL, identity, compared=compared, server=server): 4,
+        ReportDatabase(LABEL, identity, True, compared=compared, sweep_interval_ms=99): 4,
         ReplaceDatabase(unique, LABEL, identity): 1,
         ResetDatabase(
             (rng.choice(rows),), LABEL, revision, known.create_time_ms if known else 0
@@ -56,7 +52,7 @@ def drawn(rng: Random, registry: RegistryDriver) -> Command:
         Claim(unique.hex(), LABEL, owner, (Candidate(name),), other, identity=identity): 3,
         Settle(((rng.choice(claims), rng.random() < 0.7),), LABEL, identity=identity): 4,
         Repair(register([row])): 2,
-        Release(unique, name, owner, database=LABEL, identity=identity, lost=True): 3,
+        Release(unique, name, owner, database=LABEL, identity=identity, reconciling=True): 3,
         Close(): 0.2,
         Open(): 2,
     }

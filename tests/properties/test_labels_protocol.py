@@ -1,7 +1,8 @@
 """Explores every order of failovers, restores, copies and sweeps, within small bounds.
 
-The first model asks the real rules in `core/labels.py` who has a label. The second follows the rows
-of two databases while one loses commits. Without any one of its rules, each model finds a fault.
+The first model has two servers of one database, and asks the real rules in `core/databases.py`
+which of them count. The second follows the rows of two databases while one loses commits. Without
+any one of its rules, each model finds a fault.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from typing import Any, NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from namestore.core.commands import ServerState
-from namestore.core.labels import admits, after_report, is_in_doubt
-from namestore.core.values import Holder
+from namestore.core.commands import ReportDatabase
+from namestore.core.databases import after_claim, after_sweep, is_awaited
+from namestore.core.values import Comparison, Database, Server, Use
 
 
 def first_fault(start: Any, steps: Callable[[Any], Iterator[Any]], kind: str) -> str:
@@ -34,150 +35,182 @@ def first_fault(start: Any, steps: Callable[[Any], Iterator[Any]], kind: str) ->
     return ""
 
 
-# -- which server has the label -----------------------------------------------------------------
+# -- two servers of one database ----------------------------------------------------------------
 
-# It assumes that production reports between two mishaps, and that it is not silent while a clone is
-# younger than two reports. docs/guarantees.md states that limit.
+# One user signs up in production. Nobody writes to the copy, which is a clone or a former primary.
+# Each server may have its own agent, and production's agent may arrive at the copy.
+#
+# The model makes two assumptions, which docs/guarantees.md states as limits:
+# - In each interval, and between two outages of the registry, an agent sweeps production or sees
+#   it as another server.
+# - A person opens a restored registry only after the agents have had one interval to reach it.
+
+FIRST, SECOND = "db/1", "db/2"
+NOW_MS, INTERVAL_MS, OUTAGE_MS = 10, 1, 5
+CLOSURE = 1
 
 
-class Server(NamedTuple):
-    identity: str
-    ticket: int = 1
-    timeline: int = 1
-    address: str = "a"
-    previous: str = ""
+class Agent(NamedTuple):
+    server: str
+    step: str = "idle"  # or "listed": its sweep has found the claim, and has not reported yet
+    watches: bool = False  # it settles the claim when its server has no such open transaction
+    has_swept: bool = True  # in this interval
 
 
 class Fleet(NamedTuple):
-    hosts: tuple[str, ...]
-    holder: Holder
-    production: Server
-    copy: Server | None = None
-    backup: Holder | None = None
-    closure: int = 0
-    shown: int = 1  # the highest ticket that production has shown
-    has_reported: bool = True  # production, since the registry was restored
+    production: str = FIRST
+    copy: str = ""
+    has_row: frozenset[str] = frozenset()  # the servers on which the sign-up has committed
+    is_open: bool = False  # production has the sign-up's transaction
+    name: str = "free"  # or "pending", or "held"
+    agents: tuple[Agent, ...] = (Agent(FIRST),)
+    servers: tuple[Server, ...] = (Server(FIRST, "", NOW_MS, INTERVAL_MS),)
+    compared: str = ""  # the server of the last comparison since the restore
+    closure: str = ""  # "new" in the interval of the restore, and then "old"
     mishaps: int = 3
 
 
-def reported(s: Fleet, who: str, is_silent: bool, without: str) -> Fleet:
-    server: Server = getattr(s, who)
-    state = ServerState(
-        {"tickets": 0, "more than silence": 99}.get(without, server.ticket),
-        0 if without == "timelines" else server.timeline,
-        "" if without == "the agent's URL" else server.previous,
-        server.address if s.hosts else "localhost",
-        () if without == "hosts" else s.hosts,
+def record_of(s: Fleet) -> Database:
+    return Database("eu", 0, "db", servers=s.servers)
+
+
+def with_agent(s: Fleet, place: int, **changes: Any) -> Fleet:
+    changed = s.agents[place]._replace(**changes)
+    return s._replace(agents=(*s.agents[:place], changed, *s.agents[place + 1 :]))
+
+
+def later(s: Fleet, passed_ms: int) -> Fleet:
+    """Times are relative, and ages are bounded, so there are finitely many states."""
+    oldest_ms = NOW_MS - OUTAGE_MS
+    servers = [
+        replace(each, time_ms=max(each.time_ms - passed_ms, oldest_ms)) for each in s.servers
+    ]
+    agents = [each._replace(has_swept=False) for each in s.agents]
+    return s._replace(servers=tuple(servers), agents=tuple(agents))
+
+
+def sign_up_steps(s: Fleet, without: str) -> Iterator[Fleet]:
+    if s.is_open:
+        yield s._replace(is_open=False)
+        yield s._replace(is_open=False, has_row=s.has_row | {s.production})
+    if s.name != "free" or s.is_open or s.closure or s.production in s.has_row:
+        return
+    for place, agent in enumerate(s.agents):
+        if agent.server == s.production:
+            servers = after_claim(record_of(s), s.production, NOW_MS).servers
+            if without == "noting the server of a claim":
+                servers = s.servers
+            # A new claim has a new id, which no agent has listed or watches.
+            agents = tuple(each._replace(step="idle", watches=False) for each in s.agents)
+            claimed = s._replace(name="pending", is_open=True, servers=servers, agents=agents)
+            yield with_agent(claimed._replace(has_row=frozenset()), place, watches=True)
+
+
+def swept(s: Fleet, place: int, without: str) -> Fleet:
+    agent, record = s.agents[place], record_of(s)
+    if without == "an outage counts as one sweep":
+        recent = (each for each in s.servers if NOW_MS - each.time_ms < OUTAGE_MS)
+        record = replace(record, servers=tuple(recent))
+    is_deserted = all(each.server != s.production for each in s.agents)
+    seen = ((s.production, ""),) if is_deserted and without != "seeing production" else ()
+    report = ReportDatabase("eu", agent.server, True, servers=seen, sweep_interval_ms=INTERVAL_MS)
+    servers = after_sweep(record, report, NOW_MS).servers
+    may_roll_back = len(servers) == 1 or without == "no rollback beside another server"
+    watches = agent.watches or (agent.step == "listed" and may_roll_back)
+    if s.name == "pending" and agent.server in s.has_row:
+        watches = True
+    return with_agent(
+        s._replace(servers=servers), place, step="idle", watches=watches, has_swept=True
     )
-    holder = replace(s.holder, ticket=1, arrived_with=None) if without == "tickets" else s.holder
-    closure = 0 if without == "doubt" else s.closure
-    is_silent = is_silent or without == "silence"
-    holder = after_report(
-        holder, (), server.identity, state, now_ms=0, is_silent=is_silent, closure=closure
-    )
-    if who == "production":
-        s = s._replace(shown=max(s.shown, server.ticket), has_reported=True)
-    if admits(holder, server.identity):
-        is_frozen = is_in_doubt(holder, closure) and without != "frozen tickets"
-        server = server._replace(
-            ticket=server.ticket if is_frozen else 50, previous=server.identity
-        )
-    return ranked(s._replace(holder=holder, **{who: server}))
 
 
-def ranked(s: Fleet) -> Fleet:
-    """Only the order of tickets matters, so there are finitely many states."""
-    parts = s.holder, s.production, s.copy, s.backup
-    last = [each.arrived_with[1] for each in (s.holder, s.backup) if each and each.arrived_with]
-    rank = sorted({0, s.shown, *last, *(each.ticket for each in parts if each)}).index
+def agent_steps(s: Fleet, place: int, without: str) -> Iterator[Fleet | str]:
+    agent = s.agents[place]
+    has_row = agent.server in s.has_row
+    if s.name == "pending" and not has_row:
+        yield with_agent(s, place, step="listed")
+    yield swept(s, place, without)
+    if agent.watches and s.name == "pending" and not (s.is_open and agent.server == s.production):
+        if not has_row and (s.is_open or s.production in s.has_row):
+            yield "a live sign-up is rolled back"
+        else:
+            yield s._replace(name="held" if has_row else "free")
+    if s.closure and not (has_row and s.name == "pending"):
+        yield s._replace(compared=agent.server, name="held" if has_row else s.name)
 
-    def with_ranks(holder: Holder) -> Holder:
-        shown = holder.arrived_with and (holder.arrived_with[0], rank(holder.arrived_with[1]))
-        return replace(holder, ticket=rank(holder.ticket), arrived_with=shown)
 
-    return s._replace(
-        holder=with_ranks(s.holder),
-        backup=s.backup and with_ranks(s.backup),
-        production=s.production._replace(ticket=rank(s.production.ticket)),
-        copy=s.copy and s.copy._replace(ticket=rank(s.copy.ticket)),
-        shown=rank(s.shown),
-    )
+def operator_steps(s: Fleet, without: str) -> Iterator[Fleet | str]:
+    for server in filter(None, (s.production, s.copy)):  # protect --release reads it
+        is_alone = all(each.identity == server for each in s.servers)
+        may_release = is_alone or without == "no release beside another server"
+        if s.name == "held" and server not in s.has_row and may_release and not s.closure:
+            yield (
+                "a live name is released" if s.production in s.has_row else s._replace(name="free")
+            )
+    if s.compared and (s.closure == "old" or without == "an interval before opening"):
+        use = Use("user", True, comparison=Comparison(CLOSURE, 0, 0, identity=s.compared))
+        record = record_of(s)
+        if without == "no opening beside another server":
+            record = replace(record, servers=())
+        if not is_awaited(record, use, CLOSURE):
+            lacks_name = s.production in s.has_row and s.name == "free"
+            yield "it opens without a name" if lacks_name else s._replace(closure="", compared="")
+
+
+def may_time_pass(s: Fleet, without: str) -> bool:
+    is_seen = any(each.identity == s.production and each.time_ms == NOW_MS for each in s.servers)
+    return all(each.has_swept for each in s.agents) and (is_seen or without == "seeing production")
 
 
 def mishaps(s: Fleet, without: str) -> Iterator[Fleet]:
-    old, s = s.production, s._replace(mishaps=s.mishaps - 1)
-    started = old._replace(identity=f"db/{s.mishaps}")
-    promoted = started._replace(timeline=old.timeline + 1)
-    for previous in (old.previous, ""):  # the agents keep running, or end too
-        yield s._replace(production=started._replace(previous=previous))
-        for ticket, copy in product((0, old.ticket), (s.copy, old)) if s.hosts else ():
-            address = "b" if old.address == "a" else "a"
-            standby = promoted._replace(ticket=ticket, address=address, previous=previous)
-            yield s._replace(production=standby, copy=copy)
-    yield s._replace(production=promoted._replace(ticket=0))  # a recovery
-    for clone in (started, promoted):
-        yield s._replace(copy=clone._replace(address="staging", previous=""))
-    dump = "db/dump" if without == "the database's identity" else "dump/1"
-    yield s._replace(copy=old._replace(identity=dump))  # an agent's URL may even lead to it
-    if s.copy:
-        yield s._replace(copy=s.copy._replace(identity=f"{s.copy.identity}-restarted"))
-    if s.backup and not s.closure and not is_young(s):
-        yield s._replace(holder=s.backup, backup=None, closure=10 - s.mishaps, has_reported=False)
-
-
-def is_young(s: Fleet) -> bool:
-    return s.copy is not None and s.copy.ticket >= s.shown
+    s = s._replace(mishaps=s.mishaps - 1)
+    if may_time_pass(s, without):
+        yield later(s, OUTAGE_MS)  # the registry is away
+    if not s.closure and not s.is_open:  # its backup is from before the sign-up and the copy
+        yield later(s._replace(name="free", servers=Fleet().servers, closure="new"), OUTAGE_MS)
+    if not s.copy:
+        own_agent = Agent(SECOND, has_swept=False)
+        for has_row in {s.has_row, s.has_row and s.has_row | {SECOND}}:  # it may lack the commit
+            for agents in (s.agents, (*s.agents, own_agent)):
+                other = s._replace(has_row=has_row, agents=agents)
+                yield other._replace(copy=SECOND)  # a clone
+                if not s.closure:
+                    yield other._replace(production=SECOND, copy=FIRST, is_open=False)  # a failover
+    else:  # the first agent's URL leads to the other server
+        agent = s.agents[0]
+        watches = agent.watches and without == "forgetting the former server's claims"
+        server = SECOND if agent.server == FIRST else FIRST
+        yield with_agent(s, 0, server=server, step="idle", watches=watches)
 
 
 def fleet_steps(s: Fleet, without: str) -> Iterator[Fleet | str]:
-    holds = admits(s.holder, s.production.identity)
-    for is_silent in (False, True):
-        yield reported(s, "production", is_silent, without)
-        if s.copy and not (is_silent and is_young(s) and s.copy.address == "staging"):
-            after = reported(s, "copy", is_silent, without)
-            gains = admits(after.holder, s.copy.identity) and not admits(s.holder, s.copy.identity)
-            # A former primary that is back before its successor has reported is simply the primary.
-            is_back = not holds and s.copy.address != "staging" and is_last_primary(s)
-            if not (gains and is_back):
-                yield "a copy gets the label" if gains and s.has_reported else after
-    later = s
-    for _ in range(2):  # a copy that a restored registry takes for the holder keeps reporting
-        is_busy = s.copy and not s.has_reported and admits(later.holder, s.copy.identity)
-        later = reported(later, "production", not is_busy, without)
-    if not admits(later.holder, s.production.identity):
-        yield "production needs a person"
-    if holds and s.has_reported:
-        yield s._replace(closure=0) if s.closure else s._replace(backup=s.backup or s.holder)
-        if s.mishaps and (s.closure or s.production.ticket > s.shown):
-            yield from mishaps(s, without)
-
-
-def is_last_primary(s: Fleet) -> bool:
-    return bool(
-        s.has_reported and s.copy and s.copy.timeline == s.production.timeline - 1 and is_young(s)
-    )
+    yield from sign_up_steps(s, without)
+    yield from operator_steps(s, without)
+    for place in range(len(s.agents)):
+        yield from agent_steps(s, place, without)
+    if may_time_pass(s, without):
+        yield later(s._replace(closure=s.closure and "old"), INTERVAL_MS)
+    if s.mishaps:
+        yield from mishaps(s, without)
 
 
 @pytest.mark.parametrize(
     ("without", "fault"),
     (
         ("", ""),
-        ("the database's identity", "a copy gets the label"),
-        ("silence", "a copy gets the label"),
-        ("more than silence", "a copy gets the label"),
-        ("timelines", "a copy gets the label"),
-        ("tickets", "production needs a person"),
-        ("the agent's URL", "production needs a person"),
-        ("hosts", "production needs a person"),
-        ("doubt", "production needs a person"),
-        ("frozen tickets", "a copy gets the label"),
+        ("no rollback beside another server", "a live sign-up is rolled back"),
+        ("no opening beside another server", "it opens without a name"),
+        ("no release beside another server", "a live name is released"),
+        ("noting the server of a claim", "a live sign-up is rolled back"),
+        ("forgetting the former server's claims", "a live sign-up is rolled back"),
+        ("an outage counts as one sweep", "a live sign-up is rolled back"),
+        # The two assumptions.
+        ("seeing production", "a live sign-up is rolled back"),
+        ("an interval before opening", "it opens without a name"),
     ),
 )
-def test_production_has_the_label_and_needs_no_person(without: str, fault: str) -> None:
-    found = ""
-    for hosts in ((), ("a", "b")):
-        start = Fleet(hosts, Holder("db/first", 1), Server("db/first"))
-        found = found or first_fault(start, partial(fleet_steps, without=without), fault)
+def test_beside_another_server_a_missing_row_frees_no_name(without: str, fault: str) -> None:
+    found = first_fault(Fleet(), partial(fleet_steps, without=without), fault)
     assert found.partition(":")[0] == fault, found
 
 
@@ -197,36 +230,34 @@ class Site(NamedTuple):
     evidence: Rows = NONE
     closed: frozenset[str] = frozenset()  # to other databases than eu
     unread: Rows = NONE  # the changes of eu after its position
-    older: Rows = NONE  # those of them from before its server got the label
     disk: tuple[Rows, Rows] | None = None  # another copy of `rows` and `unread`
-    doomed: Rows = NONE  # the agent has seen that they are gone, and will release them
-    is_hidden: bool = False  # the agent cannot see the rows, and does not know that
+    is_hidden: bool = (
+        False  # a sweep cannot see the rows, as those of a table that it does not know
+    )
     has_lost: bool = False
     events: int = 5
 
 
-def recorded(s: Site, records: Rows, without: str) -> Site:
+def recorded(s: Site, records: Rows) -> Site:
     own = frozenset(row for row in records ^ s.records if row[1] != US)
     return s._replace(
         records=records,
         evidence=s.evidence | own,
         unread=s.unread | own,
         disk=s.disk and (s.disk[0], s.disk[1] | own),
-        doomed=s.doomed if without == "the fence of a release" else s.doomed - own,
     )
 
 
-def may_take(s: Site, name: str, owner: int, without: str) -> bool:
-    is_closed = name in s.closed and (owner == US or without == "freeing in its database")
-    return name not in dict(s.records) and not is_closed
+def may_take(s: Site, name: str, owner: int) -> bool:
+    return name not in dict(s.records) and not (name in s.closed and owner == US)
 
 
 def events(s: Site, without: str) -> Iterator[Site]:
     s = s._replace(events=s.events - 1)
     for owner, name in product((0, 1, US), ("", "x", "y")):
         old, new = {row for row in s.rows if row[1] == owner}, {(name, owner)} if name else set()
-        if old != new and (not name or may_take(s, name, owner, without)):
-            yield recorded(s._replace(rows=s.rows - old | new), s.records - old | new, without)
+        if old != new and (not name or may_take(s, name, owner)):
+            yield recorded(s._replace(rows=s.rows - old | new), s.records - old | new)
     if s.disk:
         own = frozenset(row for row in s.rows if row[1] != US)
         unread = s.unread if without == "a position in the database" else s.disk[1]
@@ -234,48 +265,39 @@ def events(s: Site, without: str) -> Iterator[Site]:
         yield s._replace(
             rows=s.rows - own | s.disk[0],
             unread=unread,
-            older=unread,
             disk=(own, s.unread),
-            doomed=s.doomed if without == "fencing the former server" else NONE,
             has_lost=True,
         )
         if without == "fencing copies":  # staging deletes its users
-            yield recorded(s, s.records - s.disk[0], without)
+            yield recorded(s, s.records - s.disk[0])
 
 
 def sweeps(s: Site, without: str) -> Iterator[Site | str]:
-    for row in s.doomed:  # another agent may have done the same meanwhile
-        after = recorded(s._replace(doomed=NONE), s.records - {row}, without)
-        if without != "closing":
-            after = after._replace(closed=s.closed | {row[0]})
-        if row in s.rows:
-            yield "a live name is freed"
-        elif may_take(after, row[0], US, without):
-            yield "the former server's name is open to all"
-        elif row[0] not in dict(after.records) and not may_take(after, row[0], 1, without):
-            yield "the sign-up cannot be repeated"
-        yield after
-        if without == "the fence of a release":
-            yield after._replace(doomed=s.doomed)
-    for row in s.unread - s.doomed:
-        done, is_seen = s._replace(unread=s.unread - {row}, older=s.older - {row}), row in s.rows
-        is_seen = is_seen and not s.is_hidden
-        may_release = without != "releasing" and (row in s.older or without == "a takeover first")
-        if is_seen and row not in s.records:
+    for row in s.unread:
+        done = s._replace(unread=s.unread - {row})
+        if row in s.rows - s.records:
             is_known = row in s.evidence and without != "evidence"
             is_granted = is_known or row[0] not in dict(s.records)
-            yield recorded(done, s.records | {row}, without) if is_granted else done
-        elif not is_seen and row in s.records and may_release:
-            yield s._replace(doomed=frozenset({row}))
+            yield recorded(done, s.records | {row}) if is_granted else done
+        elif row in s.rows and s.is_hidden and without == "leaving releases to a person":
+            yield "a live name is freed"
         else:
             yield done
+
+
+def releases(s: Site, without: str) -> Iterator[Site | str]:
+    """A person runs `protect --release`."""
+    for name, owner in s.records - s.rows:
+        after = recorded(s, s.records - {(name, owner)})
+        if without != "closing":
+            after = after._replace(closed=s.closed | {name})
+        yield "the former server's name is open to all" if may_take(after, name, US) else after
 
 
 def site_steps(s: Site, without: str) -> Iterator[Site | str]:
     if s.rows - s.records and not (s.unread and s.has_lost):
         yield "a row lacks its name"
-    if s.records - s.rows and not s.unread:
-        yield "a name has no row"
+    yield from releases(s, without)
     yield from sweeps(s, without)
     if s.events:
         yield from events(s, without)
@@ -291,14 +313,10 @@ def site_steps(s: Site, without: str) -> Iterator[Site | str]:
         ("fencing copies", "a row lacks its name"),
         ("a position in the database", "a row lacks its name"),
         ("evidence", "a row lacks its name"),
-        ("releasing", "a name has no row"),
-        ("a takeover first", "a live name is freed"),
-        ("the fence of a release", "a live name is freed"),
-        ("fencing the former server", "a live name is freed"),
+        ("leaving releases to a person", "a live name is freed"),
         ("closing", "the former server's name is open to all"),
-        ("freeing in its database", "the sign-up cannot be repeated"),
     ),
 )
-def test_sweeps_make_rows_and_names_agree_after_lost_commits(without: str, fault: str) -> None:
+def test_sweeps_give_rows_their_names_back_after_lost_commits(without: str, fault: str) -> None:
     found = first_fault(Site(), partial(site_steps, without=without), fault)
     assert found.partition(":")[0] == fault, found

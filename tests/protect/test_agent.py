@@ -60,7 +60,7 @@ def ask(site: Site, request: str = PING, **changed: object) -> str:
     options = {
         "host": HOST,
         "port": site.agents[0].port,
-        "user": hashlib.sha256(password.encode()).hexdigest()[:32],
+        "user": f"{hashlib.sha256(password.encode()).hexdigest()[:32]}/{site.start_time()}",
         "password": password,
         "dbname": hashlib.sha256(request.encode()).hexdigest(),
     }
@@ -107,6 +107,9 @@ def test_only_the_password_admits_and_only_for_its_request(eu: Site, us: Site) -
     if psycopg.pq.version() >= 180000:
         assert ask(eu, max_protocol_version="latest") == ask(eu)
     assert "password is wrong" in ask(eu, password=password_of(us))
+    # A stranger cannot make the registry believe in a second server.
+    assert "does not serve" in ask(eu, user=f"{'0' * 32}/2030-01-01T00:00:00.000000")
+    assert not eu.agents[0].metric("namestore_agent_other_server_calls_total")
     assert "does not serve" in ask(us, port=eu.agents[0].port)
     assert "another request" in ask(eu, dbname=hashlib.sha256(b"{}").hexdigest())
     assert "malformed" in ask(eu, "SELECT 1")
@@ -259,7 +262,7 @@ def test_a_stopping_agent_answers_and_settles(
 ) -> None:
     with Proxy(endpoint) as proxy:
         site = new_site(endpoints=proxy.address)
-        site.start_agents("--timeout", "60", sweep=1000)
+        site.start_agents("--timeout", "60", sweep=60)
         t, agent = new_table(site), site.agents[0]
         proxy.swallow(new=True)
         with ThreadPoolExecutor() as pool:

@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 import psycopg
 import pytest
+from namestore.protect.label import Label
 
 from namestore import NameStore, aio
 from namestore.protect import schema
-from namestore.protect.label import Label
 from namestore.protect.settler import Database, Settler
 from tests.support.eventually import eventually
 from tests.support.protected import TAKEN, Site, assert_agree, held, new_table, refusal

@@ -1,14 +1,13 @@
 """Random writes in two databases, while they fail over, are recovered and are cloned.
 
 The registry requires tokens, and is restored from a backup. Roles and rights are those of the
-guides. The only step of a person is to open the restored registry.
+guides. A person only frees the names of lost rows, and opens the restored registry.
 """
 
 from __future__ import annotations
 
 import hashlib
 import random
-import re
 import secrets
 import threading
 from collections import Counter
@@ -16,6 +15,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import psycopg
@@ -30,7 +30,7 @@ from tests.support.certificates import Authority
 from tests.support.eventually import eventually
 from tests.support.patroni import Patroni
 from tests.support.postgres import Postgres
-from tests.support.protected import GUIDE, TAKEN, UNAVAILABLE, Site, outcome, run_cli
+from tests.support.protected import TAKEN, UNAVAILABLE, Site, outcome, run_cli
 from tests.support.served_node import ServedNode
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(900)]
@@ -44,13 +44,6 @@ class SiteUnderPatroni(Site):
     def url_of(self, role: str) -> str:
         hosts = self.server.hosts
         return f"postgresql://{role}:secret@{hosts}/{self.database}?target_session_attrs=read-write"
-
-
-def rights_of(site: Site) -> tuple[str, ...]:
-    """Returns the rights that the guide gives to an agent."""
-    guide = GUIDE.with_name("protect-agents.md").read_text("utf-8")
-    verbs = re.findall(r"`(\w+):user:`", guide)
-    return f"claim:{site.name}:", *(f"{verb}:{each}:" for verb in verbs for each in COLUMNS)
 
 
 def statement(draw: random.Random) -> str:
@@ -85,7 +78,7 @@ class World:
         )
         self.sites, self.written = (self.eu, self.us), Counter[Site]()
 
-        rights = {"staff": ("*",)} | {each.name: rights_of(each) for each in self.sites}
+        rights = {"staff": ("*",)} | {each.name: each.rights(*COLUMNS) for each in self.sites}
         tokens = [TokenConfig(k, hashlib.sha256(k.encode()).digest(), v) for k, v in rights.items()]
         files = authority.issue("node")
         self.callers = CallersConfig(files.certificate, files.key, tokens=tuple(tokens))
@@ -176,6 +169,13 @@ class World:
         }
 
     def assert_agree(self) -> None:
+        """Rows get their names back by themselves. `--release` frees those of lost rows."""
+        with suppress(AssertionError):
+            eventually(lambda: self.rows() <= self.recorded(), "healing", PATIENCE, 0.5)
+        assert self.rows() < self.recorded()
+        for site, column in product(self.sites, COLUMNS):
+            self.patch.setenv("NAMESTORE_TOKEN", site.name)
+            site.try_protect(f"users.{column}", "--namespace", column, "--release")
         with suppress(AssertionError):
             eventually(lambda: self.rows() == self.recorded(), "agreement", PATIENCE, 0.5)
         assert self.rows() == self.recorded()
@@ -222,14 +222,10 @@ class World:
         new.start()
 
     def clone(self) -> Site:
-        """Returns a clone of us, whose agent has the token of the original."""
+        """Returns a clone of us, whose triggers call the agent of the original."""
         server = self.stack.enter_context(Postgres(self.us.server))
         server.promote()
-        clone = self.stack.enter_context(Site(server, self.endpoint, self.directory, like=self.us))
-        self.us.wait_for_reports()
-        self.start_agents(clone)
-        clone.use_own_agents()
-        return clone
+        return self.stack.enter_context(Site(server, self.endpoint, self.directory, like=self.us))
 
 
 def test_rows_and_registry_agree_after_each_disaster(

@@ -126,6 +126,7 @@ def test_default_privileges_give_nothing_away(new_site: NewSite) -> None:
         "SELECT FROM namestore_protect.hidden",
         "CREATE TABLE namestore_data.own ()",
         "SELECT namestore_protect.password()",
+        "SELECT namestore_protect.password_key()",
         "SELECT namestore_protect.note('{}')",
         f"CREATE TRIGGER own AFTER INSERT ON {t} EXECUTE FUNCTION namestore_protect.claim()",
     ):

@@ -1,7 +1,6 @@
 """What the log means for the label of `rivals`.
 
-They have their own namespace, without a policy. The model takes the rule for takeovers from
-`core/labels.py`, which `tests/properties/test_labels_protocol.py` explores.
+They have their own namespace, without a policy.
 """
 
 from __future__ import annotations
@@ -23,8 +22,8 @@ from namestore.core.commands import (
     ResetDatabase,
 )
 from namestore.core.identities import database_in
-from namestore.core.labels import Copies, admits, after_refusal, after_report, successor
-from namestore.core.values import Holder
+from namestore.core.limits import SWEEP_INTERVAL_MS
+from namestore.core.values import Database
 from tests.properties.registry_model import Answer, Holding, RegistryModel
 from tests.simulation.watch import Violation
 from tests.simulation.wire import LABEL, uses_label
@@ -47,17 +46,19 @@ class LabelModel(RegistryModel):
         self._forget_label()
 
     def _forget_label(self) -> None:
-        self._holder, self._interval_ms = Holder(), 5000
-        self._refused: Copies = ()
-        self._created_ms = self._heard_ms = self._taken_at = 0
+        self._database = ""
+        self._created_ms = self._seen_ms = 0
+        self._servers: dict[str, tuple[int, int]] = {}  # its interval, and how long it still counts
         self._compared_at: int | None = None  # None: it has no namespace
+        self._compared_by = ""
 
     def check_label(self, view: Any) -> None:
-        """Raises `Violation` unless a state has the same holder."""
-        record = databases.stored(queries.trial(view), LABEL)
-        found = (record.holder, record.since_revision) if record else (Holder(), 0)
-        if found != (self._holder, self._taken_at):
-            raise Violation("one database has a label", f"{found} instead of {self._holder}")
+        """Raises `Violation` unless a state has the same database and servers."""
+        record = databases.stored(queries.trial(view), LABEL) or Database(LABEL, 0)
+        found = record.identity, {each.identity for each in record.servers}
+        expected = self._database, set(self._servers)
+        if found != expected:
+            raise Violation("one database has a label", f"{found} instead of {expected}")
 
     def decide(self, command: Command) -> list[Answer]:
         inner = command.command if isinstance(command, Repair) else command
@@ -77,52 +78,52 @@ class LabelModel(RegistryModel):
         return [self._say("ACCEPTED")]
 
     def _admits(self, command: Any) -> bool:
-        identity, now_ms = identity_in(command), self.time_ms + self.set_back_ms
-        closure = self.resumed_at * self.is_closed
+        identity = identity_in(command)
+        database = database_in(identity)
         if not self._created_ms:
-            self._created_ms, self._heard_ms, self._holder = self.time_ms, now_ms, Holder(identity)
-        old = new = self._holder
+            self._created_ms, self._database = self.time_ms, database
         if isinstance(command, ReplaceDatabase):
             self._replacements.add(command.request_id)
-            now_ms = max(now_ms, self._heard_ms + 1)
-            new = old if admits(old, identity) else successor(old, self._refused, identity, now_ms)
-            new, self._heard_ms = replace(new, confirmed_in=closure), now_ms
-        elif isinstance(command, ReportDatabase):
-            is_silent = now_ms - max(self._heard_ms, closure // 1000) >= 3 * self._interval_ms
-            new = after_report(
-                old,
-                self._refused,
-                identity,
-                command.server,
-                now_ms=self.time_ms,
-                is_silent=is_silent,
-                closure=closure,
-            )
-        self._holder, has_moved = new, new.identity != old.identity
-        self._taken_at = self.revision if has_moved else self._taken_at
-        is_other = database_in(new.identity) != database_in(old.identity)
-        if is_other or (closure and (has_moved or new.is_outdated)):
-            self._compared_at = self._compared_at and 0
-        self._refused = tuple(
-            each for each in self._refused if not admits(new, each.server.identity)
-        )
-        if new.identity != identity or new.is_outdated:
-            server = getattr(command, "server", None)
-            self._refused = after_refusal(self._refused, identity, server, self.time_ms)
+            if database != self._database:
+                self._database, self._servers = database, {}
+                self._compared_at = self._compared_at and 0
+        if database != self._database:
             return False
         if isinstance(command, ReportDatabase):
             ((_, found),) = command.compared
-            self._heard_ms, self._interval_ms = now_ms, command.server.interval_ms
             self._compared_at = found.revision if found.matching else 0
+            self._compared_by = identity
+            if command.swept:
+                self._sweep(command)
         elif isinstance(command, Claim | Register):
             self._compared_at = self._compared_at or 0
+        if isinstance(command, Claim):
+            usual_ms = max((each for each, _ in self._servers.values()), default=SWEEP_INTERVAL_MS)
+            interval_ms, left_ms = self._servers.get(identity, (usual_ms, 0))
+            if left_ms < 3 * interval_ms:
+                self._see(identity, interval_ms)
         return True
 
+    def _sweep(self, command: ReportDatabase) -> None:
+        passed_ms = min(max(self.time_ms - self._seen_ms, 0), command.sweep_interval_ms)
+        self._servers = {
+            server: (interval_ms, left_ms - passed_ms)
+            for server, (interval_ms, left_ms) in self._servers.items()
+            if left_ms > passed_ms
+        }
+        for server in (command.identity, *dict(command.servers)):
+            self._see(server, command.sweep_interval_ms)
+
+    def _see(self, server: str, interval_ms: int) -> None:
+        self._servers[server] = interval_ms, 3 * interval_ms
+        self._seen_ms = self.time_ms
+
     def _open(self, command: Open) -> Answer:
-        waits = self._compared_at is not None and self._compared_at < self.resumed_at
-        return (
-            self._say("NOT_COMPARED") if waits and not command.without else super()._open(command)
-        )
+        if self._compared_at is None or command.without:
+            return super()._open(command)
+        if self._compared_at < self.resumed_at or self._servers.keys() - {self._compared_by}:
+            return self._say("NOT_COMPARED")
+        return super()._open(command)
 
     def _reset(self, command: ResetDatabase, kind: bytes, key: str) -> None:
         self.by, holding = command.by, self.held.get(key)
@@ -138,15 +139,8 @@ class LabelModel(RegistryModel):
         elif kind == b"l" and self._created_ms == command.create_time_ms:
             self._forget_label()
 
-    def _change(self, command: Any) -> Answer:
-        if uses_label(command) and isinstance(old := self._held(command), Holding):
-            if old.revision > self._taken_at:
-                return self._say("STALE_FENCE", old)
-            self._close(old.name)
-        return super()._change(command)
-
     def _waits(self, name: str, owner: str, reconciling: bool = False) -> Answer | None:
-        """In this namespace, only lost rows leave hold-backs, which their database passes."""
+        """In this namespace, only reconciling leaves hold-backs, which their database passes."""
         return None if name.startswith(NAMESPACE) else super()._waits(name, owner, reconciling)
 
     def _is_vacated(self, there: Holding, command: Claim) -> bool:

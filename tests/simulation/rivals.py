@@ -1,10 +1,10 @@
-"""Servers and copies that compete for one label."""
+"""Servers and copies that use one label."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from namestore import Comparison, ServerState
+from namestore import Comparison
 from namestore.core.commands import Command
 from namestore.errors import OutcomeUnknown, Refused, Unavailable, WrongDatabase
 from tests.simulation.callers import Caller, Client
@@ -32,7 +32,6 @@ class Rivals(Caller):
     def __init__(self, world: World, client: Client, plan: Plan) -> None:
         super().__init__(world, plan, 0)
         self._client, self._holder = client, _IDENTITIES[0]
-        self._tickets = dict.fromkeys(_IDENTITIES, 0)
         self._revision = 0
         self._claims = ["none"]
         self._heard: list[tuple[float, float, tuple[str, str, bool]]] = []
@@ -76,18 +75,17 @@ class Rivals(Caller):
             case "Register":
                 await names.adopt([(name, owner)], repair=True, **at)
             case _:
-                await names.release(name, owner, lost=True, **at)
+                await names.release(name, owner, reconciling=True, **at)
         self._holder = identity
 
     async def _report(self, identity: str) -> None:
         rng = self._rng
-        ticket, previous = self._tickets[rng.choice(_IDENTITIES)], rng.choice(["", self._holder])
-        server = ServerState(ticket, rng.randrange(3), previous, rng.choice("ab"), ["a"], 0.1)
+        others = {"db/3": ""} if identity != "dump/1" and rng.random() < 0.1 else {}
         compared = [Comparison(NAMESPACE, self._revision, 3, rng.randrange(3))]
         known = await self._client.names.databases.report(
-            LABEL, identity, swept=True, server=server, compared=compared
+            LABEL, identity, swept=True, compared=compared, servers=others, sweep_interval=0.1
         )
-        self._tickets[identity], self._revision = known.ticket, known.revision
+        self._revision = known.revision
 
     def judge(self, logged: list[tuple[int, Command, str]], committed_at: dict[int, float]) -> None:
         """Checks that each call was fenced, or not, as an entry was that committed meanwhile."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from namestore import NameStore, ServerState, errors
+from namestore import NameStore, errors
 from namestore.reconcile import reconcile
 from tests.support.restored import restored_into
 from tests.support.served_node import served_node
@@ -42,8 +42,6 @@ def test_wrong_or_old_rows_change_nothing_and_do_not_open_the_registry(tmp_path:
 
 
 def test_a_file_neither_speaks_for_agents_nor_adds_a_duty_beside_them(namestore: NameStore) -> None:
-    before = namestore.databases.report(
-        "eu", "first/server", uses={"user": ()}, server=ServerState()
-    )
+    before = namestore.databases.report("eu", "first/server", uses={"user": ()})
     assert reconcile(namestore, "user", ROWS.copy, fix=True, databases=["eu"]).fixed == 3
     assert namestore.databases.get("eu").namespaces == before.namespaces

@@ -1,8 +1,7 @@
-"""The parts of labels that need a clock or a restore: silence, opening, and the age of evidence."""
+"""The parts of labels that need a clock or a restore: servers, opening, and the age of evidence."""
 
 from __future__ import annotations
 
-from itertools import product
 from typing import Any
 
 import pytest
@@ -10,23 +9,31 @@ from msgspec.structs import replace
 
 from namestore.core import keys
 from namestore.core.commands import (
+    Candidate,
+    Claim,
     KeepEvents,
     Open,
+    Reach,
     Release,
     Repair,
     ReplaceDatabase,
     ReportDatabase,
-    ServerState,
     Wanted,
     register,
 )
-from namestore.core.values import Comparison, Outcome, Verdict
+from namestore.core.databases import stored
+from namestore.core.queries import trial
+from namestore.core.values import Comparison, Verdict
 from tests.support.registry_driver import RegistryDriver
 from tests.unit.core.test_closing import restored
 
 
-def report(registry: RegistryDriver, identity: str, ticket: int) -> Outcome:
-    return registry.decide(ReportDatabase("eu", identity, server=ServerState(ticket)))[0]
+def sweep(registry: RegistryDriver, identity: str, *others: str, after_ms: int = 0) -> list[str]:
+    """Returns the servers that the label has afterwards."""
+    registry.clock_ms += after_ms
+    seen = tuple((each, "") for each in others)
+    registry.decide(ReportDatabase("eu", identity, swept=True, servers=seen))
+    return [each.identity for each in stored(trial(registry.view()), "eu").servers]
 
 
 def compare(registry: RegistryDriver, identity: str, **counts: int) -> None:
@@ -47,102 +54,40 @@ def registry() -> RegistryDriver:
     return registry
 
 
-def test_a_restarted_server_waits_for_silence_and_a_clone_waits_in_vain(
-    registry: RegistryDriver,
-) -> None:
-    cloned = report(registry, "db/1", 0).until_ms
-    registry.clock_ms += 5000
-    newest = report(registry, "db/1", cloned).until_ms
-    report(registry, "db/1", newest)
-    report(registry, "db/1", cloned)  # of a second agent, and late
-    registry.clock_ms += 14_999
-    assert report(registry, "db/2", newest).verdict is Verdict.WRONG_SERVER
-    registry.clock_ms += 1
-    assert report(registry, "db/clone", cloned).verdict is Verdict.WRONG_SERVER
-    assert report(registry, "db/clone", newest + 1).verdict is Verdict.WRONG_SERVER  # never given
-    assert report(registry, "db/2", newest).verdict is Verdict.ACCEPTED
+def test_a_server_counts_until_it_has_missed_three_sweeps(registry: RegistryDriver) -> None:
+    assert sweep(registry, "db/1") == ["db/1"]
+    assert sweep(registry, "db/2", after_ms=10**7) == ["db/2", "db/1"]  # an outage is one sweep
+    assert sweep(registry, "db/2", after_ms=30_000) == ["db/2", "db/1"]
+    assert sweep(registry, "db/2", after_ms=29_999) == ["db/2", "db/1"]
+    assert sweep(registry, "db/2", "db/refused", after_ms=1) == ["db/2", "db/refused"]
+    registry.decide(ReplaceDatabase(b"r", "eu", "dump"))
+    assert sweep(registry, "dump/1") == ["dump/1"]
 
 
-@pytest.mark.parametrize(
-    "steps",
-    (
-        "restart report replace",
-        "restart replace",
-        "replace restart",
-        "replace report restart",  # before it has stored its new ticket
-        "replace restart report restart",
-        "replace failover",
-    ),
-)
-def test_a_successor_needs_a_person_only_once_and_no_copy_overtakes_it(steps: str) -> None:
-    def is_accepted(identity: str, server: ServerState) -> bool:
-        registry.clock_ms += 15_000
-        (outcome,) = registry.decide(ReportDatabase("eu", identity, server=server))
-        return outcome.verdict is Verdict.ACCEPTED
-
-    server = ServerState(7, 2, address="a", hosts=("b",))
-    for database, copy in product(
-        ("db", "dump"),
-        (
-            replace(server, address="staging"),
-            replace(server, ticket=6),
-            replace(server, ticket=9),  # as the former holder
-            replace(server, timeline=1, address="b"),
-        ),
-    ):
-        registry, successor, state = RegistryDriver(), f"{database}/2", server
-        assert is_accepted("db/1", ServerState(9, 2, address="a"))
-        assert not is_accepted("other/1", server)
-        assert not is_accepted(successor, state)
-        registry.decide(register([row("ann", successor)]))  # a refused call without a report
-        for step in steps.split():
-            if step == "replace":
-                registry.decide(ReplaceDatabase(b"r", "eu", f"{database}/2"))
-            elif step == "report":
-                is_accepted(successor, state)
-            else:
-                successor += "+"
-                state = ServerState(0, 3, address="b") if step == "failover" else state
-        assert not is_accepted("other/1", server)
-        assert not is_accepted(f"{database}/copy", copy)
-        assert is_accepted(successor, state)
+def test_a_claim_shows_its_server_before_that_is_swept(registry: RegistryDriver) -> None:
+    for server in ("db/2", "db"):  # the second is a field
+        registry.decide(Claim(server[-1], "eu", "bob", (Candidate("user:b"),), identity=server))
+    assert sweep(registry, "db/1") == ["db/1", "db/2"]
 
 
-@pytest.mark.parametrize(
-    ("ticket", "before", "after"),
-    (
-        (7, "staging new", "staging"),
-        (7, "staging new staging", "restarted-staging"),
-        (7, "new restarted staging restarted", "staging"),
-        (9, "new", "1"),
-    ),
-)
-def test_a_copy_that_looks_like_the_successor_does_not_get_its_label(
-    registry: RegistryDriver, ticket: int, before: str, after: str
-) -> None:
-    report(registry, "db/1", 9)
-    for server in before.split():
-        registry.clock_ms += 1
-        report(registry, f"db/{server}", ticket)
-    registry.decide(ReplaceDatabase(b"r", "eu", "db/new"))
-    registry.clock_ms += 20_000
-    assert report(registry, f"db/{after}", ticket).verdict is Verdict.WRONG_SERVER
+def test_the_record_of_a_label_stays_small_and_has_room_for_comparisons() -> None:
+    registry, verdict, added = RegistryDriver(), Verdict.ACCEPTED, 0
+    while verdict is Verdict.ACCEPTED:
+        uses = ((f"n{added}", (f"{added}".ljust(250, "x"),)),)
+        verdict = registry.decide(ReportDatabase("eu", "db/1", uses=uses))[0].verdict
+        added += 1
+    assert verdict is Verdict.TOO_MANY_NAMESPACES
+    compared = tuple((f"n{each}", Comparison(0, 10**9, 10**9)) for each in range(added - 1))
+    (outcome,) = registry.decide(ReportDatabase("eu", "db/1", compared=compared))
+    assert outcome.verdict is Verdict.ACCEPTED
+    assert len(registry.state.content[keys.database_key("eu")]) < 32 * 1024
 
 
-def test_a_successor_that_was_replaced_at_once_does_not_come_back(registry: RegistryDriver) -> None:
-    report(registry, "db/1", 9)
-    for identity in ("db/mistaken", "db/meant"):
-        report(registry, identity, 7)
-        registry.decide(ReplaceDatabase(identity.encode(), "eu", identity))
-    registry.clock_ms += 20_000
-    assert report(registry, "db/mistaken", 7).verdict is Verdict.WRONG_SERVER
-
-
-def test_the_ticket_of_another_database_stops_no_restart(registry: RegistryDriver) -> None:
-    report(registry, "db/1", 5)
-    report(registry, "other/1", 9)
-    registry.clock_ms += 20_000
-    assert report(registry, "db/2", 5).verdict is Verdict.ACCEPTED
+def test_a_call_without_the_right_for_a_label_is_not_noted_there(registry: RegistryDriver) -> None:
+    reach = Reach(("",), ("",), ("us:",))
+    (outcome,) = registry.decide(Release(b"r", "user:a", "ann", reconciling=True, reach=reach))
+    assert outcome.verdict is Verdict.OUT_OF_REACH
+    assert not stored(trial(registry.view()), "eu").refused
 
 
 def test_a_first_protect_that_its_server_did_not_survive_can_be_repeated() -> None:
@@ -150,38 +95,6 @@ def test_a_first_protect_that_its_server_did_not_survive_can_be_repeated() -> No
     reports = (ReportDatabase("eu", each) for each in ("db/1", "db/2", "other/1"))
     verdicts = [registry.decide(each)[0].verdict for each in reports]
     assert verdicts == [Verdict.ACCEPTED, Verdict.ACCEPTED, Verdict.WRONG_DATABASE]
-
-
-def test_no_ticket_of_a_replaced_server_counts(registry: RegistryDriver) -> None:
-    newest = report(registry, "db/1", 9).until_ms
-    registry.decide(ReplaceDatabase(b"r", "eu", "db/new"))  # in the same millisecond
-    registry.clock_ms += 20_000
-    assert report(registry, "db/1", newest).verdict is Verdict.WRONG_SERVER
-
-
-def test_a_registry_that_has_forgotten_a_replacement_waits_for_the_successor(
-    registry: RegistryDriver,
-) -> None:
-    registry = restored(registry, registry.clock_ms + 10**6)
-    report(registry, "db/1", 5)
-    compare(registry, "db/1")
-    assert report(registry, "dump/1", 9).verdict is Verdict.WRONG_DATABASE
-    assert report(registry, "db/1", 5).verdict is Verdict.WRONG_SERVER
-    assert registry.decide(Open())[0].verdict is Verdict.NOT_COMPARED
-    registry.decide(ReplaceDatabase(b"r", "eu", "dump/1"))
-    compare(registry, "dump/1")
-    assert registry.decide(Open())[0].verdict is Verdict.ACCEPTED
-
-
-def test_a_successor_can_restart_with_the_ticket_of_another_registry(
-    registry: RegistryDriver,
-) -> None:
-    foreign = report(registry, "db/1", 5).until_ms + 1
-    registry.clock_ms += 15_000
-    assert report(registry, "db/2", foreign).verdict is Verdict.WRONG_SERVER
-    registry.decide(ReplaceDatabase(b"r", "eu", "db/2"))
-    registry.clock_ms += 15_000
-    assert report(registry, "db/3", foreign).verdict is Verdict.ACCEPTED
 
 
 @pytest.mark.parametrize(
@@ -206,18 +119,17 @@ def test_a_restored_registry_opens_only_on_evidence(
     assert registry.meta.closure is None
 
 
-def test_the_comparison_of_a_former_primary_does_not_count(registry: RegistryDriver) -> None:
+def test_no_comparison_counts_while_a_label_has_two_servers(registry: RegistryDriver) -> None:
     registry = restored(registry, registry.clock_ms + 10**6)
-    assert report(registry, "db/clone", 3).verdict is Verdict.WRONG_SERVER  # no silence yet
-    assert report(registry, "db/1", 5).until_ms == 5
-    assert not registry.decide(ReportDatabase("eu", "db/1"))[0].until_ms  # `protect` gets no ticket
-    compare(registry, "db/1")
-    report(registry, "db/2", 9)
+    sweep(registry, "db/clone")
+    compare(registry, "db/clone")
+    sweep(registry, "db/1")
     assert registry.decide(Open())[0].verdict is Verdict.NOT_COMPARED
-    registry.clock_ms += 15_000
-    assert report(registry, "db/1", 5).verdict is Verdict.WRONG_SERVER
-    assert report(registry, "db/2", 9).verdict is Verdict.ACCEPTED
-    assert registry.decide(Open(without=("eu",)))[0].verdict is Verdict.ACCEPTED
+    while len(sweep(registry, "db/1", after_ms=30_000)) > 1:
+        pass
+    assert registry.decide(Open())[0].verdict is Verdict.NOT_COMPARED  # it has read the clone
+    compare(registry, "db/1")
+    assert registry.decide(Open())[0].verdict is Verdict.ACCEPTED
 
 
 def test_a_closed_registry_records_the_rows_of_known_databases(registry: RegistryDriver) -> None:

@@ -544,6 +544,18 @@ def guarded(node: Node, *rights: str, owner: str | None = None) -> Any:
     return GuardedNode(node, Caller("page", Rights(rights), owner))
 
 
+async def test_a_report_counts_only_for_the_callers_namespaces(node: Node) -> None:
+    blog = guarded(node, "claim:eu:", "register:post:", "list:post:", "register:tag:a")
+    own = {"database": "eu", "identity": "db"}
+    for other in ({"compared": [{"namespace": "user"}]}, {"forgets": ["user"]}):
+        with pytest.raises(PermissionDenied, match="list"):
+            await blog.report_database(pb.ReportDatabaseRequest(**own, **other), 5)
+    uses = [{"name": each} for each in ("post", "tag", "user")]
+    request = pb.ReportDatabaseRequest(**own, uses=uses, compared=[{"namespace": "post"}])
+    record = await blog.report_database(request, 5)
+    assert [each.name for each in record.namespaces] == ["post", "tag"]
+
+
 async def test_holders_are_hidden_from_callers_without_read(node: Node) -> None:
     await node.register(pb.RegisterRequest(name="user:a", owner="ann", payload=b"x"), 5)
     page = guarded(node, "check:user:", "register")
