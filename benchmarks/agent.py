@@ -19,7 +19,7 @@ from benchmarks.django_sign_ups import running_site, set_up, sign_up_for, user_m
 from benchmarks.names import NAMESPACE
 from benchmarks.peers.interface import OWNER, BenchmarkError
 from benchmarks.peers.namestore import Namestore
-from benchmarks.peers.on_database import OnPostgres
+from benchmarks.peers.on_postgres import OnPostgres
 from benchmarks.protect import protected
 from benchmarks.sign_ups import WITH_NAMESTORE
 from namestore.contrib.django import client
@@ -45,7 +45,7 @@ def _measure(engine: type[Namestore], options: argparse.Namespace) -> None:
     cluster = engine()
     print(f"\n{cluster.facts.title}\n", flush=True)
     with running_site((_AGENT, WITH_NAMESTORE), cluster) as (postgres, endpoints):
-        if url := cluster.engine().get("database"):
+        if url := cluster.engine().get("postgres"):
             _print_size(url)
         columns = {f"{user_model(_AGENT)._meta.db_table}.username": NAMESPACE}
         with protected(postgres.url(), ",".join(endpoints), "triggers", columns):

@@ -1,4 +1,4 @@
-# Two nodes on PostgreSQL, to try the database engine in containers:
+# Two nodes on PostgreSQL, to try the postgres engine in containers:
 #
 #     docker compose --file deploy/compose-postgres.yaml run --build --rm init    # only the first time
 #     docker compose --file deploy/compose-postgres.yaml up --wait
@@ -18,7 +18,7 @@ x-node: &node
   # At least drain_timeout_ms in cluster.toml.
   stop_grace_period: 60s
   environment:
-    NAMESTORE_DATABASE_URL: postgresql://namestore:only-for-trying@postgres/names
+    NAMESTORE_POSTGRES_URL: postgresql://namestore:only-for-trying@postgres/names
   volumes: ["./compose:/etc/namestore:ro"]
   depends_on:
     postgres: {condition: service_healthy}

@@ -32,8 +32,8 @@ DEV_GRPC_ADDRESS = "127.0.0.1:7101"
 HTTP_PORT_OFFSET = 200
 VOTERS_MAX = 9
 REPLICAS_MAX = 12
-DATABASE_URL_VARIABLE = "NAMESTORE_DATABASE_URL"
-# The `data_dir` of a node on a database. Nothing can be stored there.
+POSTGRES_URL_VARIABLE = "NAMESTORE_POSTGRES_URL"
+# The `data_dir` of a node on PostgreSQL. Nothing can be stored there.
 NO_DATA_DIR = Path(os.devnull)
 
 HOUR_MS = 60 * 60 * 1000
@@ -46,12 +46,12 @@ class NodeConfig:
 
     Attributes:
         grpc: host:port for clients.
-        raft: host:port for the other nodes. Empty with a database.
-        data_dir: Data directory; absolute. `NO_DATA_DIR` with a database.
+        raft: host:port for the other nodes. Empty with PostgreSQL.
+        data_dir: Data directory; absolute. `NO_DATA_DIR` with PostgreSQL.
         region: Free text, shown in the status.
         http: host:port for HTTP. Empty: the node serves no HTTP.
         replica: The node is not a founder of the cluster, and can join it as a read replica.
-        peer: With a database: host:port for the writes of other nodes. Empty: a free port at the
+        peer: With PostgreSQL: host:port for the writes of other nodes. Empty: a free port at the
             host of `grpc`.
     """
 
@@ -280,11 +280,11 @@ class BackupConfig:
 
 
 @dataclass(frozen=True, slots=True)
-class DatabaseConfig:
-    """The database that stores the registry, instead of Raft.
+class PostgresConfig:
+    """The PostgreSQL or CockroachDB that stores the registry, instead of Raft.
 
     Attributes:
-        url_file: The file with its URL. None: the URL is in `DATABASE_URL_VARIABLE`.
+        url_file: The file with its URL. None: the URL is in `POSTGRES_URL_VARIABLE`.
         schema: The schema for the tables.
         connections_max: Connections of each node.
         failover: "stop" closes the registry when a standby was promoted. "lossless" declares that
@@ -321,7 +321,7 @@ class ClusterConfig:
         tls: TLS between nodes. None: plaintext.
         callers: None: plaintext, and every caller may do everything.
         backup: None: no continuous backup.
-        database: None: the nodes store the registry themselves, with Raft.
+        postgres: None: the nodes store the registry themselves, with Raft.
         allow_insecure_network: Allows plaintext on addresses other than loopback.
         listen_on_loopback: Callers also reach the `grpc` and `http` ports at 127.0.0.1.
         allowed_origins: Origins whose pages may call the HTTP API (CORS); "*" allows all.
@@ -336,7 +336,7 @@ class ClusterConfig:
     tls: TlsConfig | None = None
     callers: CallersConfig | None = None
     backup: BackupConfig | None = None
-    database: DatabaseConfig | None = None
+    postgres: PostgresConfig | None = None
     allow_insecure_network: bool = False
     listen_on_loopback: bool = False
     allowed_origins: tuple[str, ...] = ()
@@ -435,8 +435,8 @@ def load(path: Path | str) -> ClusterConfig:
     allow_insecure_network = cluster.boolean("allow_insecure_network", False)
     listen_on_loopback = cluster.boolean("listen_on_loopback", False)
     cluster.finish()
-    database = _database(top)
-    nodes = _nodes(top, has_database=database is not None)
+    postgres = _postgres(top)
+    nodes = _nodes(top, has_postgres=postgres is not None)
     limits = top.table("limits")
     config = ClusterConfig(
         name=name,
@@ -449,7 +449,7 @@ def load(path: Path | str) -> ClusterConfig:
         tls=_tls(top.table("tls")),
         callers=_callers(top.table("callers"), path.absolute()),
         backup=_backup(top.table("backup")),
-        database=database,
+        postgres=postgres,
         allow_insecure_network=allow_insecure_network,
         listen_on_loopback=listen_on_loopback,
         allowed_origins=_allowed_origins(top.table("http")),
@@ -500,10 +500,10 @@ def dev_config(data_dir: Path | str, grpc: str = DEV_GRPC_ADDRESS, http: str = "
     return ClusterConfig(name="dev", nodes=(node,))
 
 
-def on_database(config: ClusterConfig, database: DatabaseConfig) -> ClusterConfig:
-    """Returns the configuration with a database instead of Raft."""
+def on_postgres(config: ClusterConfig, postgres: PostgresConfig) -> ClusterConfig:
+    """Returns the configuration with PostgreSQL instead of Raft."""
     nodes = tuple(replace(node, raft="", data_dir=NO_DATA_DIR) for node in config.nodes)
-    return replace(config, nodes=nodes, database=database)
+    return replace(config, nodes=nodes, postgres=postgres)
 
 
 def check_node(config: ClusterConfig, node_id: str) -> NodeConfig:
@@ -630,16 +630,16 @@ def read_toml(path: Path, example: str) -> dict[str, Any]:
         ) from None
 
 
-def _database(top: Table) -> DatabaseConfig | None:
-    table = top.table("database")
+def _postgres(top: Table) -> PostgresConfig | None:
+    table = top.table("postgres")
     if table is None:
         return None
     for section, reason in _ONLY_WITH_RAFT.items():
         if top.has(section):
-            top.refuse(f"[{section}]", f"cannot be used with [database], {reason}; remove it")
-    default = DatabaseConfig()
+            top.refuse(f"[{section}]", f"cannot be used with [postgres], {reason}; remove it")
+    default = PostgresConfig()
     remedy = "write the path of a file that contains the URL of the database"
-    database = DatabaseConfig(
+    postgres = PostgresConfig(
         url_file=table.file("url_file", remedy) if table.has("url_file") else None,
         schema=table.text("schema", default.schema),
         connections_max=table.integer("connections_max", default.connections_max, 4, 64),
@@ -648,44 +648,44 @@ def _database(top: Table) -> DatabaseConfig | None:
     )
     if "://" in table.text("url_file", ""):
         table.refuse("url_file", remedy)
-    if not _SCHEMA.fullmatch(database.schema):
+    if not _SCHEMA.fullmatch(postgres.schema):
         table.refuse("schema", "must be 1 to 63 lower-case letters, digits or underscores")
-    if database.failover not in ("stop", "lossless"):
+    if postgres.failover not in ("stop", "lossless"):
         table.refuse("failover", 'write "stop", or "lossless" if replication is synchronous')
     table.finish()
-    return database
+    return postgres
 
 
-def _nodes(top: Table, *, has_database: bool) -> tuple[NodeConfig, ...]:
+def _nodes(top: Table, *, has_postgres: bool) -> tuple[NodeConfig, ...]:
     remedy = "write one section [[nodes]] for each node"
     tables = top.tables("nodes", remedy)
     limit = f"a cluster can have at most {VOTERS_MAX} voters and {REPLICAS_MAX} replicas"
-    if len(tables) > VOTERS_MAX + REPLICAS_MAX and not has_database:
+    if len(tables) > VOTERS_MAX + REPLICAS_MAX and not has_postgres:
         top.refuse("nodes", f"lists {len(tables)} nodes; {limit}")
     nodes: list[NodeConfig] = []
     for table in tables:
-        node = _node(table, has_database=has_database)
+        node = _node(table, has_postgres=has_postgres)
         for other in nodes:
             _check_apart(table, node, other)
         nodes.append(node)
-    if (voters := sum(not node.replica for node in nodes)) > VOTERS_MAX and not has_database:
+    if (voters := sum(not node.replica for node in nodes)) > VOTERS_MAX and not has_postgres:
         top.refuse("nodes", f"lists {voters} nodes without replica = true; {limit}")
     return tuple(nodes)
 
 
-def _node(table: Table, *, has_database: bool) -> NodeConfig:
+def _node(table: Table, *, has_postgres: bool) -> NodeConfig:
     node_id = table.text("id", remedy='give the node a name, such as id = "n1"')
     if unusable := unusable_node_id(node_id):
         table.refuse("id", unusable)
     raft, peer, data_dir = "", "", NO_DATA_DIR
-    if has_database:
+    if has_postgres:
         for key in filter(table.has, ("raft", "data_dir", "replica")):
-            table.refuse(key, "a node on a [database] has no such setting; remove it")
+            table.refuse(key, "a node with [postgres] has no such setting; remove it")
         if table.has("peer"):
             peer = table.address("peer", 'write the address for other nodes, such as "n1:7201"')
     else:
         if table.has("peer"):
-            table.refuse("peer", "only a node on a [database] has this setting; remove it")
+            table.refuse("peer", "only a node with [postgres] has this setting; remove it")
         raft = table.address("raft", 'write the address for other nodes, such as "127.0.0.1:7201"')
         data_dir = table.path(
             "data_dir", 'write the path of its data directory, such as "./.namestore/n1"'

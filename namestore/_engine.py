@@ -1,7 +1,7 @@
 """The interface between the server and the engine that orders and stores changes.
 
 Every engine implements `Engine`. The Raft engine (`namestore.raft`) also implements `RaftControls`,
-and the database engine (`namestore.database`) also implements `RemoteState`. All calls are
+and the postgres engine (`namestore.database`) also implements `RemoteState`. All calls are
 thread-safe, and never block unless they say so. Results arrive through callbacks on a thread of the
 engine.
 """
@@ -17,7 +17,7 @@ from math import inf
 from typing import NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from namestore.core.values import Decision, StateMeta
-from namestore.errors import NamestoreError, NoDatabase, NoLeader, NoQuorum
+from namestore.errors import NamestoreError, NoLeader, NoPostgres, NoQuorum
 from namestore.storage.interfaces import StateView
 
 T = TypeVar("T")
@@ -85,8 +85,8 @@ class PeerInfo:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DatabaseInfo:
-    """The database that stores the state, as this node sees it.
+class PostgresInfo:
+    """The PostgreSQL or CockroachDB that stores the state, as this node sees it.
 
     Attributes:
         schema: The schema with the tables.
@@ -128,7 +128,7 @@ class EngineStatus:
             housekeeping, or does not know both times yet.
         meta: The metadata of this node's state.
         warnings: Reasons why this node or another one does not take part, for operators.
-        database: None with Raft.
+        postgres: None with Raft.
         has_quorum: Whether this node is connected to a majority of the voters, including itself.
             For a replica, a connection to the leader is enough.
         removed: The ids of former members.
@@ -152,7 +152,7 @@ class EngineStatus:
     time_offset_ms: int | None
     meta: StateMeta
     warnings: tuple[str, ...] = ()
-    database: DatabaseInfo | None = None
+    postgres: PostgresInfo | None = None
 
     role: Role | None = None
     term: int = 0
@@ -172,8 +172,8 @@ class EngineStatus:
 
     def why_behind(self) -> NamestoreError:
         """Returns the error for a read or a feed that cannot learn of the newest writes."""
-        if self.database is not None:
-            return NoDatabase.now()
+        if self.postgres is not None:
+            return NoPostgres.now()
         if not self.has_quorum:
             return NoQuorum(
                 "this node is not connected to a majority of the cluster; use another one"

@@ -1,4 +1,4 @@
-"""`DatabaseEngine`: connects the parts of this package, and runs their threads.
+"""`PostgresEngine`: connects the parts of this package, and runs their threads.
 
 | thread              | work                                                                 |
 |---------------------|----------------------------------------------------------------------|
@@ -22,12 +22,12 @@ from functools import partial
 from math import inf
 from typing import TypeVar
 
-from namestore._config import ClusterConfig, DatabaseConfig
+from namestore._config import ClusterConfig, PostgresConfig
 from namestore._engine import (
     BarrierDone,
     Changed,
-    DatabaseInfo,
     EngineStatus,
+    PostgresInfo,
     ProposalDone,
     Step,
 )
@@ -42,7 +42,7 @@ from namestore.database.snapshot import Snapshot, for_callers
 from namestore.database.state import Lost, State
 from namestore.database.tables import Head, Offer
 from namestore.database.writer import Writer
-from namestore.errors import NoDatabase
+from namestore.errors import NoPostgres
 from namestore.storage.interfaces import StateView
 
 T = TypeVar("T")
@@ -60,11 +60,11 @@ _STUCK = "commits do not end; check its disk and its synchronous standbys"
 _log = get_logger(__name__)
 
 
-class DatabaseEngine:
-    """Implements `Engine` and `RemoteState` on a database.
+class PostgresEngine:
+    """Implements `Engine` and `RemoteState` on PostgreSQL.
 
     Args:
-        config: A configuration with `[database]`.
+        config: A configuration with `[postgres]`.
         node_id: The id of this node. Safety does not depend on its being unique.
         on_fatal: Called if the state cannot be read or changed by this release.
     """
@@ -73,7 +73,7 @@ class DatabaseEngine:
         self, config: ClusterConfig, node_id: str, *, on_fatal: Callable[[Exception], None]
     ) -> None:
         self._config = config
-        self._database = config.database or DatabaseConfig()
+        self._postgres = config.postgres or PostgresConfig()
         self._node_id = node_id
         self._on_fatal = on_fatal
         self._holder = f"{node_id}/{secrets.token_hex(8)}"
@@ -94,7 +94,7 @@ class DatabaseEngine:
     def start(self) -> None:
         """Connects. Raises the errors of `open_tables`, for example if the tables are missing."""
         self._hosts = hosts_of(self._config)
-        self._pool = Pool(self._hosts.parameters, self._database.connections_max)
+        self._pool = Pool(self._hosts.parameters, self._postgres.connections_max)
         self._polling, self._writing = self._pool.take(), self._pool.take()
         try:
             tables, head = open_tables(self._polling, self._hosts, self._config.name)
@@ -124,7 +124,7 @@ class DatabaseEngine:
             ("deadline", self._keep_deadlines, None),
         ):
             run = partial(self._run, work, connection)
-            self._threads.append(threading.Thread(target=run, name=f"database-{name}", daemon=True))
+            self._threads.append(threading.Thread(target=run, name=f"postgres-{name}", daemon=True))
             self._threads[-1].start()
 
     def stop(self, timeout: float) -> None:
@@ -199,7 +199,7 @@ class DatabaseEngine:
         while not self._stopped.wait(_DEADLINES_EVERY_S):
             for calls in (self._proposals, self._forwarding.calls, self._barriers):
                 for call in calls.waiting(time.monotonic()):
-                    calls.answer(call, NoDatabase.now())
+                    calls.answer(call, NoPostgres.now())
 
     def _keep_surveying(self) -> None:
         while not self._stopped.wait(SURVEY_S) and not self._polling.is_cockroach:
@@ -215,7 +215,7 @@ class DatabaseEngine:
             waiting = barriers.waiting()
             self._poll()
             for barrier in waiting:
-                barriers.answer(barrier, NoDatabase.now() if self._problem else None)
+                barriers.answer(barrier, NoPostgres.now() if self._problem else None)
             if self._problem:  # callers must not make the node dial without a pause
                 self._stopped.wait(POLL_S)
             elif time.monotonic() > looked_at + SURVEY_S:
@@ -294,16 +294,16 @@ class DatabaseEngine:
             time_offset_ms=self._state.clock.offset_ms if leads else None,
             meta=meta,
             warnings=() if head is None else tuple(self._warnings(head, serving=serving)),
-            database=self._info(),
+            postgres=self._info(),
         )
 
-    def _info(self) -> DatabaseInfo:
+    def _info(self) -> PostgresInfo:
         if self._head is None:
-            return DatabaseInfo(schema=self._database.schema)
-        return DatabaseInfo(
+            return PostgresInfo(schema=self._postgres.schema)
+        return PostgresInfo(
             product=self._polling.product,
             address=self._polling.address,
-            schema=self._database.schema,
+            schema=self._postgres.schema,
             round_trip_ms=self._round_trip_s * 1000,
             connections=sum(each.is_open for each in self._pool.connections),
             conflicts=self._writer.conflicts,

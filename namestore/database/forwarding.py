@@ -33,7 +33,7 @@ from namestore.database.connections import Connection, Failed
 from namestore.database.peers import Link, Port, digest
 from namestore.database.state import State
 from namestore.database.tables import Contact, Head, Seen
-from namestore.errors import NamestoreError, NoDatabase, OutcomeUnknown
+from namestore.errors import NamestoreError, NoPostgres, OutcomeUnknown
 
 # The writer sends an empty frame this often. It counts as hanging after a longer silence.
 _BEAT_S, SILENT_S_MAX = 0.25, 1.0
@@ -261,7 +261,7 @@ class Forwarding:
             finally:
                 beats.cancel()
                 for call in calls.values():  # the other node commits them now
-                    self._proposals.answer(call, NoDatabase.now())
+                    self._proposals.answer(call, NoPostgres.now())
 
     async def _greet(self, accepted: socket.socket) -> Link:
         """Returns the connection, once the other end has shown a valid ticket."""

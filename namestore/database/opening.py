@@ -1,4 +1,4 @@
-"""The first steps on a database: creating its tables, and checking that a node can use it.
+"""The first steps on PostgreSQL: creating its tables, and checking that a node can use it.
 
 Invariant: only `initialize` creates tables. An empty database may replace one that was lost, and a
 registry that began there by itself would grant every name again.
@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 
-from namestore._config import ClusterConfig, DatabaseConfig
+from namestore._config import ClusterConfig, PostgresConfig
 from namestore.database.connections import Connection, Failed, Pool
 from namestore.database.hosts import Hosts
 from namestore.database.servers import examine
 from namestore.database.tables import Head, Tables
-from namestore.errors import ConfigError, NoDatabase
+from namestore.errors import ConfigError, NoPostgres
 
 
 def hosts_of(config: ClusterConfig) -> Hosts:
     """Returns the hosts of the database. Raises `ConfigError` if its URL is missing or invalid."""
-    return Hosts(config.database or DatabaseConfig(), allow_insecure=config.allow_insecure_network)
+    return Hosts(config.postgres or PostgresConfig(), allow_insecure=config.allow_insecure_network)
 
 
 def open_tables(connection: Connection, hosts: Hosts, cluster: str) -> tuple[Tables, Head]:
@@ -27,13 +27,13 @@ def open_tables(connection: Connection, hosts: Hosts, cluster: str) -> tuple[Tab
 
     Raises:
         ConfigError: A privilege or a setting is wrong, or the tables belong to another cluster.
-        NoDatabase: The database cannot be reached, refuses the connection, or has no tables.
+        NoPostgres: The database cannot be reached, refuses the connection, or has no tables.
         StorageError: Another version of namestore created the tables.
     """
     with _tables(connection, hosts) as tables:
         head = tables.check(connection, cluster)
     if head is None:
-        raise NoDatabase(
+        raise NoPostgres(
             f"the schema {hosts.config.schema} at {connection.address} has no tables of "
             "namestore. If the registry has existed before, correct the URL, or restore its "
             "backup. Only for a new registry, run namestore-server once with --init"
@@ -47,17 +47,17 @@ def initialize(config: ClusterConfig, rows: Mapping[bytes, bytes] | None = None)
     If it is interrupted, there is no registry yet, and it can run again.
 
     Args:
-        config: A configuration with `[database]`.
+        config: A configuration with `[postgres]`.
         rows: The first rows of the state.
 
     Raises:
-        ConfigError, NoDatabase, StorageError: See `open_tables`.
+        ConfigError, NoPostgres, StorageError: See `open_tables`.
     """
     with _connection(config) as (connection, hosts), _tables(connection, hosts) as tables:
         return tables.create(connection, config.name, rows or {})
 
 
-def check_database(config: ClusterConfig) -> tuple[str, list[str]]:
+def check_postgres(config: ClusterConfig) -> tuple[str, list[str]]:
     """Checks whether a node could start on its database, and changes nothing there.
 
     Returns a description of the database, and warnings. Raises the same errors as `open_tables`.
@@ -85,4 +85,4 @@ def _tables(connection: Connection, hosts: Hosts) -> Iterator[Tables]:
         hosts.check(connection, server)
         yield Tables(hosts.config.schema, questions, is_cockroach=connection.is_cockroach)
     except Failed as error:
-        raise NoDatabase(f"the database cannot be used: {error}") from None
+        raise NoPostgres(f"the database cannot be used: {error}") from None

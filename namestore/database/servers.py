@@ -6,7 +6,7 @@ import json
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from namestore._config import DatabaseConfig
+from namestore._config import PostgresConfig
 from namestore.database.connections import Connection, Failed
 
 # With another value, PostgreSQL can lose rows after it has confirmed their commit. A session cannot
@@ -66,19 +66,19 @@ class Server:
         unsafe = tuple(name for (name, safe), value in found if value != safe)
         return cls(system, timeline, started, is_writable, is_recovered, has_standby, unsafe)
 
-    def danger(self, config: DatabaseConfig) -> str:
+    def danger(self, config: PostgresConfig) -> str:
         """Returns why it may lose a commit unnoticed, with the remedy, or ""."""
         if self.unsafe and not config.durable_storage:
             name = self.unsafe[0]
             return (
                 f"{name} is not {_SAFE[name]}, so a crash can lose names; run: ALTER SYSTEM SET "
                 f"{name} = {_SAFE[name]}. If a managed service makes commits durable in another "
-                "way, set durable_storage = true under [database]"
+                "way, set durable_storage = true under [postgres]"
             )
         if not self.timeline and not config.is_lossless:
             return (
                 "it does not tell its timeline, so a failover can lose names unnoticed; if its "
-                'failovers lose no commit, set failover = "lossless" under [database]'
+                'failovers lose no commit, set failover = "lossless" under [postgres]'
             )
         return ""
 

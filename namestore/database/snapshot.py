@@ -11,7 +11,7 @@ from namestore.core.values import StateMeta
 from namestore.database.connections import Connection, Failed, Pool
 from namestore.database.state import State
 from namestore.database.tables import Row, Span
-from namestore.errors import NoDatabase
+from namestore.errors import NoPostgres
 
 _log = get_logger(__name__)
 
@@ -26,8 +26,8 @@ def for_callers() -> Iterator[None]:
     try:
         yield
     except Failed as error:
-        _log.debug("database.read_failed", reason=str(error))
-        raise NoDatabase.now() from None
+        _log.debug("postgres.read_failed", reason=str(error))
+        raise NoPostgres.now() from None
 
 
 class Snapshot:

@@ -9,7 +9,7 @@ from typing import Any
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from namestore._config import DATABASE_URL_VARIABLE, DatabaseConfig, is_loopback
+from namestore._config import POSTGRES_URL_VARIABLE, PostgresConfig, is_loopback
 from namestore.errors import ConfigError
 
 # With an unescaped @ or / in the password, libpq takes a part of it for the host or the database,
@@ -34,7 +34,7 @@ _OF_A_HOST = ("host", "hostaddr", "port")
 Host = dict[str, str]
 
 
-def connection_parameters(config: DatabaseConfig, *, allow_insecure: bool) -> dict[str, Any]:
+def connection_parameters(config: PostgresConfig, *, allow_insecure: bool) -> dict[str, Any]:
     """Returns the arguments for `psycopg.connect`. It reads the file anew, for a changed password.
 
     Raises:
@@ -73,24 +73,24 @@ def hosts_in(parameters: dict[str, Any]) -> list[Host]:
     return [{key: each[n % len(each)] for key, each in lists.items()} for n in range(count)]
 
 
-def _read(config: DatabaseConfig) -> tuple[str, str]:
+def _read(config: PostgresConfig) -> tuple[str, str]:
     """Returns the URL, and a description of its source."""
     if config.url:
-        return config.url, "--database"
+        return config.url, "--postgres"
     if config.url_file is not None:
         source = f"the URL in {config.url_file}"
         try:
             return config.url_file.read_text("utf-8", "replace").strip(), source
         except OSError as error:
             raise ConfigError(
-                f'[database] url_file = "{config.url_file}" cannot be read: {error.strerror}',
+                f'[postgres] url_file = "{config.url_file}" cannot be read: {error.strerror}',
                 field="url_file",
             ) from None
-    if url := os.environ.get(DATABASE_URL_VARIABLE, "").strip():
-        return url, DATABASE_URL_VARIABLE
+    if url := os.environ.get(POSTGRES_URL_VARIABLE, "").strip():
+        return url, POSTGRES_URL_VARIABLE
     raise ConfigError(
-        f"the URL of the database is missing; set url_file under [database], or the variable "
-        f"{DATABASE_URL_VARIABLE}",
+        f"the URL of the database is missing; set url_file under [postgres], or the variable "
+        f"{POSTGRES_URL_VARIABLE}",
         field="url_file",
     )
 

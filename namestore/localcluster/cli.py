@@ -112,7 +112,7 @@ def cli() -> None:
     help="In a new cluster: use TLS and require tokens. Creates the certificates and tokens.",
 )
 @click.option(
-    "--database",
+    "--postgres",
     metavar="URL",
     default="",
     help="In a new cluster: store the registry in a new schema of this PostgreSQL or CockroachDB "
@@ -130,7 +130,7 @@ def up(
     nodes: int | None,
     base_port: int | None,
     tls: bool,
-    database: str,
+    postgres: str,
     timeout: float,
 ) -> None:
     """Starts all stopped nodes, and waits until all members serve.
@@ -139,7 +139,7 @@ def up(
     that this command started are stopped again.
     """
     cluster = LocalCluster.create(
-        directory, nodes=nodes, base_port=base_port, tls=tls, database=database
+        directory, nodes=nodes, base_port=base_port, tls=tls, postgres=postgres
     )
     with cluster.locked():
         running = cluster.running()
@@ -301,8 +301,8 @@ def down(directory: Path, wipe: bool) -> None:
         emit(f"killed after {_DOWN_SECONDS:g} s: {', '.join(killed)}")
     if wipe:
         emit(f"removed the cluster in {directory}")
-    if wipe and cluster.config.database is not None:
-        emit(f"its names remain in the database, in the schema {cluster.config.database.schema}")
+    if wipe and cluster.config.postgres is not None:
+        emit(f"its names remain in the database, in the schema {cluster.config.postgres.schema}")
     if left:
         emit(f"other files left in {directory}: {', '.join(left)}")
 

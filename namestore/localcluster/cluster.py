@@ -25,7 +25,7 @@ from namestore.client.values import NodeStatus, Seconds, seconds_of, several
 from namestore.errors import ConfigError, NamestoreError
 from namestore.localcluster._in_region import GATEWAY_FILE, command_in
 from namestore.localcluster.files import (
-    DATABASE_URL,
+    POSTGRES_URL,
     TLS,
     Settings,
     choose_addresses,
@@ -111,7 +111,7 @@ class LocalCluster:
         *,
         nodes: int | None = None,
         regions: Sequence[str] = (),
-        database: str = "",
+        postgres: str = "",
         base_port: int | None = None,
         tls: bool = False,
         settings: Settings | None = None,
@@ -123,7 +123,7 @@ class LocalCluster:
             path: The directory.
             nodes: Number of nodes. None: unchanged, or 3 in a new cluster.
             regions: The region of each node of a new cluster, instead of `nodes`.
-            database: The URL of a database, in which a new cluster gets a schema of its own.
+            postgres: The URL of a database, in which a new cluster gets a schema of its own.
                 Empty: unchanged, or Raft in a new cluster.
             base_port: gRPC port of n1. 0: free ports. None: unchanged, or 7101 in a new cluster.
             tls: Use TLS, and require tokens; see `credentials`. False: unchanged, or no TLS in a
@@ -134,20 +134,20 @@ class LocalCluster:
         Raises:
             ConfigError: The directory contains other files, or a cluster with other settings; its
                 cluster.toml is invalid, or `cryptography` is missing.
-            NoDatabase: The tables of a new cluster cannot be created.
+            NoPostgres: The tables of a new cluster cannot be created.
             LocalClusterError: Another program listens on a port of a new cluster.
         """
         regions = several(regions, "regions")
         if not (path / CONFIG).exists():
-            _create_files(path, len(regions) or nodes, regions, base_port, tls, settings, database)
+            _create_files(path, len(regions) or nodes, regions, base_port, tls, settings, postgres)
         cluster = cls(path, command=command)
         port = int(cluster.config.nodes[0].grpc.rpartition(":")[2])
-        url = path / DATABASE_URL
+        url = path / POSTGRES_URL
         for option, wanted, found in (
             ("--nodes", nodes, len(cluster.node_ids)),
             ("--base-port", base_port, port),
             ("--tls", tls, cluster.credentials is not None),
-            ("--database", database, url.read_text() if url.exists() else ""),
+            ("--postgres", postgres, url.read_text() if url.exists() else ""),
         ):
             if wanted and wanted != found:
                 raise ConfigError(
@@ -156,7 +156,7 @@ class LocalCluster:
                 )
         # Once a node has run, missing tables mean that the database was lost.
         has_run = any(cluster.process(each).log_path.exists() for each in cluster.node_ids)
-        if cluster.config.database is not None and not has_run:
+        if cluster.config.postgres is not None and not has_run:
             from namestore.database.opening import initialize  # optional driver
 
             initialize(cluster.config)
@@ -209,7 +209,7 @@ class LocalCluster:
         for name in (*self.node_ids, TLS, _DESTROYED):
             shutil.rmtree(self.path / name, ignore_errors=True)
         own = [f"{node}.{suffix}" for node in self.node_ids for suffix in ("log", "pid", "toml")]
-        for name in (*own, CONFIG, DATABASE_URL, GATEWAY_FILE, _MARKER):
+        for name in (*own, CONFIG, POSTGRES_URL, GATEWAY_FILE, _MARKER):
             (self.path / name).unlink(missing_ok=True)
         left = sorted(entry.name for entry in self.path.iterdir())
         if not left:
@@ -566,7 +566,7 @@ def _create_files(
     base_port: int | None,
     tls: bool,
     settings: Settings | None,
-    database: str,
+    postgres: str,
 ) -> None:
     """Creates the directory of a new cluster, unless the cluster could not start there."""
     names = {entry.name for entry in path.iterdir()} if path.exists() else set()
@@ -584,17 +584,17 @@ def _create_files(
         _refuse_taken(node_id, each)
     # A random name distinguishes this cluster from others that use the same ports.
     name = f"local-{secrets.token_hex(3)}"
-    if database:
+    if postgres:
         settings = dict(settings or {})
-        own = {"url_file": DATABASE_URL, "schema": f"namestore_{name.replace('-', '_')}"}
-        settings["database"] = {**own, **settings.get("database", {})}
+        own = {"url_file": POSTGRES_URL, "schema": f"namestore_{name.replace('-', '_')}"}
+        settings["postgres"] = {**own, **settings.get("postgres", {})}
     config = render_config(name, addresses, settings, regions)
     with interrupts_held():
         path.mkdir(parents=True, exist_ok=True)
         (path / _MARKER).touch()
-        if database:
-            (path / DATABASE_URL).touch(mode=0o600)
-            (path / DATABASE_URL).write_text(database)
+        if postgres:
+            (path / POSTGRES_URL).touch(mode=0o600)
+            (path / POSTGRES_URL).write_text(postgres)
         if tls:
             make_authority(path / TLS)
             config += create_tokens(path)

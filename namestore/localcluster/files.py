@@ -19,7 +19,7 @@ from namestore.certificates import AUTHORITY_FILE, issue_certificate
 from namestore.localcluster.process import CONFIG, HOST, free_ports
 
 TLS = "tls"
-DATABASE_URL = "database.url"
+POSTGRES_URL = "postgres.url"
 _ADDRESS_KEYS = ("grpc", "raft", "http")
 _RAFT_PORT_OFFSET = 100
 
@@ -61,7 +61,7 @@ def render_config(
         f'name = "{name}"',
     ]
     placed = zip(addresses.items(), regions or ["local"] * len(addresses), strict=True)
-    has_raft = "database" not in (settings or {})
+    has_raft = "postgres" not in (settings or {})
     for (node_id, known), region in placed:
         own = _node_lines(node_id, known, region)
         lines += [line for line in own if has_raft or not line.startswith(("raft ", "data_dir "))]
@@ -116,7 +116,7 @@ def secure_node(directory: Path, config: ClusterConfig, node_id: str) -> None:
     files = tls_files(directory, node_id)
     if not files.certificate.exists():
         issue_certificate(directory / TLS, config.name, node_id, [HOST])
-    if config.database is not None:  # such nodes have no [tls]
+    if config.postgres is not None:  # such nodes have no [tls]
         return
     (directory / f"{node_id}.toml").write_text(
         f"# `namestore-local-cluster` writes this file at each start. Edit {CONFIG} instead.\n"

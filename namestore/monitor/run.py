@@ -126,7 +126,7 @@ class Monitor:
 
         Raises:
             ConfigError: The address for the metrics cannot be used.
-            InvalidRequest: The nodes run on a database.
+            InvalidRequest: The nodes run on PostgreSQL.
         """
         with ExitStack() as stack:
             stack.callback(lambda: self._store.close())

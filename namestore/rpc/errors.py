@@ -66,7 +66,7 @@ STATUS_OF_ERROR: dict[type[errors.NamestoreError], Code] = {
     errors.PermissionDenied: Code.PERMISSION_DENIED,
     errors.NotImplementedYet: Code.UNIMPLEMENTED,
     errors.NoQuorum: Code.UNAVAILABLE,
-    errors.NoDatabase: Code.UNAVAILABLE,
+    errors.NoPostgres: Code.UNAVAILABLE,
     errors.NoLeader: Code.UNAVAILABLE,
     errors.ShuttingDown: Code.UNAVAILABLE,
     errors.ClusterClosed: Code.UNAVAILABLE,

@@ -191,8 +191,8 @@ class RaftStatus(_message.Message):
 Global___RaftStatus: _TypeAlias = RaftStatus  # noqa: Y015
 
 @_typing.final
-class DatabaseStatus(_message.Message):
-    """The database that stores the registry, as one node sees it."""
+class PostgresStatus(_message.Message):
+    """The PostgreSQL or CockroachDB that stores the registry, as one node sees it."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -233,7 +233,7 @@ class DatabaseStatus(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___DatabaseStatus: _TypeAlias = DatabaseStatus  # noqa: Y015
+Global___PostgresStatus: _TypeAlias = PostgresStatus  # noqa: Y015
 
 @_typing.final
 class StatusRequest(_message.Message):
@@ -257,7 +257,7 @@ class StatusResponse(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_NAME_FIELD_NUMBER: _builtins.int
     RAFT_FIELD_NUMBER: _builtins.int
-    DATABASE_FIELD_NUMBER: _builtins.int
+    POSTGRES_FIELD_NUMBER: _builtins.int
     LEADER_ID_FIELD_NUMBER: _builtins.int
     LEADER_GRPC_ADDRESS_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
@@ -331,14 +331,14 @@ class StatusResponse(_message.Message):
     """Free space on the disk of the data directory. Absent: unknown, or the node has no disk."""
     has_erased_data: _builtins.bool
     """Whether this node has applied an erasure, and has not yet removed the data from its files.
-    Always false on a database, whose files a node does not see.
+    Always false on PostgreSQL, whose files a node does not see.
     """
     @_builtins.property
     def raft(self) -> Global___RaftStatus:
-        """The node's engine: exactly one of `raft` and `database` is present."""
+        """The node's engine: exactly one of `raft` and `postgres` is present."""
 
     @_builtins.property
-    def database(self) -> Global___DatabaseStatus: ...
+    def postgres(self) -> Global___PostgresStatus: ...
     @_builtins.property
     def uptime(self) -> _duration_pb2.Duration: ...
     @_builtins.property
@@ -387,7 +387,7 @@ class StatusResponse(_message.Message):
         node_id: _builtins.str = ...,
         cluster_name: _builtins.str = ...,
         raft: Global___RaftStatus | None = ...,
-        database: Global___DatabaseStatus | None = ...,
+        postgres: Global___PostgresStatus | None = ...,
         leader_id: _builtins.str = ...,
         leader_grpc_address: _builtins.str = ...,
         revision: _builtins.int = ...,
@@ -418,9 +418,9 @@ class StatusResponse(_message.Message):
         time_offset: _duration_pb2.Duration | None = ...,
         time_last_set: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "certificate_expire_time", b"certificate_expire_time", "closure", b"closure", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "oldest_claim_age", b"oldest_claim_age", "raft", b"raft", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "certificate_expire_time", b"certificate_expire_time", "closure", b"closure", "disk_free_bytes", b"disk_free_bytes", "oldest_claim_age", b"oldest_claim_age", "postgres", b"postgres", "raft", b"raft", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "database", b"database", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "has_backup", b"has_backup", "has_erased_data", b"has_erased_data", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "predecessor_ids", b"predecessor_ids", "raft", b"raft", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "shared_count", b"shared_count", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "has_backup", b"has_backup", "has_erased_data", b"has_erased_data", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "postgres", b"postgres", "predecessor_ids", b"predecessor_ids", "raft", b"raft", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "shared_count", b"shared_count", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__disk_free_bytes: _TypeAlias = _typing.Literal["disk_free_bytes"]  # noqa: Y015
     _WhichOneofArgType__disk_free_bytes: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes"]  # noqa: Y015

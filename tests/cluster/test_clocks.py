@@ -1,4 +1,4 @@
-"""Real nodes whose wall clocks jump, on Raft and on a database."""
+"""Real nodes whose wall clocks jump, on Raft and on PostgreSQL."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None)
 class Machines:
     """Three nodes, and their database if they have one. All have the same wall clock."""
 
-    def __init__(self, directory: Path, clock_file: Path, database: Postgres | None) -> None:
-        self.database = database
+    def __init__(self, directory: Path, clock_file: Path, postgres: Postgres | None) -> None:
+        self.postgres = postgres
         self.backups = directory / "backups"
         self.clock_file = clock_file
         self.shift(0)
         self.cluster = LocalCluster.create(
             directory / "cluster",
             base_port=0,
-            database=database.url() if database else "",
-            settings={} if database else {"backup": {"to": self.backups.as_uri()}},
+            postgres=postgres.url() if postgres else "",
+            settings={} if postgres else {"backup": {"to": self.backups.as_uri()}},
             command=(sys.executable, "-P", shifted_server.__file__, str(self.clock_file)),
         )
 
@@ -74,22 +74,22 @@ class Machines:
         return done.stdout
 
 
-@pytest.fixture(params=("raft", "database"))
+@pytest.fixture(params=("raft", "postgres"))
 def machines(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Machines]:
     if request.param == "raft":
         yield Machines(tmp_path, tmp_path / "clock", None)
         return
     if FAKETIME is None:
         pytest.skip("libfaketime is not installed; install the package faketime")
-    with Postgres(start=False) as database:
-        (clock_file := database.directory / "clock").write_text("+0d")
+    with Postgres(start=False) as postgres:
+        (clock_file := postgres.directory / "clock").write_text("+0d")
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("LD_PRELOAD", str(FAKETIME))
             patch.setenv("FAKETIME_TIMESTAMP_FILE", str(clock_file))
             patch.setenv("FAKETIME_NO_CACHE", "1")
             patch.setenv("FAKETIME_DONT_FAKE_MONOTONIC", "1")
-            database.start()
-        yield Machines(tmp_path, clock_file, database)
+            postgres.start()
+        yield Machines(tmp_path, clock_file, postgres)
 
 
 def days_ahead(names: NameStore, name: str) -> int:
@@ -103,7 +103,7 @@ def test_a_jump_of_all_clocks_does_no_lasting_damage(machines: Machines) -> None
     with cluster, logs_of_failures(cluster), cluster.connect(timeout=SERVE_SECONDS) as names:
         cluster.bring_up(SERVE_SECONDS)
         names.put_namespace("user", Policy(hold_back=HoldBack.fixed(timedelta(days=30))))
-        if machines.database is None:
+        if machines.postgres is None:
             eventually(machines.bases, "the first backup", SERVE_SECONDS)
         names.register("user:alice", "ann")
         names.release("user:alice", "ann")
@@ -115,7 +115,7 @@ def test_a_jump_of_all_clocks_does_no_lasting_damage(machines: Machines) -> None
         machines.wait_for_warning("the cluster's time is 60 days behind")
         cluster.kill(first := cluster.wait_for_leader(timeout=SERVE_SECONDS))
         cluster.wait_for_leader(other_than=first, timeout=SERVE_SECONDS)
-        if machines.database is None:  # by the clocks, a backup is overdue
+        if machines.postgres is None:  # by the clocks, a backup is overdue
             eventually(lambda: machines.bases() - bases, "another backup", SERVE_SECONDS)
         else:
             eventually(lambda: f"{first} has stopped, or" in machines.logs(), "the logged change")

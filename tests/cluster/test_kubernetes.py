@@ -122,8 +122,8 @@ VALUES: dict[str, dict[str, Any]] = {
     "guide": {},
     "custom": CUSTOM | {"agents": {"longest-name": {"secret": "agent", "tls": True}}},
     "restore": {"recovery": {"restore": "s3://my-bucket/names"}},
-    "database": {
-        "database": {"secret": "db"},
+    "postgres": {
+        "postgres": {"secret": "db"},
         "closed": True,
         "spreadOver": "kubernetes.io/hostname",
     },
@@ -136,7 +136,7 @@ def test_objects_are_valid_and_pods_are_restricted(kubernetes: Kubernetes, case:
     """The release has the longest possible name."""
     kubernetes.add_namespace(case)
     objects = objects_of(kubernetes.helm(case, "template", "r" * 53, **VALUES[case]))
-    assert ("Deployment" if case == "database" else "StatefulSet") in {kind for kind, _ in objects}
+    assert ("Deployment" if case == "postgres" else "StatefulSet") in {kind for kind, _ in objects}
     for each in objects.values():
         kubernetes.create(case, each)
     for (kind, name), each in objects.items():

@@ -117,7 +117,7 @@ def test_metrics_count_calls_and_names(node: ServedNode, engine: str) -> None:
     # A node that is too busy to count them leaves them out.
     eventually(lambda: named("namestore_names", namespace="post") in metrics_of(node), "counted")
     writes = named(
-        "namestore_database_is_writer" if engine else "namestore_raft_leader_changes_total"
+        "namestore_postgres_is_writer" if engine else "namestore_raft_leader_changes_total"
     )
     eventually(lambda: metrics_of(node).get(writes), "the leader is seen")
     found = metrics_of(node)
@@ -132,12 +132,12 @@ def test_metrics_count_calls_and_names(node: ServedNode, engine: str) -> None:
         named("namestore_calls_total", method="Release", code="OK"): 1,
         named("namestore_calls_total", method="Release", code="NOT_FOUND"): 1,
         named("namestore_call_duration_seconds_count", method="Release"): 2,
-        named("namestore_database_connected" if engine else "namestore_raft_is_leader"): 1,
+        named("namestore_postgres_connected" if engine else "namestore_raft_is_leader"): 1,
         writes: 1,
         named("namestore_serving"): 1,
     }.items():
         assert found[sample] == value, sample
-    syncs = "database_commit" if engine else "wal_sync"
+    syncs = "postgres_commit" if engine else "wal_sync"
     assert found[named(f"namestore_{syncs}_duration_seconds_count")] > 0
     assert bool(found.get(named("namestore_disk_free_bytes"))) != bool(engine)
     assert found[named("process_resident_memory_bytes")] > 0

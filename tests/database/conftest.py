@@ -1,4 +1,4 @@
-"""Real PostgreSQL servers for the tests of the database engine."""
+"""Real PostgreSQL servers for the tests of the postgres engine."""
 
 from __future__ import annotations
 

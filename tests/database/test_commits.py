@@ -14,14 +14,14 @@ from unittest.mock import patch
 import pytest
 
 from namestore import NameStore, aio
-from namestore._config import DatabaseConfig
+from namestore._config import PostgresConfig
 from namestore.core import keys
 from namestore.core.commands import KeepEvents
 from namestore.core.values import Verdict, encode_meta
-from namestore.database.engine import DatabaseEngine
+from namestore.database.engine import PostgresEngine
 from namestore.database.forwarding import Forwarding
 from namestore.database.tables import Tables
-from namestore.errors import InvalidRequest, NoDatabase, OutcomeUnknown, Overloaded
+from namestore.errors import InvalidRequest, NoPostgres, OutcomeUnknown, Overloaded
 from namestore.policy import PRESETS, HoldBack, Policy
 from namestore.server.service.background import Housekeeping
 from tests.support.databases import DatabaseProxy, execute
@@ -40,7 +40,7 @@ def _each_node_commits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @contextmanager
-def hanging_after_its_read(engine: DatabaseEngine) -> Iterator[threading.Event]:
+def hanging_after_its_read(engine: PostgresEngine) -> Iterator[threading.Event]:
     """Stops a node between the read and the commit of a batch. The event says that it is there."""
     arrived, resumed = threading.Event(), threading.Event()
     decide = engine._state.decide
@@ -91,13 +91,13 @@ def test_a_hanging_node_delays_no_other_and_grants_nothing_twice(url: str) -> No
             assert arrived.wait(60)
             assert ask(second, "user:ann") is Verdict.GRANTED
         assert late.result() is Verdict.TAKEN
-        assert first.status().database.conflicts == 1
+        assert first.status().postgres.conflicts == 1
 
 
 def test_a_write_that_was_answered_as_not_applied_is_never_committed(url: str) -> None:
     with running_engine(url) as engine:
         with hanging_after_its_read(engine):
-            assert ask(engine, "user:ann", timeout=1) is NoDatabase
+            assert ask(engine, "user:ann", timeout=1) is NoPostgres
         assert ask(engine, "user:ann") is Verdict.GRANTED
 
 
@@ -120,9 +120,9 @@ def test_a_busy_node_does_not_starve_a_slow_one(url: str) -> None:
         def overtaken(*arguments: Any) -> Any:
             decided = decide(*arguments)
             overtaking = propose(busy, wanting(f"user:{next(names)}"))
-            conflicts = busy.status().database.conflicts
+            conflicts = busy.status().postgres.conflicts
             eventually(
-                lambda: overtaking.done() or busy.status().database.conflicts > conflicts,
+                lambda: overtaking.done() or busy.status().postgres.conflicts > conflicts,
                 "the busy node commits, or gives way",
                 every=0.001,
             )
@@ -158,7 +158,7 @@ def test_a_feed_begins_after_the_changes_of_other_nodes(
     """The preferred writer does not know the newest revision until it asks."""
     monkeypatch.setattr("namestore.database.engine.POLL_S", 2.5)
     with (
-        served_node(tmp_path, database=DatabaseConfig(url=url)) as node,
+        served_node(tmp_path, postgres=PostgresConfig(url=url)) as node,
         NameStore(node.endpoint, timeout=60) as names,
     ):
         assert names.register("user:first")

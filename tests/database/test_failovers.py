@@ -13,12 +13,12 @@ import pytest
 from click.testing import CliRunner
 
 from namestore import NameStore, errors
-from namestore._config import DatabaseConfig
+from namestore._config import PostgresConfig
 from namestore.cli.main import cli
 from namestore.core.keys import name_key
 from namestore.core.values import Cause, Verdict
-from namestore.database.engine import DatabaseEngine
-from namestore.database.opening import check_database, initialize
+from namestore.database.engine import PostgresEngine
+from namestore.database.opening import check_postgres, initialize
 from tests.support.databases import execute
 from tests.support.engines import ask, config_for, propose, running_engine, wanting
 from tests.support.eventually import eventually
@@ -45,15 +45,15 @@ def standby(server: Postgres) -> Iterator[Postgres]:
         yield own
 
 
-def is_taken(engine: DatabaseEngine, name: str) -> bool | None:
+def is_taken(engine: PostgresEngine, name: str) -> bool | None:
     """Reads linearizably. None: the node gives no answer."""
     try:
         return engine.read(lambda view: view.get_many([name_key(name)])) != [None]
-    except errors.NoDatabase:
+    except errors.NoPostgres:
         return None
 
 
-def warns(engine: DatabaseEngine, text: str) -> None:
+def warns(engine: PostgresEngine, text: str) -> None:
     eventually(lambda: text in str(engine.status().warnings), f"the warning {text!r}")
 
 
@@ -72,7 +72,7 @@ def test_a_node_reads_nothing_from_a_read_only_server_and_leaves_it(url: str) ->
         )
         warns(engine, "does not accept writes")
         assert (engine.status().serving, is_taken(engine, "user:ann")) == (False, None)
-        with pytest.raises(errors.NoDatabase), engine.view() as view:
+        with pytest.raises(errors.NoPostgres), engine.view() as view:
             view.get_many([name_key("user:ann")])
         operator.execute(f"{change} off")
         assert (ask(engine, "user:ann"), is_taken(engine, "user:ann")) == (Verdict.GRANTED, True)
@@ -94,15 +94,15 @@ def test_nodes_leave_an_old_primary_and_never_return(
         assert ask(running, "user:ann") is Verdict.TAKEN
         eventually(lambda: running.status().does_housekeeping, "the lease on the new primary")
         with ExitStack() as stack:  # each of these knows only one host
-            configs = (DatabaseConfig(url=each.url()) for each in (server, standby))
-            nodes = [stack.enter_context(served_node(tmp_path, database=c)) for c in configs]
+            configs = (PostgresConfig(url=each.url()) for each in (server, standby))
+            nodes = [stack.enter_context(served_node(tmp_path, postgres=c)) for c in configs]
             running.stop(30)
             status = "--endpoints", ",".join(node.endpoint for node in nodes), "status"
             eventually(lambda: "two leaders" in CliRunner().invoke(cli, status).stderr, "status")
     with running_engine(both, **VOUCHED) as engine:
         standby.kill()
         warns(engine, "a server on timeline 2 has replaced it")
-        assert ask(engine, "user:ann", timeout=0.3) is errors.NoDatabase
+        assert ask(engine, "user:ann", timeout=0.3) is errors.NoPostgres
 
 
 def test_a_read_only_old_primary_is_left_without_closing_the_registry(
@@ -142,9 +142,9 @@ def test_two_primaries_on_one_timeline_are_both_refused(
         standby.promote()
         twin.promote()
         warns(node, "none is newer")
-        assert ask(node, "user:ann", timeout=0.3) is errors.NoDatabase
-        with pytest.raises(errors.NoDatabase, match="none is newer"):
-            check_database(config_for(url_of(standby, twin)))
+        assert ask(node, "user:ann", timeout=0.3) is errors.NoPostgres
+        with pytest.raises(errors.NoPostgres, match="none is newer"):
+            check_postgres(config_for(url_of(standby, twin)))
         twin.kill()
         assert ask(node, "user:ann") is Verdict.GRANTED
 
@@ -152,14 +152,14 @@ def test_two_primaries_on_one_timeline_are_both_refused(
 def test_two_addresses_of_one_server_are_not_two_primaries(postgres: Postgres, url: str) -> None:
     initialize(config_for(url))
     with Proxy(f"127.0.0.1:{postgres.port}") as proxy:
-        assert check_database(config_for(url.replace("@", f"@{proxy.address},")))[1] == []
+        assert check_postgres(config_for(url.replace("@", f"@{proxy.address},")))[1] == []
 
 
 def test_the_switchover_of_the_guide_loses_nothing(
     server: Postgres, standby: Postgres, tmp_path: Path
 ) -> None:
     with (
-        served_node(tmp_path, database=DatabaseConfig(url=url_of(server, standby))) as node,
+        served_node(tmp_path, postgres=PostgresConfig(url=url_of(server, standby))) as node,
         NameStore(node.endpoint, timeout=60) as names,
     ):
         assert names.register("user:ann", "first")
@@ -203,7 +203,7 @@ def test_lossless_needs_no_function_for_the_write_ahead_log(url: str) -> None:
         with running_engine(url, **VOUCHED) as engine:
             assert ask(engine, f"user:{number}") is Verdict.GRANTED
     with pytest.raises(errors.ConfigError, match=r"does not tell its timeline.*lossless"):
-        check_database(config_for(url))
+        check_postgres(config_for(url))
 
 
 def test_the_status_names_a_long_transaction_that_slows_commits(url: str) -> None:

@@ -20,10 +20,10 @@ from namestore._config import CallersConfig
 from namestore.core.commands import Close, Open, encode_command
 from namestore.core.values import Cause, Verdict
 from namestore.database.calls import Call
-from namestore.database.engine import DatabaseEngine
+from namestore.database.engine import PostgresEngine
 from namestore.database.peers import Link, digest
 from namestore.database.tables import WRITER, Contact, Offer
-from namestore.errors import NoDatabase, OutcomeUnknown
+from namestore.errors import NoPostgres, OutcomeUnknown
 from tests.support.certificates import Authority
 from tests.support.cluster import running_cluster
 from tests.support.databases import DatabaseProxy, execute
@@ -37,12 +37,12 @@ pytestmark = pytest.mark.slow
 _numbers = count()
 
 
-def wait_until_it_forwards(engine: DatabaseEngine) -> None:
-    before = engine.status().database.forwarded
+def wait_until_it_forwards(engine: PostgresEngine) -> None:
+    before = engine.status().postgres.forwarded
 
     def forwards() -> bool:
         assert ask(engine, f"user:probe{next(_numbers)}") is Verdict.GRANTED
-        return engine.status().database.forwarded > before
+        return engine.status().postgres.forwarded > before
 
     eventually(forwards, "a forwarded write", 60)
 
@@ -55,7 +55,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def pair(url: str, patient: None) -> Iterator[tuple[DatabaseEngine, DatabaseEngine]]:
+def pair(url: str, patient: None) -> Iterator[tuple[PostgresEngine, PostgresEngine]]:
     """The writer, and a node that forwards to it."""
     del patient
     with running_engine(url, "n1") as writer, running_engine(url, "n2") as other:
@@ -68,11 +68,11 @@ def pair(url: str, patient: None) -> Iterator[tuple[DatabaseEngine, DatabaseEngi
 def test_nodes_forward_writes_and_go_on_without_a_writer_that_hangs(
     url: str, tmp_path: Path
 ) -> None:
-    with running_cluster(tmp_path / "cluster", database=url) as cluster:
+    with running_cluster(tmp_path / "cluster", postgres=url) as cluster:
 
         def forwarded(node_id: str) -> float:
             text = httpx.get(f"http://{cluster.config.node(node_id).http}/metrics", timeout=60).text
-            return float(re.findall(r"(?m)^namestore_database_forwarded_total (\S+)", text)[0])
+            return float(re.findall(r"(?m)^namestore_postgres_forwarded_total (\S+)", text)[0])
 
         def forwards(node_id: str) -> bool:
             before = forwarded(node_id)
@@ -96,30 +96,30 @@ def test_nodes_forward_writes_and_go_on_without_a_writer_that_hangs(
 
 
 def test_the_writer_commits_for_another_node_which_then_knows_the_change(
-    pair: tuple[DatabaseEngine, DatabaseEngine],
+    pair: tuple[PostgresEngine, PostgresEngine],
 ) -> None:
     writer, other = pair
-    commits = sum(other.status().database.commits.buckets)
+    commits = sum(other.status().postgres.commits.buckets)
     for number in range(10):
         assert ask(other, f"user:{number}") is Verdict.GRANTED
         assert other.meta.revision == writer.meta.revision
         assert ask(other, f"user:{number}") is Verdict.TAKEN
-    assert sum(other.status().database.commits.buckets) == commits
+    assert sum(other.status().postgres.commits.buckets) == commits
 
 
 def test_a_node_does_not_forward_what_a_late_copy_could_repeat(
-    pair: tuple[DatabaseEngine, DatabaseEngine],
+    pair: tuple[PostgresEngine, PostgresEngine],
 ) -> None:
     _, other = pair
-    before = other.status().database.forwarded
+    before = other.status().postgres.forwarded
     for command in (Close(Cause.REQUESTED), Open()):
         assert propose(other, command).result() is Verdict.ACCEPTED
-    assert other.status().database.forwarded == before
+    assert other.status().postgres.forwarded == before
 
 
 @pytest.mark.parametrize("outdated", ({"place": "another"}, {"term": 7}, {"time_ms": 1}))
 def test_the_writer_declines_a_write_from_another_server_term_or_day(
-    pair: tuple[DatabaseEngine, DatabaseEngine], outdated: dict[str, object]
+    pair: tuple[PostgresEngine, PostgresEngine], outdated: dict[str, object]
 ) -> None:
     """By then, the registry may have forgotten the answer that the other node has got itself."""
     writer, _ = pair
@@ -127,7 +127,7 @@ def test_the_writer_declines_a_write_from_another_server_term_or_day(
     seen = writer._state.last.seen._replace(**outdated)
     commands = [encode_command(wanting("user:ann"))]
     writer._proposals.add(Call(time.monotonic() + 60, answer.set_result, commands, seen=seen))
-    assert isinstance(answer.result(), NoDatabase)
+    assert isinstance(answer.result(), NoPostgres)
     assert ask(writer, "user:ann") is Verdict.GRANTED
 
 
@@ -262,7 +262,7 @@ def test_a_node_does_not_believe_a_writer_on_an_old_primary(
         token = "SELECT token FROM namestore.head"
         eventually(lambda: standby.execute(token) == server.execute(token), "the standby's copy")
         standby.promote()
-        eventually(lambda: str(standby.port) in other.status().database.address, "the new primary")
+        eventually(lambda: str(standby.port) in other.status().postgres.address, "the new primary")
         eventually(lambda: other.status().serving, "the node serves")
         assert ask(other, "user:ann") is Verdict.GRANTED
         assert standby.execute("SELECT 1 FROM namestore.state WHERE k = 'nuser:ann'")

@@ -1,4 +1,4 @@
-"""What operators do: configure, check, start, look at and move a registry on a database."""
+"""What operators do: configure, check, start, look at and move a registry on PostgreSQL."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ import pytest
 from click.testing import CliRunner
 
 from namestore import NameStore, embedded, errors
-from namestore._config import DatabaseConfig, check_node, dev_config, load
+from namestore._config import PostgresConfig, check_node, dev_config, load
 from namestore.backup.rebuild import NEWEST
 from namestore.cli.main import cli
 from namestore.core.backup import restore_command
 from namestore.core.values import Verdict
-from namestore.database.opening import check_database, initialize
+from namestore.database.opening import check_postgres, initialize
 from namestore.database.url import connection_parameters
 from namestore.localcluster import LocalCluster
 from namestore.localcluster.process import SERVER_COMMAND
@@ -61,7 +61,7 @@ def as_role(url: str, role: str, password: str = PASSWORD) -> str:
         ('failover = "never"', '"lossless" if replication is synchronous'),
         ("connections_max = 2", "must be 4 to 64"),
         (f'url = "postgresql://ann:{PASSWORD}@host/names"', "is not a setting"),
-        ("[raft]", "cannot be used with .database."),
+        ("[raft]", "cannot be used with .postgres."),
         ('[backup]\nto = "file:///backups"', "the task of the database"),
         ('[[nodes]]\nid = "n2"\ngrpc = "a:1"\npeer = "a:1"', "is also the address of grpc"),
         ('[[nodes]]\nid = "n2"\ngrpc = "a:1"\ndata_dir = "n2"', "has no such setting"),
@@ -88,9 +88,9 @@ def test_wrong_settings_are_explained(tmp_path: Path, more: str, message: str) -
 )
 def test_wrong_urls_are_explained_without_their_password(url: str, message: str) -> None:
     with pytest.raises(errors.ConfigError, match=message) as raised:
-        connection_parameters(DatabaseConfig(url=url), allow_insecure=False)
+        connection_parameters(PostgresConfig(url=url), allow_insecure=False)
     assert PASSWORD not in raised.value.message
-    assert PASSWORD not in repr(DatabaseConfig(url=url))
+    assert PASSWORD not in repr(PostgresConfig(url=url))
 
 
 def test_a_peer_address_on_the_network_needs_tls(tmp_path: Path) -> None:
@@ -100,8 +100,8 @@ def test_a_peer_address_on_the_network_needs_tls(tmp_path: Path) -> None:
 
 
 def test_the_url_can_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("NAMESTORE_DATABASE_URL", "postgres://db.example.org/names")
-    assert connection_parameters(DatabaseConfig(), allow_insecure=True)["dbname"] == "names"
+    monkeypatch.setenv("NAMESTORE_POSTGRES_URL", "postgres://db.example.org/names")
+    assert connection_parameters(PostgresConfig(), allow_insecure=True)["dbname"] == "names"
 
 
 def test_check_config_finds_a_wrong_address_password_or_privilege(
@@ -139,7 +139,7 @@ def test_the_privileges_of_the_guide_are_needed_and_enough(url: str, role: str) 
         pass
     for grant in grants:
         with pytest.raises(errors.ConfigError, match="permission denied"):
-            check_database(config_for(as_role(url, role)))
+            check_postgres(config_for(as_role(url, role)))
         execute(url, grant)
     with running_engine(as_role(url, role)) as engine:
         assert ask(engine, "user:ann") is Verdict.GRANTED
@@ -149,7 +149,7 @@ def test_a_new_password_needs_no_restart(
     postgres: Postgres, url: str, role: str, tmp_path: Path
 ) -> None:
     execute(url, f"CREATE SCHEMA namestore AUTHORIZATION {role}")
-    file = tmp_path / "database.url"
+    file = tmp_path / "postgres.url"
     file.write_text(as_role(url, role))
     with running_engine("", url_file=file) as engine:
         postgres.execute(f"ALTER ROLE {role} PASSWORD 'new'")
@@ -172,8 +172,8 @@ def test_the_certificate_of_the_database_is_verified(
     url = f"{server.url()}?sslmode=verify-full&sslrootcert="
     with running_engine(f"{url}{authority.certificate}") as engine:
         assert ask(engine, "user:ann") is Verdict.GRANTED
-    with pytest.raises(errors.NoDatabase, match="certificate verify failed"):
-        check_database(config_for(f"{url}{Authority(tmp_path).certificate}"))
+    with pytest.raises(errors.NoPostgres, match="certificate verify failed"):
+        check_postgres(config_for(f"{url}{Authority(tmp_path).certificate}"))
 
 
 def test_unsafe_settings_are_refused_at_the_start_and_later(server: Postgres) -> None:
@@ -187,10 +187,10 @@ def test_unsafe_settings_are_refused_at_the_start_and_later(server: Postgres) ->
         ):
             server.set(setting, unsafe)
             with pytest.raises(errors.ConfigError, match=f"ALTER SYSTEM SET {setting} = {safe}"):
-                check_database(config_for(server.url()))
-            assert check_database(vouched)[1] == []
+                check_postgres(config_for(server.url()))
+            assert check_postgres(vouched)[1] == []
             eventually(lambda: "can lose names" in str(engine.status().warnings), "the warning")
-            assert ask(engine, "user:ann", timeout=0.3) is errors.NoDatabase
+            assert ask(engine, "user:ann", timeout=0.3) is errors.NoPostgres
             server.set(setting, safe)
             eventually(lambda: engine.status().serving, "the node serves again")
 
@@ -202,10 +202,10 @@ def test_distributed_tables_of_citus_are_refused(url: str) -> None:
     execute(as_extension, f"CREATE TABLE {catalogue} (logicalrelid regclass)")
     execute(url, f"CREATE TABLE state (); INSERT INTO {catalogue} VALUES ('state')")
     initialize(config)
-    check_database(config)  # the application may distribute its own tables
+    check_postgres(config)  # the application may distribute its own tables
     for table in ("head", "state", "lease"):
         execute(url, f"UPDATE {catalogue} SET logicalrelid = 'namestore.{table}'")
-        for step in (check_database, initialize):
+        for step in (check_postgres, initialize):
             with pytest.raises(errors.ConfigError, match=f"Citus.*undistribute_table.*{table}"):
                 step(config)
 
@@ -238,10 +238,10 @@ def test_the_tables_of_another_cluster_or_version_are_refused(url: str) -> None:
         pass
     execute(url, "UPDATE namestore.head SET cluster = 'production'")
     with pytest.raises(errors.ConfigError, match="belongs to the cluster 'production'"):
-        check_database(config_for(url))
+        check_postgres(config_for(url))
     execute(url, "UPDATE namestore.head SET version = 2")
     with pytest.raises(errors.StorageError, match="have version 2"):
-        check_database(config_for(url))
+        check_postgres(config_for(url))
 
 
 # -- running nodes --------------------------------------------------------------------------------
@@ -249,20 +249,20 @@ def test_the_tables_of_another_cluster_or_version_are_refused(url: str) -> None:
 
 @pytest.fixture
 def node(url: str, tmp_path: Path) -> Iterator[Any]:
-    with served_node(tmp_path, database=DatabaseConfig(url=url)) as served:
+    with served_node(tmp_path, postgres=PostgresConfig(url=url)) as served:
         yield served
 
 
-def test_status_shows_the_database_and_raft_commands_say_that_they_do_not_apply(
+def test_status_shows_postgres_and_raft_commands_say_that_they_do_not_apply(
     node: Any, tmp_path: Path
 ) -> None:
     def run(*words: str) -> Any:
         return CliRunner().invoke(cli, ("--endpoints", node.endpoint, "--timeout", "60", *words))
 
-    eventually(lambda: "database: PostgreSQL" in run("status").output, "the status")
+    eventually(lambda: "postgres: PostgreSQL" in run("status").output, "the status")
     assert "role" not in run("status").stdout
     status = json.loads(run("--json", "status").stdout)
-    assert (status["database"]["schema"], status["raft"]) == ("namestore", None)
+    assert (status["postgres"]["schema"], status["raft"]) == ("namestore", None)
     eventually(lambda: f"\nleader: {status['node_id']}\n" in run("status").stdout, "the leader")
     (tmp_path / "monitor.toml").write_text('leader_regions = ["eu"]')
     for command in (
@@ -279,14 +279,14 @@ def test_status_shows_the_database_and_raft_commands_say_that_they_do_not_apply(
 
 
 @pytest.mark.full
-def test_a_local_cluster_runs_on_a_database(url: str, tmp_path: Path) -> None:
+def test_a_local_cluster_runs_on_postgres(url: str, tmp_path: Path) -> None:
     def run(*words: str) -> str:
         result = run_program(*SERVER_COMMAND[:-1], "local-cluster", *words, "--dir", tmp_path / "c")
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
 
     try:
-        run("up", "--database", url, "--nodes", "2", "--base-port", "0", "--tls")
+        run("up", "--postgres", url, "--nodes", "2", "--base-port", "0", "--tls")
         cluster = LocalCluster(tmp_path / "c")
         with (
             cluster.connect("n1", timeout=60) as first,
@@ -302,7 +302,7 @@ def test_a_local_cluster_runs_on_a_database(url: str, tmp_path: Path) -> None:
 # -- moving ---------------------------------------------------------------------------------------
 
 
-def test_a_registry_moves_from_raft_to_a_database_and_back(url: str, tmp_path: Path) -> None:
+def test_a_registry_moves_from_raft_to_postgres_and_back(url: str, tmp_path: Path) -> None:
     def content(names: NameStore) -> object:
         with names.export() as export:
             return list(export), names.history("user:bob").holdings, names.get_namespace("user")
@@ -322,7 +322,7 @@ def test_a_registry_moves_from_raft_to_a_database_and_back(url: str, tmp_path: P
     there = back_up(("--data-dir", str(tmp_path / "first")), "there")
     restore(there, NEWEST, config_for(url), "dev")
     with (
-        served_node(tmp_path, database=DatabaseConfig(url=url)) as node,
+        served_node(tmp_path, postgres=PostgresConfig(url=url)) as node,
         NameStore(node.endpoint, timeout=60) as names,
     ):
         assert content(names) == original
@@ -344,14 +344,14 @@ def test_a_node_refuses_half_a_restore(url: str, tmp_path: Path) -> None:
         first, *_ = names.cluster.backup()
     with running_engine(url, schema="namestore_dev") as engine:
         assert propose(engine, restore_command(first)).result() is Verdict.ACCEPTED
-    result = run_program(*SERVER_COMMAND, "--dev", "--database", url, "--grpc", "127.0.0.1:0")
+    result = run_program(*SERVER_COMMAND, "--dev", "--postgres", url, "--grpc", "127.0.0.1:0")
     assert (result.returncode, "run it again with --restore" in result.stderr) == (1, True)
 
 
 # The browser comes last, because it runs an event loop in this thread.
 @pytest.mark.full
-def test_the_console_shows_the_database(node: Any, browser: Any) -> None:
+def test_the_console_shows_postgres(node: Any, browser: Any) -> None:
     with browser.new_page(base_url=node.http) as page:
         page.goto("/")
-        page.get_by_role("heading", name="The database is up").wait_for()
-        page.get_by_role("table", name="Database").get_by_text("PostgreSQL").wait_for()
+        page.get_by_role("heading", name="PostgreSQL is up").wait_for()
+        page.get_by_role("table", name="PostgreSQL").get_by_text("PostgreSQL").wait_for()

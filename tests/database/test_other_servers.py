@@ -19,7 +19,7 @@ from click.testing import CliRunner
 from namestore import NameStore, embedded, errors
 from namestore._config import load
 from namestore.cli.main import cli
-from namestore.database.opening import check_database, initialize
+from namestore.database.opening import check_postgres, initialize
 from namestore.localcluster.process import SERVER_COMMAND
 from tests.support.databases import Cockroach, DatabaseProxy, execute
 from tests.support.drawn import DRAWN
@@ -87,12 +87,12 @@ def test_all_of_this_holds_on_the_newest_postgresql(tmp_path: Path) -> None:
 
 @pytest.mark.full
 def test_races_under_every_fault_find_nothing(postgres: object, tmp_path: Path) -> None:
-    """A short form of `make torture DATABASE=postgres`, with a new seed each time."""
+    """A short form of `make torture POSTGRES=postgres`, with a new seed each time."""
     del postgres  # skips the test if PostgreSQL is not installed
     seed = random.randrange(10**9)
-    DRAWN.append(f"torture on a database: seed {seed}")
+    DRAWN.append(f"torture on PostgreSQL: seed {seed}")
     options = "postgres", "--minutes", 0, "--seed", seed
-    assert "no violation" in run("sh", "tests.torture.database", *options)
+    assert "no violation" in run("sh", "tests.torture.postgres", *options)
 
 
 @pytest.mark.full
@@ -112,7 +112,7 @@ def test_under_patroni_a_lossless_failover_grants_no_name_twice(tmp_path: Path) 
             assert names.register("user:ann", "first")
             patroni.power_off("b")
             wait_for_standbys("")
-            with pytest.raises(errors.NoDatabase):
+            with pytest.raises(errors.NoPostgres):
                 names.register("user:bob", "first", timeout=2)
             assert names.lookup("user:ann")
             assert "synchronous_mode_strict" in str(names.cluster.status()[0].node.warnings)
@@ -175,12 +175,12 @@ def test_an_interrupted_init_on_cockroach_leaves_no_registry_and_can_run_again(
         config = config_for(proxy.url)
         for step in (b'".state (', b'".lease (', b'".head (', b"BEGIN", b"COMMIT"):
             proxy.is_refused = lambda data, step=step: step in data
-            with pytest.raises(errors.NoDatabase, match="cannot be used"):
+            with pytest.raises(errors.NoPostgres, match="cannot be used"):
                 initialize(config)
-            with pytest.raises(errors.NoDatabase, match="has no tables"):
-                check_database(config)
+            with pytest.raises(errors.NoPostgres, match="has no tables"):
+                check_postgres(config)
         proxy.is_refused = lambda _: False
         assert (initialize(config), initialize(config)) == (True, False)
         execute(proxy.url, "DELETE FROM namestore.head WHERE true")
-        with pytest.raises(errors.NoDatabase, match="finish its restore"):
+        with pytest.raises(errors.NoPostgres, match="finish its restore"):
             initialize(config)

@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from namestore import NameStore, errors
-from namestore._config import DatabaseConfig
+from namestore._config import PostgresConfig
 from namestore.core.commands import Open, encode_command
 from namestore.core.keys import META_KEY
 from namestore.core.values import Verdict, encode_meta
@@ -36,7 +36,7 @@ def test_while_the_database_hangs_every_call_ends_and_status_answers(
     server: Postgres, tmp_path: Path
 ) -> None:
     with (
-        served_node(tmp_path, database=DatabaseConfig(url=server.url())) as node,
+        served_node(tmp_path, postgres=PostgresConfig(url=server.url())) as node,
         NameStore(node.endpoint, timeout=60) as names,
         ThreadPoolExecutor(40) as threads,
     ):
@@ -58,12 +58,12 @@ def test_while_the_database_hangs_every_call_ends_and_status_answers(
         eventually(lambda: not names.cluster.status()[0].node.serving, "the node notices")
         assert "this node cannot use the database" in names.cluster.status()[0].node.warnings[0]
         answer = httpx.put(f"{node.http}/v1/names/user:bob", json={}, timeout=60).json()
-        assert (answer["reason"], answer["retry"]) == ("NO_DATABASE", "safe")
+        assert (answer["reason"], answer["retry"]) == ("NO_POSTGRES", "safe")
         assert httpx.get(f"{node.http}/livez", timeout=60).status_code == 200
         ready = httpx.get(f"{node.http}/readyz", timeout=60)
         assert (ready.status_code, "its database" in ready.text) == (503, True)
         assert (
-            "namestore_database_connected 0" in httpx.get(f"{node.http}/metrics", timeout=60).text
+            "namestore_postgres_connected 0" in httpx.get(f"{node.http}/metrics", timeout=60).text
         )
         server.resume()
         assert names.register("user:bob")
@@ -92,7 +92,7 @@ def test_a_crash_loses_nothing_and_does_not_close_the_registry(server: Postgres)
     with running_engine(server.url()) as engine:
         assert ask(engine, "user:ann") is Verdict.GRANTED
         server.kill()
-        assert ask(engine, "user:bob", timeout=0.5) is errors.NoDatabase
+        assert ask(engine, "user:bob", timeout=0.5) is errors.NoPostgres
         waiting = propose(engine, wanting("user:bob"))
         server.start()
         assert (waiting.result(), ask(engine, "user:ann")) == (Verdict.GRANTED, Verdict.TAKEN)
@@ -107,7 +107,7 @@ def test_a_commit_counts_only_once_the_synchronous_standby_has_it(server: Postgr
     server.set("synchronous_commit", "off")
     with running_engine(server.url(), failover="lossless") as engine:
         assert "no synchronous standby" in engine.status().warnings[0]
-        assert (ask(engine, "user:ann", timeout=1), engine.meta.revision) == (errors.NoDatabase, 0)
+        assert (ask(engine, "user:ann", timeout=1), engine.meta.revision) == (errors.NoPostgres, 0)
         assert engine.read(lambda view: view.meta.name_count) == 0
         server.set("synchronous_standby_names", "absent")
         eventually(lambda: 'is "lossless"' not in str(engine.status().warnings), "no warning")
@@ -144,7 +144,7 @@ def test_a_standby_does_not_count_if_nothing_can_be_sent_to_it(server: Postgres)
     server.stop()
     server.start()
     with running_engine(server.url(), failover="lossless") as engine:
-        assert ask(engine, "user:ann", timeout=1) is errors.NoDatabase
+        assert ask(engine, "user:ann", timeout=1) is errors.NoPostgres
 
 
 def test_a_commit_does_not_wait_for_a_lock_without_end(url: str) -> None:
@@ -184,7 +184,7 @@ def test_the_promotion_of_an_asynchronous_standby_closes_the_registry(
         server.kill()
         # This node has never seen the lost name.
         with (
-            served_node(tmp_path, database=DatabaseConfig(url=url_of(server, standby))) as node,
+            served_node(tmp_path, postgres=PostgresConfig(url=url_of(server, standby))) as node,
             NameStore(node.endpoint, timeout=60) as names,
         ):
             assert names.lookup("user:kept")

@@ -18,8 +18,8 @@ from namestore.core.commands import Open
 from namestore.core.keys import META_KEY
 from namestore.core.values import Cause, Verdict, encode_meta
 from namestore.database.connections import Connection
-from namestore.database.engine import DatabaseEngine
-from namestore.database.opening import check_database, initialize
+from namestore.database.engine import PostgresEngine
+from namestore.database.opening import check_postgres, initialize
 from namestore.localcluster.process import SERVER_COMMAND
 from namestore.server.recovery.restore import restore
 from tests.support.databases import execute
@@ -41,7 +41,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.full]
 TABLES = "namestore.head, namestore.lease, namestore.state"
 
 
-def cause_of(engine: DatabaseEngine) -> Cause | None:
+def cause_of(engine: PostgresEngine) -> Cause | None:
     """Returns why a second owner cannot have the lost name."""
     assert ask(engine, "user:lost") is Verdict.CLOSED
     return engine.meta.closure and engine.meta.closure.cause
@@ -151,9 +151,9 @@ def test_nodes_wait_while_a_table_is_empty(url: str) -> None:
     with running_engine(url) as engine:
         assert ask(engine, "user:ann") is Verdict.GRANTED
         execute(url, "TRUNCATE namestore.state")
-        assert ask(engine, "user:ann", timeout=0.3) is errors.NoDatabase
-        with pytest.raises(errors.NoDatabase, match="finish its restore"):
-            check_database(config_for(url))
+        assert ask(engine, "user:ann", timeout=0.3) is errors.NoPostgres
+        with pytest.raises(errors.NoPostgres, match="finish its restore"):
+            check_postgres(config_for(url))
     assert execute(url, "SELECT * FROM namestore.state") == []
 
 
@@ -222,7 +222,7 @@ def test_a_restore_that_ends_before_its_first_row_grants_nothing(
 ) -> None:
     backup = _backup(tmp_path)
     with monkeypatch.context() as patch:
-        patch.setattr(DatabaseEngine, "start", lambda _: 1 / 0)
+        patch.setattr(PostgresEngine, "start", lambda _: 1 / 0)
         with pytest.raises(ZeroDivisionError):
             restore(backup, NEWEST, config_for(url), "dev")
     with running_engine(url) as engine:

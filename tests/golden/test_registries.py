@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from namestore import NameStore, Refusal, embedded
-from namestore._config import BackupConfig, DatabaseConfig, NodeConfig
+from namestore._config import BackupConfig, NodeConfig, PostgresConfig
 from namestore.backup.archive import ARCHIVE_FORMAT
 from namestore.database.tables import SCHEMA_VERSION
 from namestore.errors import ConfigError
@@ -100,7 +100,7 @@ def _serving(directory: Path, **settings: Any) -> Iterator[NameStore]:
 
 def _on_database(directory: Path, url: str) -> AbstractContextManager[NameStore]:
     node = NodeConfig("dev", "127.0.0.1:0", "", directory)
-    return _serving(directory, nodes=(node,), database=DatabaseConfig(url=url))
+    return _serving(directory, nodes=(node,), database=PostgresConfig(url=url))
 
 
 def _write_node(scratch: Path) -> None:

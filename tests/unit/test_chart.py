@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from namestore import __version__
-from namestore._config import ClusterConfig, DatabaseConfig, check_machine, check_node, load
+from namestore._config import ClusterConfig, PostgresConfig, check_machine, check_node, load
 from namestore.cli.protect import agent_command
 from namestore.server.access.memory import BYTES_PER_NAME
 from namestore.server.main import main as server
@@ -108,14 +108,14 @@ def test_a_voter_is_not_ready_while_dns_caches_may_have_its_old_address() -> Non
     assert delay_s(objects[REPLICAS]) == delay_s(rendered(nodes=1)[VOTERS]) == 0
 
 
-def test_with_a_database_the_chart_runs_a_deployment_without_volumes(tmp_path: Path) -> None:
-    objects = rendered(nodes=4, settings="", database={"secret": "db", "failover": "lossless"})
+def test_with_postgres_the_chart_runs_a_deployment_without_volumes(tmp_path: Path) -> None:
+    objects = rendered(nodes=4, settings="", postgres={"secret": "db", "failover": "lossless"})
     workload = objects["Deployment", "namestore"]
     assert (VOTERS in objects, workload["spec"]["replicas"]) == (False, 4)
     assert {"db", "namestore-0-tls"} <= {secret["name"] for secret in secrets_of(workload)}
     node_id = pod_of(workload)["containers"][0]["env"][0]["value"]
     config = config_of(objects, node_id, tmp_path)
-    assert config.database == DatabaseConfig(tmp_path / "url", failover="lossless")
+    assert config.postgres == PostgresConfig(tmp_path / "url", failover="lossless")
     assert (config.node(node_id).grpc, config.callers is None) == ("0.0.0.0:7101", False)
 
 
@@ -138,7 +138,7 @@ def test_each_protected_database_gets_agents_behind_their_own_service() -> None:
 
 
 def test_only_the_installation_creates_the_tables(tmp_path: Path) -> None:
-    objects = rendered(settings="", database={"secret": "db", "durableStorage": True})
+    objects = rendered(settings="", postgres={"secret": "db", "durableStorage": True})
     job = objects["Job", "namestore-init"]
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-install"
     assert "--init" in pod_of(job)["containers"][0]["args"]
@@ -149,8 +149,8 @@ def test_only_the_installation_creates_the_tables(tmp_path: Path) -> None:
     config = load(file)
     check_node(config, "init")
     check_machine(config, "init")
-    assert (config.name, config.database) == (own.name, own.database)
-    objects = rendered(settings="", database={"secret": "db", "init": False}, closed=True)
+    assert (config.name, config.postgres) == (own.name, own.postgres)
+    objects = rendered(settings="", postgres={"secret": "db", "init": False}, closed=True)
     assert ("Job", "namestore-init") not in objects
     assert options_of(objects["Deployment", "namestore"])["closed"]
 
@@ -235,7 +235,7 @@ def test_objects_have_unique_names_in_a_parent_chart(tmp_path: Path, release: st
         ({"callers": ""}, "set `callers`"),
         ({"nodes": 4}, "1, 3, 5, 7 or 9"),
         ({"replicas": {"count": 1}, "tokenSecret": ""}, "set tokenSecret"),
-        ({"replicas": {"count": 1}, "database": {"secret": "db"}}, "need Raft"),
+        ({"replicas": {"count": 1}, "postgres": {"secret": "db"}}, "need Raft"),
         ({"recovery": {"restore": "s3://b", "survivor": 0}}, "not both"),
         ({"recovery": {"until": 17}}, "requires recovery.restore"),
         ({"recovery": {"survivor": 3}}, "from 0 to 2"),
@@ -257,7 +257,7 @@ def test_only_an_upgrade_of_several_running_voters_is_checked() -> None:
     labels = objects[check]["spec"]["template"]["metadata"]["labels"]
     assert not objects["Service", "namestore"]["spec"]["selector"].items() <= labels.items()
     recoveries = {"recovery": {"survivor": 1}}, {"closed": True}
-    for values in (*recoveries, {"nodes": 1}, {"database": {"secret": "db"}}):
+    for values in (*recoveries, {"nodes": 1}, {"postgres": {"secret": "db"}}):
         assert check not in rendered(settings="", **values)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from namestore._config import DATABASE_URL_VARIABLE, ClusterConfig, DatabaseConfig, load
+from namestore._config import POSTGRES_URL_VARIABLE, ClusterConfig, PostgresConfig, load
 from namestore.monitor.metrics import METRICS as MONITOR_METRICS
 from namestore.protect.agent import METRICS as AGENT_METRICS
 from namestore.server import EXIT_REMOVED, EXIT_STORAGE, EXIT_USAGE
@@ -92,7 +92,7 @@ def test_containers_on_postgres_run_the_nodes_of_their_configuration() -> None:
     config = load(DEPLOY / "compose/postgres.toml")
     services = yaml.safe_load((DEPLOY / "compose-postgres.yaml").read_text("utf-8"))["services"]
     url = "postgresql://{POSTGRES_USER}:{POSTGRES_PASSWORD}@postgres/{POSTGRES_DB}"
-    assert config.database == DatabaseConfig()
+    assert config.postgres == PostgresConfig()
     # With another user or database, PostgreSQL logs an error for every check.
     login = "--username {POSTGRES_USER} --dbname {POSTGRES_DB}"
     check = " ".join(services["postgres"]["healthcheck"]["test"])
@@ -107,7 +107,7 @@ def test_containers_on_postgres_run_the_nodes_of_their_configuration() -> None:
         assert service["command"] == ["--config", "/etc/namestore/postgres.toml", "--node", node.id]
         assert node.grpc == f"{service['hostname']}:7101"
         assert service["environment"] == {
-            DATABASE_URL_VARIABLE: url.format(**services["postgres"]["environment"])
+            POSTGRES_URL_VARIABLE: url.format(**services["postgres"]["environment"])
         }
 
 

@@ -22,14 +22,14 @@ environment: []
 
 # -- nodes -----------------------------------------------------------------------------------------
 
-# Voting nodes: 1, 3, 5, 7 or 9. To change it later, see the guide. With a database: any number, at any time.
+# Voting nodes: 1, 3, 5, 7 or 9. To change it later, see the guide. With PostgreSQL: any number, at any time.
 nodes: 3
 
 # Runs nodes without volumes on PostgreSQL or CockroachDB (only 19.2.7 is tested), instead of Raft.
 # See docs/guides/choosing-an-engine.md.
-database:
+postgres:
   # A secret with the URL under the key `url`. Its other keys are files in /etc/namestore, for example
-  # for ?sslmode=verify-full&sslrootcert=/etc/namestore/ca.crt. Empty: no database.
+  # for ?sslmode=verify-full&sslrootcert=/etc/namestore/ca.crt. Empty: Raft.
   secret: ""
   schema: namestore
   connectionsMax: 8

@@ -1,4 +1,4 @@
-"""namestore.core.queries: on a database, each read of the store can be a round trip."""
+"""namestore.core.queries: on PostgreSQL, each read of the store can be a round trip."""
 
 from __future__ import annotations
 

@@ -32,11 +32,11 @@ Kubernetes appends 11 to the name of the replicas' StatefulSet in a label.
 {{- toJson $pods }}
 {{- end }}
 
-{{/* The ids of all nodes, as a list in JSON. On a database, all pods share one. */}}
+{{/* The ids of all nodes, as a list in JSON. On PostgreSQL, all pods share one. */}}
 {{- define "namestore.nodes" -}}
 {{- $voters := include "namestore.voters" . | fromJsonArray }}
 {{- $all := concat $voters (include "namestore.replicas" . | fromJsonArray) }}
-{{- .Values.database.secret | empty | ternary $all (slice $voters 0 1) | toJson }}
+{{- .Values.postgres.secret | empty | ternary $all (slice $voters 0 1) | toJson }}
 {{- end }}
 
 {{/* What follows the name of a pod in its host name. */}}

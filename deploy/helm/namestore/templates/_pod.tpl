@@ -9,7 +9,7 @@ The template of a node's pod. Arguments:
 */}}
 {{- define "namestore.pod" -}}
 {{- $values := .root.Values }}
-{{- $database := $values.database.secret }}
+{{- $postgres := $values.postgres.secret }}
 {{- $selector := merge (dict "app.kubernetes.io/component" .component) (include "namestore.selector" .root | fromYaml) -}}
 metadata:
   labels:
@@ -57,7 +57,7 @@ spec:
         {{- end }}
       env:
         - name: NODE
-          {{- if $database }}
+          {{- if $postgres }}
           value: {{ first .nodes }}
           {{- else }}
           valueFrom:
@@ -65,7 +65,7 @@ spec:
               fieldPath: metadata.name
           {{- end }}
         {{- if $values.tokenSecret }}
-        - {name: NAMESTORE_ENDPOINTS, value: {{ $database | empty | ternary (include "namestore.endpoints" .root) "localhost:7101" | quote }}}
+        - {name: NAMESTORE_ENDPOINTS, value: {{ $postgres | empty | ternary (include "namestore.endpoints" .root) "localhost:7101" | quote }}}
         - {name: NAMESTORE_CA, value: /etc/namestore/tls/$(NODE)/ca.crt}
         - {name: NAMESTORE_TOKEN_FILE, value: /etc/namestore/token}
         {{- end }}
@@ -74,7 +74,7 @@ spec:
         {{- end }}
       ports:
         - {name: grpc, containerPort: 7101}
-        - {name: {{ $database | empty | ternary "raft" "peer" }}, containerPort: 7201}
+        - {name: {{ $postgres | empty | ternary "raft" "peer" }}, containerPort: 7201}
         - {name: http, containerPort: 7301}
       # A node opens no port while it restores or recovers. The other probes wait for this one.
       startupProbe:
@@ -103,7 +103,7 @@ spec:
       resources:
         {{- toYaml $values.resources | nindent 8 }}
       volumeMounts:
-        {{- if not $database }}
+        {{- if not $postgres }}
         - {name: data, mountPath: /var/lib/namestore}
         {{- end }}
         - {name: configuration, mountPath: /etc/namestore, readOnly: true}
@@ -121,7 +121,7 @@ spec:
         sources:
           - secret:
               name: {{ include "namestore.name" .root }}-configuration
-          {{- with $database }}
+          {{- with $postgres }}
           - secret:
               name: {{ . }}
           {{- end }}

@@ -5,9 +5,9 @@ so that their number can change without a restart of the voters.
 {{- define "namestore.settings" -}}
 [cluster]
 name = {{ include "namestore.name" . | quote }}
-{{- if .Values.database.secret }}
+{{- if .Values.postgres.secret }}
 
-{{ include "namestore.database" . }}
+{{ include "namestore.postgres" . }}
 
 [[nodes]]
 id = "{{ include "namestore.name" . }}-0"
@@ -26,14 +26,14 @@ listen_on_loopback = true
 {{ include "namestore.ownSettings" . }}
 {{- end }}
 
-{{/* The section [database]. */}}
-{{- define "namestore.database" -}}
-[database]
+{{/* The section [postgres]. */}}
+{{- define "namestore.postgres" -}}
+[postgres]
 url_file = "url"
-schema = {{ .Values.database.schema | quote }}
-connections_max = {{ .Values.database.connectionsMax }}
-failover = {{ .Values.database.failover | quote }}
-durable_storage = {{ .Values.database.durableStorage }}
+schema = {{ .Values.postgres.schema | quote }}
+connections_max = {{ .Values.postgres.connectionsMax }}
+failover = {{ .Values.postgres.failover | quote }}
+durable_storage = {{ .Values.postgres.durableStorage }}
 {{- end }}
 
 {{/* A section [[nodes]]. Arguments: root, pod. */}}
@@ -91,7 +91,7 @@ limit, because the process can briefly exceed it: see docs/security.md.
 {{ include "namestore.node" . }}
 replica = true
 {{- end }}
-{{- if not .root.Values.database.secret }}
+{{- if not .root.Values.postgres.secret }}
 
 [tls]
 certificate = "tls/{{ .pod }}/tls.crt"

@@ -1,5 +1,5 @@
 {{- $cluster := include "namestore.name" . }}
-{{- $endpoints := .Values.database.secret | empty | ternary (include "namestore.endpoints" .) (print $cluster ":7101") }}
+{{- $endpoints := .Values.postgres.secret | empty | ternary (include "namestore.endpoints" .) (print $cluster ":7101") }}
 {{- range $database, $agent := .Values.agents }}
 {{- $name := printf "%s-agent-%s" $cluster $database }}
 {{- /* Another name than that of the nodes, whose services must not select these pods. */}}

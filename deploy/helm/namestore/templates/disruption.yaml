@@ -7,4 +7,4 @@ spec:
   selector:
     matchLabels:
       {{- include "namestore.selector" . | nindent 6 }}
-      app.kubernetes.io/component: {{ .Values.database.secret | empty | ternary "voter" "stateless" }}
+      app.kubernetes.io/component: {{ .Values.postgres.secret | empty | ternary "voter" "stateless" }}

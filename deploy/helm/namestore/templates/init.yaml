@@ -3,7 +3,7 @@ Creates the tables, at installation only: after the loss of the database, new ta
 name. It is a hook, so that no upgrade or rollback creates it again. The chart's other objects do
 not exist yet, so its configuration is in an annotation.
 */}}
-{{- if and .Values.database.secret .Values.database.init }}
+{{- if and .Values.postgres.secret .Values.postgres.init }}
 {{- $name := include "namestore.name" . }}
 apiVersion: batch/v1
 kind: Job
@@ -19,7 +19,7 @@ spec:
           [cluster]
           name = {{ quote $name }}
 
-          {{- include "namestore.database" . | nindent 10 }}
+          {{- include "namestore.postgres" . | nindent 10 }}
 
           [[nodes]]
           id = "init"
@@ -61,7 +61,7 @@ spec:
             defaultMode: 288
             sources:
               - secret:
-                  name: {{ .Values.database.secret }}
+                  name: {{ .Values.postgres.secret }}
               - downwardAPI:
                   items:
                     - path: init.toml

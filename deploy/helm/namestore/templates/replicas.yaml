@@ -1,4 +1,4 @@
-{{- if and .Values.replicas.count (not .Values.database.secret) (not (include "namestore.recovering" .)) }}
+{{- if and .Values.replicas.count (not .Values.postgres.secret) (not (include "namestore.recovering" .)) }}
 {{- if not .Values.tokenSecret }}
 {{- fail "replicas need a token to join: set tokenSecret, as values.yaml explains" }}
 {{- end }}

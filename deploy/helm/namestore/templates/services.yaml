@@ -9,7 +9,7 @@ spec:
   ports:
     - {name: grpc, port: 7101, targetPort: grpc}
     - {name: http, port: 7301, targetPort: http}
-{{- if not .Values.database.secret }}
+{{- if not .Values.postgres.secret }}
 ---
 # Gives each node a name. Nodes need it before they are ready.
 apiVersion: v1

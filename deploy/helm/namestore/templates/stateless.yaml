@@ -1,6 +1,6 @@
-{{- if .Values.database.secret }}
+{{- if .Values.postgres.secret }}
 {{- if or .Values.replicas.count (include "namestore.recovering" .) }}
-{{- fail "`replicas` and `recovery` need Raft; with a database, raise `nodes`, and restore the database" }}
+{{- fail "`replicas` and `recovery` need Raft; with PostgreSQL, raise `nodes`, and restore the database" }}
 {{- end }}
 apiVersion: apps/v1
 kind: Deployment

@@ -2,7 +2,7 @@
 {{- /* Only voters that exist and stay count. `helm template` cannot look them up, and takes `nodes`. */}}
 {{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" .Values.nodes }}
 {{- $count := min $present .Values.nodes }}
-{{- if and (gt $count 1) (not .Values.database.secret) (not .Values.closed) (not (include "namestore.recovering" .)) }}
+{{- if and (gt $count 1) (not .Values.postgres.secret) (not .Values.closed) (not (include "namestore.recovering" .)) }}
 {{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-output-log-policy" "hook-failed" }}
 # Refuses an upgrade while a voter is down.
 apiVersion: batch/v1

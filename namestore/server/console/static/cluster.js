@@ -69,11 +69,11 @@ function most(cluster, what) {
 }
 
 // Describes the state of the cluster in one sentence, and its consequences in another.
-function judge({ nodes, leaderId, hasQuorum, database }) {
-  if (database) {
-    return database.connected
-      ? { level: "good", title: "The database is up", more: "It stores all names. Nodes keep no data, and any one of them is enough." }
-      : { level: "bad", title: "Names cannot be registered", more: "This node cannot use its database. Calls fail until it can." };
+function judge({ nodes, leaderId, hasQuorum, postgres }) {
+  if (postgres) {
+    return postgres.connected
+      ? { level: "good", title: "PostgreSQL is up", more: "It stores all names. Nodes keep no data, and any one of them is enough." }
+      : { level: "bad", title: "Names cannot be registered", more: "This node cannot use PostgreSQL. Calls fail until it can." };
   }
   const members = nodes.filter((node) => node.isVoter);
   const up = members.filter(isUp).length;
@@ -127,12 +127,12 @@ function parts(cluster, verdict) {
       figure("Changes per second", now ? number(Math.round(now.changes)) : "–", chart("changes")),
       figure("Response time", responseMs ? [decimal(responseMs), h("small", null, " ms")] : "–", chart("responseMs")),
       figure("Failed calls", errors ? `${decimal(errors * 100)} %` : "none"),
-      !cluster.database && [backup(cluster.nodes), disk(cluster.nodes)], certificates(cluster.nodes), pending(cluster),
+      !cluster.postgres && [backup(cluster.nodes), disk(cluster.nodes)], certificates(cluster.nodes), pending(cluster),
       cluster.sharedCount > 0 && figure("Shared names", count(cluster.sharedCount, "name"), note("see namestore-cli list --shared"))),
     regions(cluster),
-    h("h2", null, cluster.database ? "Database" : "Nodes"),
-    cluster.database ? table("Database", DATABASE_COLUMNS, [databaseRow(cluster)]) : table("Nodes", COLUMNS, cluster.nodes.map(row)),
-    h("p", { class: "hint" }, !cluster.database && "A node's stale reads can be as old as its delay, plus half a second. ",
+    h("h2", null, cluster.postgres ? "PostgreSQL" : "Nodes"),
+    cluster.postgres ? table("PostgreSQL", POSTGRES_COLUMNS, [postgresRow(cluster)]) : table("Nodes", COLUMNS, cluster.nodes.map(row)),
+    h("p", { class: "hint" }, !cluster.postgres && "A node's stale reads can be as old as its delay, plus half a second. ",
       "Response times and failed calls cover the last minute. The summary shows the slowest node. The charts start when you open this page, and show up to five minutes."),
   ];
 }
@@ -235,20 +235,20 @@ function row(node) {
   ];
 }
 
-const DATABASE_COLUMNS = [
-  { label: "Database" }, { label: "State" }, { label: "Schema" }, { label: "Seen from" },
+const POSTGRES_COLUMNS = [
+  { label: "PostgreSQL" }, { label: "State" }, { label: "Schema" }, { label: "Seen from" },
   { label: "Round trip", number: true }, { label: "Connections", number: true },
 ];
 
-function databaseRow({ database, nodeId }) {
-  const [level, word] = STATES[database.connected ? "serving" : "unreachable"];
+function postgresRow({ postgres, nodeId }) {
+  const [level, word] = STATES[postgres.connected ? "serving" : "unreachable"];
   return [
-    [database.product, h("small", null, database.address)],
+    [postgres.product, h("small", null, postgres.address)],
     h("span", { class: `state ${level}` }, word),
-    database.schema,
+    postgres.schema,
     nodeId,
-    database.connected ? `${decimal(database.roundTripMs)} ms` : "–",
-    number(database.connections),
+    postgres.connected ? `${decimal(postgres.roundTripMs)} ms` : "–",
+    number(postgres.connections),
   ];
 }
 

@@ -1,4 +1,4 @@
-"""`python -m tests.torture.database`: nodes race on a database under faults; see docs/testing.md.
+"""`python -m tests.torture.postgres`: nodes race on PostgreSQL under faults; see docs/testing.md.
 
 Each node has callers of its own, which all want the same few names. Every fault happens at least
 once. At the end, the history must be linearizable, and the feed must have no gap.
@@ -91,11 +91,11 @@ DATABASES = {"postgres": ReplicatedPostgres, "cockroach": Cockroaches}
 def torture(kind: str, seed: int, seconds: float, path: Path) -> None:
     """Runs it, with files in `path`."""
     draw, history, episodes = random.Random(seed), History(time.monotonic), 0
-    settings = {"database": {"failover": "lossless"}}
+    settings = {"postgres": {"failover": "lossless"}}
     with ExitStack() as stack:
         database = DATABASES[kind](stack)
         cluster = stack.enter_context(
-            running_cluster(path / "cluster", settings=settings, database=database.url)
+            running_cluster(path / "cluster", settings=settings, postgres=database.url)
         )
         faults = [*database.faults, cluster.kill, cluster.pause, cluster.stop]
         began = time.monotonic()
@@ -181,7 +181,7 @@ def _say(text: str) -> None:
 
 def main() -> int:
     """Runs the command line."""
-    parser = argparse.ArgumentParser(prog="python -m tests.torture.database", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.torture.postgres", description=__doc__)
     parser.add_argument("database", choices=DATABASES)
     parser.add_argument("--minutes", type=float, default=20.0, help="duration of the faults (20)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**9), help="of the faults")

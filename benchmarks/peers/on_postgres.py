@@ -1,4 +1,4 @@
-"""namestore with three nodes on a database, which is set up like the one for plain inserts."""
+"""namestore with three nodes on PostgreSQL, which is set up like the one for plain inserts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class OnPostgres(Namestore):
     """A local cluster on a database of its own.
 
     Attributes:
-        database: The peer that starts the database.
+        postgres: The peer that starts the database.
     """
 
     name = "namestore-postgres"
@@ -36,7 +36,7 @@ class OnPostgres(Namestore):
         super().start(directory)
 
     def engine(self) -> dict[str, Any]:
-        return {"database": self._database.url()}
+        return {"postgres": self._database.url()}
 
     def stop(self) -> None:
         super().stop()
