@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
 
+from namestore.cli.main import cli
 from namestore.cli.options import LOCAL_CLUSTER
 from tests.support.observed_store import ObservedStore
 from tests.unit.cli.conftest import Run
@@ -64,6 +66,14 @@ def test_help_needs_no_registry(run: Run, store: ObservedStore) -> None:
         assert command in result.stdout
         assert run(command, "--help").exit_code == 0
     assert store.targets == []
+
+
+def test_help_lists_every_command_under_a_heading_with_names_first(run: Run) -> None:
+    _, heading, rest = run("--help").stdout.partition("\nNames:\n")
+    assert heading
+    listed = re.findall(r"(?m)^  ([a-z-]+)  ", rest)
+    assert listed[0] == "register"
+    assert sorted(listed) == sorted(cli.commands)
 
 
 @pytest.mark.parametrize(
