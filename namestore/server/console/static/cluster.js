@@ -236,7 +236,7 @@ function row(node) {
 }
 
 const POSTGRES_COLUMNS = [
-  { label: "PostgreSQL" }, { label: "State" }, { label: "Schema" }, { label: "Seen from" },
+  { label: "Server" }, { label: "State" }, { label: "Schema" }, { label: "Seen from" },
   { label: "Round trip", number: true }, { label: "Connections", number: true },
 ];
 
