@@ -15,7 +15,7 @@ from google.protobuf.descriptor_pb2 import MethodOptions
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from namestore.v1 import cluster_pb2, namespaces_pb2, registry_pb2
+from namestore.v1 import claims_pb2, cluster_pb2, databases_pb2, namespaces_pb2, registry_pb2
 
 _NEEDS_CLUSTER = {"AddMember", "RemoveMember", "TransferLeadership"}
 _PATIENT = {*_NEEDS_CLUSTER, "PutNamespace", "Erase"}
@@ -110,7 +110,7 @@ def _method(rpc: MethodDescriptor) -> Method:
 # All rpcs, by name.
 BY_NAME: dict[str, Method] = {
     rpc.name: _method(rpc)
-    for module in (registry_pb2, cluster_pb2, namespaces_pb2)
+    for module in (registry_pb2, claims_pb2, databases_pb2, cluster_pb2, namespaces_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
     for rpc in service.methods
 }

@@ -18,7 +18,7 @@ NOT_TRIED = "This name was not registered, because another name in the request w
 class Refusal(StrEnum):
     """Why a name was not granted. `OTHER`: a reason that this version does not know.
 
-    The value of each member is its name, as in `registry.proto`.
+    The value of each member is its name, as in `records.proto`.
 
     Attributes:
         message: A sentence for the user who asked for the name. A result can have a more exact one.

@@ -28,6 +28,7 @@ from namestore.server.grpc.server import GrpcServer
 from namestore.v1 import (
     cluster_pb2,
     cluster_pb2_grpc,
+    records_pb2,
 )
 from namestore.v1 import (
     registry_pb2 as pb,
@@ -48,7 +49,7 @@ async def test_calls_are_answered_over_the_wire(running: RunningNode) -> None:
     name = pb.RegisterRequest(name="user:a", owner="o")
     assert (await running.registry.Register(name)).registered
     taken = await running.registry.Register(name)
-    assert (taken.registered, taken.refusal, taken.record.owner) == (False, pb.TAKEN, "o")
+    assert (taken.registered, taken.refusal, taken.record.owner) == (False, records_pb2.TAKEN, "o")
     assert (await running.registry.Lookup(pb.LookupRequest(name="user:a"))).found
     many = await running.registry.LookupMany(pb.LookupManyRequest(names=["user:b", "user:a"]))
     assert [result.found for result in many.results] == [False, True]
@@ -177,7 +178,8 @@ async def test_reflection_lists_every_service(running: RunningNode) -> None:
     ask = reflection_pb2.ServerReflectionRequest(list_services="")
     async for answer in stub.ServerReflectionInfo(iter([ask])):
         names = {service.name for service in answer.list_services_response.service}
-    assert {REGISTRY, "namestore.v1.Cluster", "namestore.v1.Namespaces"} <= names
+    ours = ("NameRegistry", "Claims", "Databases", "Namespaces", "Cluster")
+    assert {f"namestore.v1.{name}" for name in ours} <= names
     assert {"grpc.health.v1.Health", "grpc.reflection.v1alpha.ServerReflection"} <= names
 
 

@@ -37,6 +37,7 @@ from namestore.rpc.columns import ttl_fields
 from namestore.rpc.methods import EXPORT, LOOKUP, REGISTER, Method
 from namestore.rpc.policies import fill_policy
 from namestore.rpc.request_ids import draw_request_id
+from namestore.v1 import claims_pb2, databases_pb2, records_pb2
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.properties.registry_model import RegistryModel
@@ -242,7 +243,7 @@ _WITH_RECORD = (
     pb.ConfirmResponse,
     pb.UpdateResponse,
     pb.RenameResponse,
-    pb.ClaimResponse,
+    claims_pb2.ClaimResponse,
     pb.LookupResponse,
 )
 
@@ -306,10 +307,10 @@ class Wishes:
             case pb.RegisterManyResponse():
                 for one in member_results(request, answer):
                     self.learn(None, one)
-            case pb.ClaimResponse():
+            case claims_pb2.ClaimResponse():
                 for one in answer.others:
                     self._know(one.record)
-            case pb.SettleResponse():
+            case claims_pb2.SettleResponse():
                 ended = {*request.committed, *request.rolled_back}
                 self._claims = [each for each in self._claims if each not in ended]
             case pb.ReleaseResponse():
@@ -325,7 +326,7 @@ class Wishes:
             case pb.RenameResponse():
                 self._given_up += [request.from_name] * answer.renamed
 
-    def _know(self, record: pb.NameRecord) -> None:
+    def _know(self, record: records_pb2.NameRecord) -> None:
         if record.name:
             self._known[record.name] = (record.owner, record.create_revision)
 
@@ -355,8 +356,10 @@ class Wishes:
         names = [rng.choice([self._name(), self._held()[0]]) for _ in range(rng.randrange(1, 4))]
         owners = rng.choices(_OWNERS, k=len(names))
         self._known[names[-1]] = owners[-1], 0
-        request = pb.AdoptRequest(names=names, owners=owners, database=rng.choice(["eu", "us", ""]))
-        return Wish(methods.METHODS[pb.AdoptRequest], request)
+        request = databases_pb2.AdoptRequest(
+            names=names, owners=owners, database=rng.choice(["eu", "us", ""])
+        )
+        return Wish(methods.METHODS[databases_pb2.AdoptRequest], request)
 
     def _alike(
         self, names: list[str], mode: pb.RegisterManyRequest.Mode.ValueType
@@ -442,10 +445,12 @@ class Wishes:
         rng = self._rng
         database, other = rng.sample(["eu", "us"], 2)
         first, *others = [self._column(database, other) for _ in range(rng.choice([1, 1, 2, 3]))]
-        request = pb.ClaimRequest(**first, others=others, database=database, follows=self._claims)
+        request = claims_pb2.ClaimRequest(
+            **first, others=others, database=database, follows=self._claims
+        )
         request.skip_redirect = rng.random() < 0.2
         self._claims += [each["claim_id"] for each in (first, *others)]
-        return Wish(methods.METHODS[pb.ClaimRequest], request)
+        return Wish(methods.METHODS[claims_pb2.ClaimRequest], request)
 
     def _column(self, database: str, other: str) -> dict[str, Any]:
         """Returns a sign-up, a rename, a deletion or the copy of a row that moves."""
@@ -467,10 +472,10 @@ class Wishes:
         database = self._claims[0][:2]
         ids = [each for each in self._claims if each.startswith(database)]
         count = self._rng.choice([len(ids), self._rng.randrange(len(ids))])
-        request = pb.SettleRequest(
+        request = claims_pb2.SettleRequest(
             database=database, committed=ids[:count], rolled_back=ids[count:]
         )
-        return Wish(methods.METHODS[pb.SettleRequest], request)
+        return Wish(methods.METHODS[claims_pb2.SettleRequest], request)
 
     def _again(self) -> Wish:
         """Repeats an earlier request with the same request_id."""
@@ -609,7 +614,8 @@ def _write_large(request: Any) -> None:
         if each in request.DESCRIPTOR.fields_by_name:
             setattr(request, each, _large(getattr(request, each)))
     if isinstance(
-        request, pb.RegisterManyRequest | pb.LookupManyRequest | pb.CheckRequest | pb.ClaimRequest
+        request,
+        pb.RegisterManyRequest | pb.LookupManyRequest | pb.CheckRequest | claims_pb2.ClaimRequest,
     ):
         request.names[:] = map(_large, request.names)
     if isinstance(request, pb.RegisterManyRequest):

@@ -28,6 +28,7 @@ from namestore.core.policy import Profile
 from namestore.core.values import encode_policy
 from namestore.errors import ChangeUnderWay, NamestoreError, PermissionDenied
 from namestore.rpc.responses import name_record
+from namestore.v1 import claims_pb2, databases_pb2, records_pb2
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.properties.registry_model import (
@@ -163,9 +164,9 @@ class Judge:
     def _problem_of_write(self, each: Asked) -> str:
         if isinstance(each.request, ns.PutNamespaceRequest):
             return self._problem_of_policy(each)
-        if isinstance(each.request, pb.SettleRequest):
+        if isinstance(each.request, claims_pb2.SettleRequest):
             return self._problem_of_settle(each)
-        if isinstance(each.request, pb.AdoptRequest):
+        if isinstance(each.request, databases_pb2.AdoptRequest):
             return self._problem_of_adoption(each)
         if isinstance(each.request, pb.EraseRequest) and isinstance(each.heard, ChangeUnderWay):
             return ""  # a search found a pending name, at a revision that the answer does not have
@@ -210,7 +211,7 @@ class Judge:
         )
         for decided in self._ledger.settles:
             pairs = zip(items, decided.answers, strict=False)
-            expected = pb.SettleResponse(
+            expected = claims_pb2.SettleResponse(
                 settled=[item[0] for item, answer in pairs if answer.verdict == "SETTLED"],
                 revision=decided.answers[-1].revision,
                 pending=[answer.in_way for answer in decided.answers if answer.in_way],
@@ -225,7 +226,7 @@ class Judge:
     def _problem_of_adoption(self, each: Asked) -> str:
         """Checks that the answer for each row is that of a committed attempt."""
         request, heard = each.request, each.heard
-        if not isinstance(heard, pb.AdoptResponse):
+        if not isinstance(heard, databases_pb2.AdoptResponse):
             return "an adoption has no such error"
         logged = set()
         for decided, has_changed in self._ledger.adoptions:
@@ -235,7 +236,7 @@ class Judge:
                 outcome = plain.get(verdict, "ADOPTED" if has_changed else "REFUSED")
                 logged.add((wanted.display_name, wanted.owner, wanted.database, outcome))
         for name, owner, result in zip(request.names, request.owners, heard.results, strict=True):
-            outcome = pb.AdoptResponse.Outcome.Name(result.outcome)
+            outcome = databases_pb2.AdoptResponse.Outcome.Name(result.outcome)
             if outcome != "PENDING" and (name, owner, request.database, outcome) not in logged:
                 return f"no committed entry has this answer for {name}"
         return ""
@@ -243,7 +244,7 @@ class Judge:
     def _is_erased(self, each: Asked) -> bool:
         """Whether an erasure may have changed the remembered answer before it was repeated."""
         members = [one.request_id for one in getattr(each.request, "requests", ())]
-        if isinstance(each.request, pb.ClaimRequest):
+        if isinstance(each.request, claims_pb2.ClaimRequest):
             members = [claim_request_id(one.claim_id) for one in _claims(each.request)]
         indexes = map(self._ledger.erased_answers.get, members or each.request_ids)
         return any(index and self._committed_at[index] <= each.returned for index in indexes)
@@ -270,7 +271,7 @@ class Judge:
     def _problem_of_refusal(self, each: Asked) -> str:
         """Checks a name that a policy refused: a policy of that revision must forbid it."""
         request, heard = each.request, each.heard
-        if isinstance(request, pb.ClaimRequest):
+        if isinstance(request, claims_pb2.ClaimRequest):
             return self._problem_of_unfit_claims(request, heard)
         many = isinstance(request, pb.RegisterManyRequest)
         results = heard.results if many else [heard]  # type: ignore[union-attr]
@@ -278,7 +279,7 @@ class Judge:
         for one, result in zip(requests, results, strict=True):
             if many and request.mode == pb.RegisterManyRequest.INDEPENDENT:
                 problem = self._problem_of_one(one, result)
-            elif result.refusal == pb.REFUSAL_UNSPECIFIED:
+            elif result.refusal == records_pb2.REFUSAL_UNSPECIFIED:
                 problem = ""
             else:
                 problem = self._problem_of_unfit(one, result)
@@ -294,7 +295,7 @@ class Judge:
             return "it is not in the log"
         return self._differs(request, result, list(decided.answers))
 
-    def _problem_of_unfit_claims(self, request: pb.ClaimRequest, heard: Any) -> str:
+    def _problem_of_unfit_claims(self, request: claims_pb2.ClaimRequest, heard: Any) -> str:
         request_id = claim_request_id(request.claim_id)
         for claim, result in zip(_claims(request), _claims(heard), strict=True):
             if result.claimed:
@@ -431,13 +432,16 @@ class Judge:
             permanent = [holding for holding in held if not holding.expire_ms]
             causes |= self._conflicts(name, owner, permanent, revision, is_sure=True)
             return f"{name} was refused then: {causes}" if causes else ""
-        if heard.refusal == pb.HELD_BACK:
+        if heard.refusal == records_pb2.HELD_BACK:
             stood = self._ledger.stood(heard.in_way or name, revision)
             was_left = stood.left is not None and stood.left.owner != owner
             was_left |= bool(self._ledger.erased_names)  # held back for no owner, and not shown
             if (was_left or stood.holding is not None) and milliseconds(heard.until) > time_ms:
                 return ""
-        if heard.refusal in (pb.NAMESPACE_FULL, pb.OWNER_LIMIT):  # they count until they are ended
+        if heard.refusal in (
+            records_pb2.NAMESPACE_FULL,
+            records_pb2.OWNER_LIMIT,
+        ):  # they count until they are ended
             held = self._ledger.with_prefix("", revision, 0)
         causes |= self._conflicts(name, owner, held, revision, is_sure=False)
         return "" if _refusal(heard) in causes else f"{name} had only these refusals: {causes}"
@@ -596,7 +600,7 @@ def _told(each: Asked, problem: str) -> str:
 
 # -- answers ----------------------------------------------------------------------------------
 
-_REFUSED_BEFORE_THE_LOG = (pb.RESERVED_WORD, pb.INVALID_BY_POLICY)
+_REFUSED_BEFORE_THE_LOG = (records_pb2.RESERVED_WORD, records_pb2.INVALID_BY_POLICY)
 
 
 def as_shown(holding: Holding | None) -> Shown | None:
@@ -678,7 +682,7 @@ def _view(result: Any) -> tuple[object, ...]:
             verdict = "GRANTED" if result.registered else _refusal(result)
         case pb.RenameResponse():
             verdict = "RENAMED" if result.renamed else _refusal(result)
-        case pb.ClaimResponse():
+        case claims_pb2.ClaimResponse():
             verdict = "CLAIMED" if result.claimed else _refusal(result)
         case _:
             raise TypeError(f"no answer to a write: {result!r}")
@@ -702,7 +706,7 @@ def _has(message: Any, field: str) -> bool:
 
 
 def _refusal(result: Any) -> str:
-    return pb.Refusal.Name(result.refusal) if result.refusal else "NOT_TRIED"
+    return records_pb2.Refusal.Name(result.refusal) if result.refusal else "NOT_TRIED"
 
 
 def history_differs(

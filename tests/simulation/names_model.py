@@ -51,6 +51,7 @@ from namestore.raft.raft import KIND_COMMANDS
 from namestore.rpc.methods import Method
 from namestore.rpc.policies import policy_of
 from namestore.storage.interfaces import LogEntry
+from namestore.v1 import claims_pb2, databases_pb2, records_pb2
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.properties.asking import Keys, asked, singles, written
@@ -514,9 +515,11 @@ class Asked:
     def request_ids(self) -> list[bytes]:
         """The request_ids that the log may contain. Empty for reads."""
         request = self.request
-        if not self.method.writes or isinstance(request, pb.SettleRequest | pb.AdoptRequest):
+        if not self.method.writes or isinstance(
+            request, claims_pb2.SettleRequest | databases_pb2.AdoptRequest
+        ):
             return []
-        if isinstance(request, pb.ClaimRequest):
+        if isinstance(request, claims_pb2.ClaimRequest):
             return [claim_request_id(request.claim_id)]
         if not isinstance(request, pb.RegisterManyRequest):
             return [request.request_id]
@@ -533,9 +536,9 @@ def wishes(request: Any) -> dict[bytes, object]:
             return {request.requests[0].request_id: ("register all", names)}
         case pb.RegisterManyRequest():
             return {one.request_id: ("register", _wanted(one)) for one in request.requests}
-        case pb.SettleRequest() | pb.AdoptRequest():
+        case claims_pb2.SettleRequest() | databases_pb2.AdoptRequest():
             return {}
-        case pb.ClaimRequest():
+        case claims_pb2.ClaimRequest():
             claims = tuple(
                 (each.claim_id, each.owner, each.from_database, tuple(each.names), each.old_name)
                 for each in (request, *request.others)
@@ -641,7 +644,7 @@ class Shown(NamedTuple):
     adopted: bool
 
 
-def shown(record: pb.NameRecord) -> Shown:
+def shown(record: records_pb2.NameRecord) -> Shown:
     """Converts a record from its message."""
     return Shown(
         record.name,

@@ -21,6 +21,7 @@ from namestore.errors import (
 )
 from namestore.rpc import methods
 from namestore.rpc.methods import Method
+from namestore.v1 import records_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.batches import member_requests, member_results
 from tests.support.history import Ask, Operation, Said
@@ -115,7 +116,7 @@ def _registered(answer: pb.RegisterResponse) -> Fields:
     return {"said": Said.TAKEN, "revision": answer.revision} | _holder(answer.record)
 
 
-def _holder(record: pb.NameRecord) -> Fields:
+def _holder(record: records_pb2.NameRecord) -> Fields:
     return {"holder_owner": record.owner, "holder_revision": record.create_revision}
 
 
@@ -123,12 +124,13 @@ def register_response(result: RegisterResult) -> pb.RegisterResponse:
     """Converts a result of the client back to the node's response."""
     answer = pb.RegisterResponse(
         registered=result.registered,
-        refusal=pb.Refusal.Value(result.refusal.name) if result.refusal else 0,
+        refusal=records_pb2.Refusal.Value(result.refusal.name) if result.refusal else 0,
         revision=result.revision,
         in_way=result.in_way or "",
         message=result.message or "",
         policy_reason=result.policy_reason or "",
-        policy_details=result.policy_details and pb.PolicyDetails(**asdict(result.policy_details)),
+        policy_details=result.policy_details
+        and records_pb2.PolicyDetails(**asdict(result.policy_details)),
     )
     if result.record:
         answer.record.CopyFrom(record_message(result.record))
@@ -147,9 +149,9 @@ def lookup_response(result: LookupResult) -> pb.LookupResponse:
     return answer
 
 
-def record_message(record: NameRecord) -> pb.NameRecord:
+def record_message(record: NameRecord) -> records_pb2.NameRecord:
     """Converts a record of the client back to its message."""
-    message = pb.NameRecord(
+    message = records_pb2.NameRecord(
         name=record.name,
         display_name=record.display_name,
         owner=record.owner,

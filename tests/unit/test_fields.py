@@ -27,6 +27,7 @@ from namestore.policy import judge
 from namestore.rpc import requests, responses
 from namestore.rpc.refusals import NOT_TRIED, Refusal
 from namestore.server.http import problems
+from namestore.v1 import claims_pb2, records_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.observed_store import observed_store, run_cli
 from tests.support.registry_driver import RegistryDriver
@@ -45,8 +46,8 @@ WRITES: tuple[tuple[type[Message], dict[str, Any], Callable[[Any], Any]], ...] =
     (pb.UpdateRequest, _BASE, requests.update_command),
     (pb.RenameRequest, _RENAME, requests.rename_command),
     (pb.EraseRequest, {"owner": "ann", "request_id": b"r"}, requests.erase_command),
-    (pb.ClaimRequest, _CLAIM, requests.claim_command),
-    (pb.SettleRequest, {"database": "eu", "committed": ["c"]}, requests.settle_command),
+    (claims_pb2.ClaimRequest, _CLAIM, requests.claim_command),
+    (claims_pb2.SettleRequest, {"database": "eu", "committed": ["c"]}, requests.settle_command),
 )
 # About the call and its answer, not about what is written.
 _OF_THE_CALL = {"ids", "timeout_ms", "short_answer", "repair"}
@@ -140,7 +141,7 @@ def test_every_field_of_a_record_is_returned() -> None:
         "expire_time": "expire_time_ms",
     }
     short = {"name", "display_name", "owner", "payload", "create_revision", "create_time"}
-    for field in pb.NameRecord.DESCRIPTOR.fields:
+    for field in records_pb2.NameRecord.DESCRIPTOR.fields:
         name = own.get(field.name, field.name)
         value = {str: "other", bytes: b"other", int: 9, bool: True, tuple: (Row("bob"),)}[
             type(getattr(record, name))
@@ -189,7 +190,7 @@ def test_every_field_of_an_update_is_in_the_record(field: str) -> None:
 # -- refusals -----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("name", pb.Refusal.keys()[1:])
+@pytest.mark.parametrize("name", records_pb2.Refusal.keys()[1:])
 def test_every_refusal_has_a_message_that_hides_the_holder(name: str) -> None:
     """The node sends it, and the client and HTTP pass it on."""
     result: responses.Result
@@ -224,9 +225,9 @@ def test_a_result_without_a_known_refusal_has_a_message() -> None:
 
 def test_a_client_reads_every_field_of_a_record() -> None:
     """A message with another value of any field is another result."""
-    for field in pb.NameRecord.DESCRIPTOR.fields:
-        changed = pb.NameRecord(**{field.name: _other(field)})
-        assert record_from(changed) != record_from(pb.NameRecord()), field.name
+    for field in records_pb2.NameRecord.DESCRIPTOR.fields:
+        changed = records_pb2.NameRecord(**{field.name: _other(field)})
+        assert record_from(changed) != record_from(records_pb2.NameRecord()), field.name
 
 
 def _register(names: testing.MemoryStore, name: str, **given: Any) -> Any:

@@ -14,6 +14,7 @@ from namestore.client.connection import Silence
 from namestore.client.values import Refusal
 from namestore.core.limits import SMALL_CALL_NAMES_MAX
 from namestore.server.service.session import WINDOW_NAMES
+from namestore.v1 import records_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.scripted_nodes import Scene, answer_plainly, simulated, taken
 
@@ -240,7 +241,7 @@ def test_a_stream_ends_once_its_connection_was_replaced() -> None:
 
 
 def test_a_time_beyond_datetime_is_clamped(scene: Scene) -> None:
-    record = pb.NameRecord(name="user:alice", create_time=Timestamp(seconds=10**12))
+    record = records_pb2.NameRecord(name="user:alice", create_time=Timestamp(seconds=10**12))
     scene.nodes["a:1"].script = [lambda _: pb.RegisterResponse(registered=True, record=record)]
     granted = scene.run(scene.names.register("user:alice"))
     assert granted

@@ -9,6 +9,7 @@ import pytest
 
 from namestore import errors
 from namestore.client.connection import Silence
+from namestore.v1 import records_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.scripted_nodes import Scene, simulated
 
@@ -30,7 +31,7 @@ def progress(revision: int, *, caught_up: bool = False) -> pb.Event:
 
 
 def page(revision: int, *names: str, count: int | None = None) -> pb.ExportResponse:
-    records = [pb.NameRecord(name=name) for name in names]
+    records = [records_pb2.NameRecord(name=name) for name in names]
     return pb.ExportResponse(revision=revision, records=records, name_count=count)
 
 
@@ -129,8 +130,8 @@ async def test_an_incomplete_export_always_raises(
 @simulated
 async def test_a_list_is_read_page_by_page(scene: Scene) -> None:
     """A page that fails can be asked for again."""
-    first = pb.ListResponse(records=[pb.NameRecord(name="a:1")], next_page_token="t")
-    second = pb.ListResponse(records=[pb.NameRecord(name="a:2")])
+    first = pb.ListResponse(records=[records_pb2.NameRecord(name="a:1")], next_page_token="t")
+    second = pb.ListResponse(records=[records_pb2.NameRecord(name="a:2")])
     scene.nodes["a:1"].script = [first, errors.InvalidRequest("no"), second]  # type: ignore[list-item]
     names = scene.names.list("a:")
     found = [(await anext(names)).name]

@@ -12,7 +12,7 @@ from namestore import errors
 from namestore._config import LimitsConfig, dev_config
 from namestore.core.commands import Close
 from namestore.server.service.node import Node, stated_error
-from namestore.v1 import cluster_pb2
+from namestore.v1 import cluster_pb2, records_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import turns
 from tests.support.fake_engine import FakeEngine
@@ -32,7 +32,11 @@ async def test_register_grants_once_and_recognizes_a_retry(node: Node) -> None:
     assert (first.record.owner, first.record.payload, first.revision) == ("one", b"p", 1)
     assert await node.register(request, WAIT) == first
     other = await node.register(wish("user:a", owner="one", request_id=b"r2"), WAIT)
-    assert (other.registered, other.refusal, other.record) == (False, pb.TAKEN, first.record)
+    assert (other.registered, other.refusal, other.record) == (
+        False,
+        records_pb2.TAKEN,
+        first.record,
+    )
 
 
 async def test_register_refuses_a_reused_request_id(node: Node) -> None:

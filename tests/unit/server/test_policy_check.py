@@ -15,6 +15,7 @@ from namestore.core.policy import Policy, Profile
 from namestore.core.values import encode_policy
 from namestore.server.service import policy_check
 from namestore.server.service.node import Node
+from namestore.v1 import claims_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.fake_engine import FakeEngine
 from tests.support.programs import run_python
@@ -95,8 +96,8 @@ _CLAIM: Any = {"claim_id": "1", "database": "eu"}
         ("register_many", pb.RegisterManyRequest(names=["user:a", _LONG])),
         ("check", pb.CheckRequest(names=["user:a", _LONG])),
         ("rename", pb.RenameRequest(from_name="user:a", to_name=_LONG)),
-        ("claim", pb.ClaimRequest(**_CLAIM, names=["user:a", _LONG])),
-        ("claim", pb.ClaimRequest(**_CLAIM, names=[_LONG], old_name="user:a")),
+        ("claim", claims_pb2.ClaimRequest(**_CLAIM, names=["user:a", _LONG])),
+        ("claim", claims_pb2.ClaimRequest(**_CLAIM, names=[_LONG], old_name="user:a")),
     ),
 )
 async def test_a_call_is_weighed_by_all_of_its_names(
@@ -119,9 +120,9 @@ async def test_a_call_is_weighed_by_all_of_its_names(
 async def test_long_names_in_a_list_of_claims_occupy_no_thread_for_pages(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await node.claim(pb.ClaimRequest(claim_id="1", database="eu", names=["user:ann"]), WAIT)
+    await node.claim(claims_pb2.ClaimRequest(claim_id="1", database="eu", names=["user:ann"]), WAIT)
     monkeypatch.delattr(type(node.reads), "read_in_thread")
-    request = pb.ListClaimsRequest(names=["user:ann", *["user:" + "\u00e9" * 200] * 2])
+    request = claims_pb2.ListClaimsRequest(names=["user:ann", *["user:" + "\u00e9" * 200] * 2])
     assert len((await node.list_claims(request, WAIT)).claims) == 1
 
 

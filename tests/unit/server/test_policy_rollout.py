@@ -16,6 +16,7 @@ from namestore.rpc import requests
 from namestore.server.service import policy_rollout
 from namestore.server.service.node import Node
 from namestore.server.service.policy_rollout import CONFLICTS_LISTED_MAX
+from namestore.v1 import databases_pb2, records_pb2
 from namestore.v1 import namespaces_pb2 as ns
 from namestore.v1 import registry_pb2 as pb
 from tests.support.fake_engine import FakeEngine
@@ -97,7 +98,7 @@ async def test_words_reserved_later_take_no_name_away(node: Node, fake: FakeEngi
     assert (answer.accepted, answer.namespace.pending_version) == (True, 0)
     assert (await node.lookup(pb.LookupRequest(name="user:admin"), WAIT)).found
     alike = await node.register(pb.RegisterRequest(name="user:Admin"), WAIT)
-    assert alike.refusal == pb.RESERVED_WORD
+    assert alike.refusal == records_pb2.RESERVED_WORD
 
 
 async def test_a_policy_is_applied_to_every_name(node: Node, fake: FakeEngine) -> None:
@@ -116,7 +117,7 @@ async def test_a_policy_is_applied_to_every_name(node: Node, fake: FakeEngine) -
     assert max(sizes) <= policy_rollout.STEP_NAMES_MAX
     for label in ("n00001", f"n{count - 1:04}1"):
         refused = await node.register(pb.RegisterRequest(name=f"user:{label}"), WAIT)
-        assert refused.refusal == pb.CONFUSABLE
+        assert refused.refusal == records_pb2.CONFUSABLE
 
 
 async def test_a_policy_that_only_changes_durations_reads_no_name(
@@ -233,9 +234,11 @@ async def test_policies_cannot_be_set_or_read_without_a_majority(
 async def test_a_name_that_passes_on_during_a_rollout_gets_its_keys(
     node: Node, fake: FakeEngine
 ) -> None:
-    await node.adopt(pb.AdoptRequest(names=["user:paypal"] * 2, owners=["ann", "bob"]), WAIT)
+    await node.adopt(
+        databases_pb2.AdoptRequest(names=["user:paypal"] * 2, owners=["ann", "bob"]), WAIT
+    )
     assert fake.registry.decide(requests.put_command(put()))[0].verdict is Verdict.POLICY_PENDING
     await node.release(pb.ReleaseRequest(name="user:paypal", owner="ann"), WAIT)
     assert (await node.put_namespace(put(), WAIT)).accepted
     alike = await node.register(pb.RegisterRequest(name="user:paypa1"), WAIT)
-    assert alike.refusal == pb.CONFUSABLE
+    assert alike.refusal == records_pb2.CONFUSABLE

@@ -14,7 +14,7 @@ from namestore.errors import InvalidRequest
 from namestore.server.access.rights import Caller, GuardedNode, Rights
 from namestore.server.service.node import Node
 from namestore.server.service.preview import PolicyTrial
-from namestore.v1 import namespaces_pb2
+from namestore.v1 import namespaces_pb2, records_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.fake_engine import FakeEngine
 
@@ -41,18 +41,18 @@ async def node(fake: FakeEngine) -> Node:
 @pytest.mark.parametrize(
     ("name", "owner", "refusal"),
     (
-        ("user:PayPal", "", pb.TAKEN),
-        ("user:paypa1", "", pb.CONFUSABLE),
-        ("user:gone", "", pb.HELD_BACK),
-        ("user:gone", "ann", pb.REFUSAL_UNSPECIFIED),
-        ("user:Root", "", pb.RESERVED_WORD),
-        ("user:a b c", "", pb.INVALID_BY_POLICY),
-        ("user:Zoé", "", pb.REFUSAL_UNSPECIFIED),
-        ("post:a b c", "", pb.REFUSAL_UNSPECIFIED),
+        ("user:PayPal", "", records_pb2.TAKEN),
+        ("user:paypa1", "", records_pb2.CONFUSABLE),
+        ("user:gone", "", records_pb2.HELD_BACK),
+        ("user:gone", "ann", records_pb2.REFUSAL_UNSPECIFIED),
+        ("user:Root", "", records_pb2.RESERVED_WORD),
+        ("user:a b c", "", records_pb2.INVALID_BY_POLICY),
+        ("user:Zoé", "", records_pb2.REFUSAL_UNSPECIFIED),
+        ("post:a b c", "", records_pb2.REFUSAL_UNSPECIFIED),
     ),
 )
 async def test_a_check_matches_the_registration(
-    node: Node, fake: FakeEngine, name: str, owner: str, refusal: pb.Refusal.ValueType
+    node: Node, fake: FakeEngine, name: str, owner: str, refusal: records_pb2.Refusal.ValueType
 ) -> None:
     proposed = len(fake.calls.proposals)
     check = await checked(node, name, owner)
@@ -79,7 +79,7 @@ async def test_a_check_without_an_owner_assumes_a_new_one(node: Node, fake: Fake
     await node.release(pb.ReleaseRequest(name="post:gone"), 5.0)
     assert (await node.register(pb.RegisterRequest(name="post:held"), 5.0)).registered
     assert (await checked(node, "post:free")).available
-    assert (await checked(node, "post:gone")).refusal == pb.HELD_BACK
+    assert (await checked(node, "post:gone")).refusal == records_pb2.HELD_BACK
 
 
 async def test_a_check_hides_holders_and_names_outside_the_rights(
@@ -94,7 +94,7 @@ async def test_a_check_hides_holders_and_names_outside_the_rights(
     assert (await checked(node, "login:a")).in_way == "mail:a"
     page = GuardedNode(node, Caller("page", Rights(["check:login:"])))
     check = await checked(page, "login:a")
-    assert (check.refusal, check.in_way) == (pb.EXCLUDED, "")
+    assert (check.refusal, check.in_way) == (records_pb2.EXCLUDED, "")
 
 
 async def test_a_policy_is_tried_on_labels(node: Node) -> None:

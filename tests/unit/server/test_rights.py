@@ -52,7 +52,7 @@ from namestore.server.http.app import application
 from namestore.server.http.operations import OPERATIONS, Operation
 from namestore.server.service import read_path
 from namestore.server.service.node import Node
-from namestore.v1 import cluster_pb2, namespaces_pb2
+from namestore.v1 import claims_pb2, cluster_pb2, databases_pb2, namespaces_pb2, records_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.fake_engine import FakeEngine
 from tests.unit.server.conftest import Aborted, Call
@@ -229,11 +229,13 @@ async def test_every_call_needs_its_right(method: str) -> None:
 async def test_a_claim_needs_the_rights_for_its_database_and_names(missing: str) -> None:
     node: Any = Reached()
     rights = Rights({"claim:eu:", "claim:eu-2:", "register:user:", "change:user:"} - {missing})
-    request = pb.ClaimRequest(database="eu", names=["user:b"], old_name="user:a")
+    request = claims_pb2.ClaimRequest(database="eu", names=["user:b"], old_name="user:a")
     with pytest.raises(PermissionDenied if missing else NameNotFound):
         await GuardedNode(node, Caller("app", rights)).claim(request, 5)
     with pytest.raises(PermissionDenied):
-        await GuardedNode(node, Caller("app", rights)).list_claims(pb.ListClaimsRequest(), 5)
+        await GuardedNode(node, Caller("app", rights)).list_claims(
+            claims_pb2.ListClaimsRequest(), 5
+        )
 
 
 @pytest.mark.parametrize(
@@ -249,7 +251,7 @@ async def test_a_claim_needs_the_rights_for_its_database_and_names(missing: str)
 async def test_each_claim_of_a_row_needs_its_rights(other: Any, options: Any) -> None:
     node: Any = Reached()
     rights = Rights({"claim:eu:", "register:user:", "change:user:", "register:a:", "override:a:"})
-    request = pb.ClaimRequest(database="eu", names=["a:a"], **options)
+    request = claims_pb2.ClaimRequest(database="eu", names=["a:a"], **options)
     with pytest.raises(NameNotFound):
         await GuardedNode(node, Caller("app", rights)).claim(request, 5)
     request.others.add(**other)
@@ -260,10 +262,13 @@ async def test_each_claim_of_a_row_needs_its_rights(other: Any, options: Any) ->
 async def test_the_answer_to_each_claim_hides_the_holder(node: Node) -> None:
     await node.register(pb.RegisterRequest(name="user:b", owner="secret"), 5)
     other = {"claim_id": "2", "names": ["user:b"]}
-    request = pb.ClaimRequest(claim_id="1", database="eu", names=["user:a"], others=[other])
+    request = claims_pb2.ClaimRequest(claim_id="1", database="eu", names=["user:a"], others=[other])
     guarded = GuardedNode(node, Caller("app", Rights({"claim:eu:", "register:user:"})))
     (answer,) = (await guarded.claim(request, 5)).others
-    assert (answer.refusal, answer.record) == (pb.TAKEN, pb.NameRecord(name="user:b"))
+    assert (answer.refusal, answer.record) == (
+        records_pb2.TAKEN,
+        records_pb2.NameRecord(name="user:b"),
+    )
 
 
 _SPACE = namespaces_pb2.Namespace(name="user")
@@ -277,9 +282,9 @@ _EXCEPTIONS = (
     ("release", pb.ReleaseRequest(name="user:a", skip_hold_back=True)),
     ("rename", pb.RenameRequest(from_name="post:a", to_name="user:a", override=True)),
     ("rename", pb.RenameRequest(from_name="user:a", to_name="post:a", skip_hold_back=True)),
-    ("claim", pb.ClaimRequest(names=["user:a"], override=True)),
+    ("claim", claims_pb2.ClaimRequest(names=["user:a"], override=True)),
     ("check", pb.CheckRequest(names=["user:a"], override=True)),
-    ("claim", pb.ClaimRequest(old_name="user:a", skip_hold_back=True)),
+    ("claim", claims_pb2.ClaimRequest(old_name="user:a", skip_hold_back=True)),
 )
 
 
@@ -295,10 +300,9 @@ async def test_an_exception_needs_the_right_override_for_its_name(call: str, req
 
 
 _FOR_RECONCILING = (
-    ("release", pb.ReleaseRequest(name="user:a", lost=True), "list:user:"),
     ("release", pb.ReleaseRequest(name="user:a", database="eu"), "claim:eu:"),
     ("release", pb.ReleaseRequest(name="user:a", reconciling=True), "list:user:"),
-    ("adopt", pb.AdoptRequest(names=["user:a"], owners=[""]), "list:user:"),
+    ("adopt", databases_pb2.AdoptRequest(names=["user:a"], owners=[""]), "list:user:"),
     ("register_many", pb.RegisterManyRequest(names=["user:a"], database="eu"), "claim:eu:"),
     ("update", pb.UpdateRequest(name="user:a", database="eu"), "claim:eu:"),
     ("update", pb.UpdateRequest(name="user:a", database="us", moving_from="eu"), "claim:eu:"),
@@ -376,13 +380,15 @@ async def test_a_purge_needs_the_right_operate() -> None:
 async def test_an_application_without_read_sees_that_a_name_is_pending(node: Node) -> None:
     guarded = GuardedNode(node, Caller("app", Rights({"claim:eu:", "register:user:"})))
     for claim_id in "12":
-        request = pb.ClaimRequest(claim_id=claim_id, database="eu", names=["user:a"], owner="ann")
+        request = claims_pb2.ClaimRequest(
+            claim_id=claim_id, database="eu", names=["user:a"], owner="ann"
+        )
         answer = await guarded.claim(request, 5)
-    assert answer.record == pb.NameRecord(name="user:a", pending=True)
+    assert answer.record == records_pb2.NameRecord(name="user:a", pending=True)
 
 
 async def test_a_move_needs_the_right_for_both_databases(node: Node) -> None:
-    request = pb.ClaimRequest(
+    request = claims_pb2.ClaimRequest(
         claim_id="1", database="eu", names=["user:a"], old_name="user:a", from_database="us"
     )
     with pytest.raises(PermissionDenied):
@@ -396,8 +402,8 @@ async def test_a_claim_shows_the_payload_of_a_deleted_row_only_with_a_right_to_i
 ) -> None:
     await node.register(pb.RegisterRequest(name="user:a", owner="ann", payload=b"secret"), 5)
     row: Any = {"database": "eu", "owner": "ann"}
-    await node.claim(pb.ClaimRequest(claim_id="1", old_name="user:a", **row), 5)
-    request = pb.ClaimRequest(claim_id="2", names=["user:a"], follows=["1"], **row)
+    await node.claim(claims_pb2.ClaimRequest(claim_id="1", old_name="user:a", **row), 5)
+    request = claims_pb2.ClaimRequest(claim_id="2", names=["user:a"], follows=["1"], **row)
     answer = await guarded(node, "claim", "register", right).claim(request, 5)
     assert (answer.claimed, answer.record.payload) == (True, payload)
 
@@ -413,7 +419,7 @@ async def test_a_caller_that_is_bound_to_an_owner_changes_no_record_of_a_databas
 async def test_a_retry_with_other_rights_gets_the_first_answer(node: Node) -> None:
     await node.register_many(pb.RegisterManyRequest(names=["user:a"], database="eu"), 5)
     release = pb.ReleaseRequest(name="user:a", request_id=b"r")
-    claim = pb.ClaimRequest(claim_id="1", database="eu", names=["user:b"])
+    claim = claims_pb2.ClaimRequest(claim_id="1", database="eu", names=["user:b"])
     for rights in (("*",), ("*:user:", "claim:eu:")):
         assert (await guarded(node, *rights).release(release, 5)).released
         assert (await guarded(node, *rights).claim(claim, 5)).claimed
@@ -549,9 +555,11 @@ async def test_a_report_counts_only_for_the_callers_namespaces(node: Node) -> No
     own = {"database": "eu", "identity": "db"}
     for other in ({"compared": [{"namespace": "user"}]}, {"forgets": ["user"]}):
         with pytest.raises(PermissionDenied, match="list"):
-            await blog.report_database(pb.ReportDatabaseRequest(**own, **other), 5)
+            await blog.report_database(databases_pb2.ReportDatabaseRequest(**own, **other), 5)
     uses = [{"name": each} for each in ("post", "tag", "user")]
-    request = pb.ReportDatabaseRequest(**own, uses=uses, compared=[{"namespace": "post"}])
+    request = databases_pb2.ReportDatabaseRequest(
+        **own, uses=uses, compared=[{"namespace": "post"}]
+    )
     record = await blog.report_database(request, 5)
     assert [each.name for each in record.namespaces] == ["post", "tag"]
 
@@ -559,11 +567,11 @@ async def test_a_report_counts_only_for_the_callers_namespaces(node: Node) -> No
 async def test_holders_are_hidden_from_callers_without_read(node: Node) -> None:
     await node.register(pb.RegisterRequest(name="user:a", owner="ann", payload=b"x"), 5)
     page = guarded(node, "check:user:", "register")
-    only = pb.NameRecord(name="user:a")
+    only = records_pb2.NameRecord(name="user:a")
     found = await page.lookup(pb.LookupRequest(name="user:a"), 5)
     assert (found.found, found.record) == (True, only)
     refused = await page.register(pb.RegisterRequest(name="user:a", owner="bob"), 5)
-    assert (refused.refusal, refused.record) == (pb.TAKEN, only)
+    assert (refused.refusal, refused.record) == (records_pb2.TAKEN, only)
     lookups = pb.SessionRequest.Lookups(ids=[7], names=["user:a"])
     (answer,) = (await page.lookup_columns(lookups, ["user:a"], 5)).answers
     assert (answer.id, answer.lookup.record) == (7, only)
@@ -574,9 +582,9 @@ async def test_holders_are_hidden_from_callers_without_read(node: Node) -> None:
 async def test_a_conflicting_name_in_another_namespace_is_hidden() -> None:
     """It may be an e-mail address."""
     answers = {
-        "email:ann@example.org": (pb.HELD_BACK, ""),
-        "user:ann": (pb.HELD_BACK, "user:ann"),
-        "admin": (pb.RESERVED_WORD, "admin"),
+        "email:ann@example.org": (records_pb2.HELD_BACK, ""),
+        "user:ann": (records_pb2.HELD_BACK, "user:ann"),
+        "admin": (records_pb2.RESERVED_WORD, "admin"),
     }
     for in_way, (refusal, told) in answers.items():
         answer = pb.RegisterResponse(refusal=refusal, in_way=in_way)
@@ -675,9 +683,12 @@ async def test_a_caller_may_be_bound_to_one_owner(node: Node) -> None:
         ("release", pb.ReleaseRequest(name="user:a", owner="")),
         ("erase", pb.EraseRequest(owner="bob")),
         ("check", pb.CheckRequest(names=["user:b"], owner="bob")),
-        ("claim", pb.ClaimRequest(claim_id="2", database="eu", owner="ann", names=["user:b"])),
-        ("settle", pb.SettleRequest(database="eu", rolled_back=["1"])),
-        ("list_claims", pb.ListClaimsRequest(database="eu")),
+        (
+            "claim",
+            claims_pb2.ClaimRequest(claim_id="2", database="eu", owner="ann", names=["user:b"]),
+        ),
+        ("settle", claims_pb2.SettleRequest(database="eu", rolled_back=["1"])),
+        ("list_claims", claims_pb2.ListClaimsRequest(database="eu")),
     ):
         with pytest.raises(PermissionDenied, match="may not act for"):
             await getattr(ann, call)(request, 5)
@@ -730,17 +741,21 @@ async def test_a_caller_sees_and_settles_only_claims_that_it_could_make(
     await node.register_many(pb.RegisterManyRequest(names=["user:a", "user:b"]), 5)
     for claim_id, (names, old) in claims.items():
         await node.claim(
-            pb.ClaimRequest(claim_id=claim_id, database="eu", names=names, old_name=old), 5
+            claims_pb2.ClaimRequest(claim_id=claim_id, database="eu", names=names, old_name=old), 5
         )
     caller = guarded(node, "claim:eu:", *rights.split())
-    listed = await caller.list_claims(pb.ListClaimsRequest(database="eu"), 5)
+    listed = await caller.list_claims(claims_pb2.ListClaimsRequest(database="eu"), 5)
     assert {each.claim_id for each in listed.claims} == own
     for other, outcome in product(claims.keys() - own, ("committed", "rolled_back")):
         with pytest.raises(PermissionDenied, match="none was settled"):
-            await caller.settle(pb.SettleRequest(database="eu", **{outcome: [*own, other]}), 5)
-    settled = await caller.settle(pb.SettleRequest(database="eu", committed=[*own, "unknown"]), 5)
+            await caller.settle(
+                claims_pb2.SettleRequest(database="eu", **{outcome: [*own, other]}), 5
+            )
+    settled = await caller.settle(
+        claims_pb2.SettleRequest(database="eu", committed=[*own, "unknown"]), 5
+    )
     assert set(settled.settled) == own
-    assert len((await node.list_claims(pb.ListClaimsRequest(), 5)).claims) == 4 - len(own)
+    assert len((await node.list_claims(claims_pb2.ListClaimsRequest(), 5)).claims) == 4 - len(own)
 
 
 async def test_the_log_records_callers_and_their_actions(caplog: pytest.LogCaptureFixture) -> None:
@@ -847,19 +862,23 @@ async def test_a_long_body_is_not_read_without_the_verb_for_it(call: str) -> Non
 async def test_a_caller_sees_and_repairs_only_its_own_database(node: Node) -> None:
     rows: Any = {"names": ["user:a", "post:a"], "owners": ["ann"] * 2, "identity": "db"}
     for label in ("eu", "us"):
-        await node.adopt(pb.AdoptRequest(database=label, **rows), 5)
+        await node.adopt(databases_pb2.AdoptRequest(database=label, **rows), 5)
     rights = "claim:eu:", "register:user:"
     app = guarded(node, *rights)
-    listed = await app.list_databases(pb.ListDatabasesRequest(), 5)
+    listed = await app.list_databases(databases_pb2.ListDatabasesRequest(), 5)
     assert [each.label for each in listed.databases] == ["eu"]
-    changes = await app.list_database_changes(pb.ListDatabaseChangesRequest(database="eu"), 5)
+    changes = await app.list_database_changes(
+        databases_pb2.ListDatabaseChangesRequest(database="eu"), 5
+    )
     assert [each.name for each in changes.rows] == ["user:a"]
 
     rows |= {"names": ["user:a"], "owners": ["bob"], "database": "eu", "repair": True}
-    (refused,) = (await app.adopt(pb.AdoptRequest(**rows), 5)).results
-    assert (refused.outcome, refused.record.owner) == (pb.AdoptResponse.REFUSED, "")
+    (refused,) = (await app.adopt(databases_pb2.AdoptRequest(**rows), 5)).results
+    assert (refused.outcome, refused.record.owner) == (databases_pb2.AdoptResponse.REFUSED, "")
     await node.close_registry(Cause.REQUESTED, 5)
     with pytest.raises(ClusterClosed):
-        await app.adopt(pb.AdoptRequest(**rows), 5)
-    repaired = await guarded(node, *rights, "list:user:").adopt(pb.AdoptRequest(**rows), 5)
-    assert repaired.results[0].outcome == pb.AdoptResponse.SHARED
+        await app.adopt(databases_pb2.AdoptRequest(**rows), 5)
+    repaired = await guarded(node, *rights, "list:user:").adopt(
+        databases_pb2.AdoptRequest(**rows), 5
+    )
+    assert repaired.results[0].outcome == databases_pb2.AdoptResponse.SHARED

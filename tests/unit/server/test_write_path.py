@@ -28,6 +28,7 @@ from namestore.core.values import Verdict, encode_policy
 from namestore.server.service import policy_check
 from namestore.server.service.node import Node
 from namestore.server.service.read_path import ReadPath
+from namestore.v1 import claims_pb2, records_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.eventually import turns, until
 from tests.support.fake_engine import FakeEngine
@@ -79,11 +80,11 @@ async def test_a_change_waits_for_a_settle_also_if_its_node_lacks_the_claim(
     node: Node, fake: FakeEngine
 ) -> None:
     old, view = fake.registry.view(), fake.view
-    await node.claim(pb.ClaimRequest(claim_id="1", database="eu", names=["user:a"]), WAIT)
+    await node.claim(claims_pb2.ClaimRequest(claim_id="1", database="eu", names=["user:a"]), WAIT)
     fake.view = lambda *_: view() if fake.calls.barriers else nullcontext(old)
     release = asyncio.ensure_future(node.release(pb.ReleaseRequest(name="user:a"), WAIT))
     await turns()
-    await node.settle(pb.SettleRequest(database="eu", committed=["1"]), WAIT)
+    await node.settle(claims_pb2.SettleRequest(database="eu", committed=["1"]), WAIT)
     assert (await release).released
 
 
@@ -117,21 +118,21 @@ async def test_a_name_is_stored_as_the_policy_spells_it(node: Node, fake: FakeEn
 async def test_a_policy_refuses_with_its_reason(node: Node, fake: FakeEngine) -> None:
     govern(fake, USERNAME)
     reserved = await node.register(wish("user:Rooter"), WAIT)
-    assert (reserved.registered, reserved.refusal) == (False, pb.RESERVED_WORD)
+    assert (reserved.registered, reserved.refusal) == (False, records_pb2.RESERVED_WORD)
     assert reserved.in_way == "root*"
     assert "must not begin with 'root'" in reserved.message
     invalid = await node.register(wish("user:two words"), WAIT)
     assert (invalid.refusal, invalid.policy_reason) == (
-        pb.INVALID_BY_POLICY,
+        records_pb2.INVALID_BY_POLICY,
         "FORBIDDEN_CHARACTER",
     )
     assert (invalid.revision, fake.calls.proposals) == (1, [])
     await node.register(wish("user:paypal"), WAIT)
     alike = await node.register(wish("user:paypa1", owner="bob"), WAIT)
-    assert (alike.refusal, alike.record.name) == (pb.CONFUSABLE, "user:paypal")
+    assert (alike.refusal, alike.record.name) == (records_pb2.CONFUSABLE, "user:paypal")
     rename = pb.RenameRequest(from_name="user:paypal", to_name="user:admin", owner="ann")
     renamed = await node.rename(rename, WAIT)
-    assert (renamed.renamed, renamed.refusal) == (False, pb.RESERVED_WORD)
+    assert (renamed.renamed, renamed.refusal) == (False, records_pb2.RESERVED_WORD)
     assert renamed.in_way == "admin"
 
 
@@ -149,11 +150,14 @@ async def test_a_batch_is_judged_name_by_name(node: Node, fake: FakeEngine) -> N
     batch = [wish("user:Ann"), wish("user:admin"), wish("post:Any")]
     results = (await node.register_many(pb.RegisterManyRequest(requests=batch), WAIT)).results
     assert [result.registered for result in results] == [True, False, True]
-    assert [result.refusal for result in results] == [0, pb.RESERVED_WORD, 0]
+    assert [result.refusal for result in results] == [0, records_pb2.RESERVED_WORD, 0]
     batch = [wish("user:Bea"), wish("user:admin")]
     request = pb.RegisterManyRequest(requests=batch, mode=ALL)
     results = (await node.register_many(request, WAIT)).results
-    assert [(r.registered, r.refusal) for r in results] == [(False, 0), (False, pb.RESERVED_WORD)]
+    assert [(r.registered, r.refusal) for r in results] == [
+        (False, 0),
+        (False, records_pb2.RESERVED_WORD),
+    ]
     assert not (await node.lookup(pb.LookupRequest(name="user:bea"), WAIT)).found
     batch = [wish("user:Bea"), wish("user:bea")]
     with pytest.raises(errors.InvalidRequest) as caught:
@@ -262,12 +266,12 @@ async def test_a_claim_does_not_bring_back_a_reserved_word_that_ends_after_its_c
     version = govern(fake, USERNAME)
     await node.register(wish("user:admin", override=True), WAIT)
     release = Release(b"end", "user:admin", "ann", policy_version=version, skip_hold_back=True)
-    claim = pb.ClaimRequest(
+    claim = claims_pb2.ClaimRequest(
         claim_id="1", database="eu", owner="ann", names=["user:admin"], old_name="user:admin"
     )
     fake.before = lambda: fake.registry.decide(release)
     answer = await node.claim(claim, WAIT)
-    assert answer.refusal == pb.RESERVED_WORD
+    assert answer.refusal == records_pb2.RESERVED_WORD
 
 
 async def test_registers_that_wait_together_join_one_command(node: Node, fake: FakeEngine) -> None:
@@ -302,7 +306,7 @@ async def test_registers_of_consecutive_turns_join_one_command(
 async def test_a_claim_weighs_as_much_as_its_candidates(node: Node, fake: FakeEngine) -> None:
     """A log entry is decided in one step, so its size must count every name that may be tried."""
     names = [f"user:{number}" for number in range(100)]
-    claims = [pb.ClaimRequest(claim_id=each, database="eu", names=names) for each in "abcd"]
+    claims = [claims_pb2.ClaimRequest(claim_id=each, database="eu", names=names) for each in "abcd"]
     await asyncio.gather(*(node.claim(each, WAIT) for each in claims))
     assert [sum(map(names_asked, each)) for each in fake.calls.proposals] == [300, 100]
 
@@ -349,7 +353,7 @@ async def test_a_small_write_never_waits_for_the_slow_checks_of_another_caller(
             calls = [sign_up(f"ann{number}") for number in range(200)]
         elif write == "long":
             names = [f"user:{chr(0xE9) * 20}{number}" for number in range(30)]
-            claim = pb.ClaimRequest(claim_id="1", database="eu", names=names)
+            claim = claims_pb2.ClaimRequest(claim_id="1", database="eu", names=names)
             calls = [node.claim(claim, WAIT, "site")]
         elif write == "columns":
             many = [Wanted(f"user:zo\u00e9{n}", b"%d" % n, "", by="site") for n in range(200)]
@@ -370,7 +374,7 @@ async def test_a_settle_needs_no_thread_under_a_policy(
 ) -> None:
     govern(fake, USERNAME)
     monkeypatch.delattr(ReadPath, "read_in_thread")
-    await node.settle(pb.SettleRequest(database="eu", committed=["c"]), WAIT)
+    await node.settle(claims_pb2.SettleRequest(database="eu", committed=["c"]), WAIT)
 
 
 async def test_a_batch_stays_one_command_whatever_its_names(node: Node, fake: FakeEngine) -> None:
@@ -382,7 +386,12 @@ async def test_a_batch_stays_one_command_whatever_its_names(node: Node, fake: Fa
     assert [list(map(names_asked, each)) for each in fake.calls.proposals] == [[1], [6]]
     assert answer.granted.names == ["user:ann", "user:zo\u00eb", "user:bob", "user:b0b"]
     refusals = dict(zip(answer.places, (each.refusal for each in answer.results), strict=True))
-    assert refusals == {1: pb.TAKEN, 2: pb.RESERVED_WORD, 4: pb.INVALID_BY_POLICY, 6: pb.TAKEN}
+    assert refusals == {
+        1: records_pb2.TAKEN,
+        2: records_pb2.RESERVED_WORD,
+        4: records_pb2.INVALID_BY_POLICY,
+        6: records_pb2.TAKEN,
+    }
 
 
 async def test_the_barrier_for_a_refusal_does_not_wait_for_the_proposal(
@@ -411,7 +420,12 @@ async def test_only_the_first_available_name_is_granted(node: Node, fake: FakeEn
     request = candidates("admin", "a", "b", "c")
     answer = await node.register_many(request, WAIT)
     results = [(each.registered, each.refusal) for each in answer.results]
-    assert results == [(False, pb.RESERVED_WORD), (False, pb.TAKEN), (True, 0), (False, 0)]
+    assert results == [
+        (False, records_pb2.RESERVED_WORD),
+        (False, records_pb2.TAKEN),
+        (True, 0),
+        (False, 0),
+    ]
     await node.release(pb.ReleaseRequest(name="user:a", owner="ann"), WAIT)
     again = await node.register_many(request, WAIT)
     assert [(each.registered, each.refusal) for each in again.results] == results
@@ -465,9 +479,9 @@ async def test_a_pending_policy_is_enforced_too(node: Node, fake: FakeEngine) ->
     assert fake.registry.decide(put)[0].verdict.name == "POLICY_PENDING"
     assert (await node.register(wish("user:new"), WAIT)).registered
     refused = await node.register(wish("user:New2"), WAIT)
-    assert (refused.refusal, refused.policy_reason) == (pb.INVALID_BY_POLICY, "BAD_FORM")
+    assert (refused.refusal, refused.policy_reason) == (records_pb2.INVALID_BY_POLICY, "BAD_FORM")
     assert "'new2'" in refused.message
-    assert (await node.register(wish("user:admin"), WAIT)).refusal == pb.RESERVED_WORD
+    assert (await node.register(wish("user:admin"), WAIT)).refusal == records_pb2.RESERVED_WORD
 
 
 async def test_a_policy_that_keeps_changing_is_overload(node: Node, fake: FakeEngine) -> None:
@@ -551,7 +565,7 @@ async def test_a_retry_is_recognized_although_a_later_policy_refuses_it(
         await node.release(pb.ReleaseRequest(name=name, owner="ann"), WAIT)
     govern(fake, USERNAME, version)
     fresh = wish(alone.name, request_id=b"fresh")
-    assert (await node.register(fresh, WAIT)).refusal == pb.INVALID_BY_POLICY
+    assert (await node.register(fresh, WAIT)).refusal == records_pb2.INVALID_BY_POLICY
     assert await node.register(alone, WAIT) == first
     assert await node.register_many(batch, WAIT) == many
 
