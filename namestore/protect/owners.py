@@ -70,12 +70,14 @@ def _replace(
     with suppress(Refused):
         if former == record.owner:
             fence = record.mod_revision
-            names.update(record.name, former, new_owner=row[1], mod_revision=fence, repair=True)
+            names.databases.update(
+                record.name, former, new_owner=row[1], mod_revision=fence, repair=True
+            )
             return True
         # Only a holder can hand a name over. So the row joins the name before its former owner
         # leaves it.
         if (
-            names.adopt(
+            names.databases.adopt(
                 [row],
                 database=installed.settings.database,
                 identity=installed.settings.server,
@@ -83,6 +85,6 @@ def _replace(
             )[0].outcome
             == "shared"
         ):
-            names.release(record.name, former, repair=True)
+            names.databases.release(record.name, former, repair=True)
             return True
     return False

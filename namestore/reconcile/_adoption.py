@@ -78,7 +78,7 @@ def adopt(
         return []
     label = rows[0].database
     send = partial(
-        names.adopt,
+        names.databases.adopt,
         [(row.name, row.owner or "") for row in rows],
         database=label,
         may_override=may_override,

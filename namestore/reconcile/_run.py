@@ -319,7 +319,7 @@ def _correct(
     try:
         if (label := _leaving(labels, difference, record)) is not None:
             identity = labels.identity(label)
-            revision = names.release(
+            revision = names.databases.release(
                 name,
                 owner,
                 database=label if identity or _shares_elsewhere(difference) else "",
@@ -331,7 +331,7 @@ def _correct(
             if record.shared_with:
                 fences[name] = revision
         else:  # also an unknown database: the former owner's would release the name
-            names.update(
+            names.databases.update(
                 name,
                 owner,
                 new_owner=difference.row_owner,
@@ -356,7 +356,9 @@ def _confirm(names: NameStore, difference: Difference) -> None:
         return
     try:
         now = names.lookup(record.name) or record  # it may have been handed over
-        names.confirm(record.name, now.owner, create_revision=record.create_revision, repair=True)
+        names.databases.confirm(
+            record.name, now.owner, create_revision=record.create_revision, repair=True
+        )
         difference.fixed = True
     except Refused as error:
         difference.problem = error.message

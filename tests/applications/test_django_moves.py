@@ -115,7 +115,7 @@ def test_repeating_a_move_keeps_the_copy_even_if_the_registry_does_not_know_it(
     with bypass():
         User.objects.using("other").create(uid=user.uid, username="alice")
     if is_known:
-        names.update(
+        names.databases.update(
             "user:alice",
             str(user.uid),
             database="us",

@@ -60,7 +60,7 @@ def test_the_names_of_another_metadata_are_not_released(site: Site, is_imported:
         site.database.reconcile(Other.metadata, fix=True)
     else:
         site.begin(Team(page="acme")).commit()
-    site.names.register_many(["page:gone"], "nobody", database="eu")
+    site.names.databases.register_many(["page:gone"], "nobody", database="eu")
     with pytest.raises(ConfigError, match=r"nothing was released.*not read: \w+\.crews\.page\."):
         site.database.reconcile(Base.metadata, fix=True, release=True)
     assert site.held() == ["page:acme", "page:gone", "page:home"]

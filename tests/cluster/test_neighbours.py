@@ -76,8 +76,8 @@ ATTACKS: dict[str, Callable[[NameStore, str], object]] = {
     "rename": lambda us, name: us.rename(name, f"{name}x", name),
     "confirm": lambda us, name: us.confirm(name, name),
     "hand over": lambda us, name: us.update(name, name, new_owner="mallory"),
-    "set the database": lambda us, name: us.update(name, name, database="us"),
-    "clear the database": lambda us, name: us.update(name, name, database=""),
+    "set the database": lambda us, name: us.databases.update(name, name, database="us"),
+    "clear the database": lambda us, name: us.databases.update(name, name, database=""),
     "claim": lambda us, name: write_row(us, "us", name, names=[name], old_name=name),
 }
 
@@ -133,7 +133,7 @@ def test_a_claim_takes_a_reservation_only_with_the_rights_to_change_it(
 ) -> None:
     eu = callers["eu"]
     eu.register(name, name, ttl=3600)
-    before = eu.update(name, name, database="eu")
+    before = eu.databases.update(name, name, database="eu")
     with pytest.raises(PermissionDenied):
         write_row(callers[token], database, name, names=[name])
     assert eu.lookup(name) == before
@@ -210,7 +210,10 @@ def test_adopting_needs_the_right_override_or_evidence(
 ) -> None:
     def adopt(token: str, database: str, **options: bool) -> list[str]:
         rows = [(name, "a"), (name, "b"), (f"{name} jr", "c")]
-        return [each.outcome for each in callers[token].adopt(rows, database=database, **options)]
+        return [
+            each.outcome
+            for each in callers[token].databases.adopt(rows, database=database, **options)
+        ]
 
     for dry_run in (True, False):
         assert adopt("eu", "eu", dry_run=dry_run) == ["registered", "refused", "refused"]
@@ -222,7 +225,7 @@ def test_adopting_needs_the_right_override_or_evidence(
         adopt("us", "eu")
     with pytest.raises(PermissionDenied):
         callers["us"].release(name, "b")
-    callers["staff"].adopt([(name, "d")], database="us")
+    callers["staff"].databases.adopt([(name, "d")], database="us")
     write_row(callers["us"], "us", "d", names=[name.replace(":u", ":U")], old_name=name)
     write_row(callers["us"], "us", "d", old_name=name)
     assert [each.owner for each in callers["eu"].lookup(name).shared_with] == ["b"]

@@ -70,7 +70,7 @@ def test_a_row_keeps_its_name_and_can_return(names: NameStore) -> None:
     predicted, real = [
         [
             (each.outcome, each.name, each.other, each.detail)
-            for each in names.adopt(rows, database="eu", dry_run=dry_run)
+            for each in names.databases.adopt(rows, database="eu", dry_run=dry_run)
         ]
         for dry_run in (True, False)
     ]
@@ -84,7 +84,7 @@ def test_a_row_keeps_its_name_and_can_return(names: NameStore) -> None:
 
 def test_only_the_last_row_passes_the_policy(names: NameStore) -> None:
     names.put_namespace("user", USERNAME)
-    names.adopt([("user:al", "ann")], database="eu")
+    names.databases.adopt([("user:al", "ann")], database="eu")
     assert write(names, "ann", "user:al", "")
     assert not write(names, "ann", "", "user:al", "us")
     assert not write(names, "ann", "", "user:AL")
@@ -95,7 +95,7 @@ def test_only_the_last_row_passes_the_policy(names: NameStore) -> None:
 
 def test_a_row_cannot_take_back_a_name_that_staff_are_removing(names: NameStore) -> None:
     names.put_namespace("user", USERNAME)
-    names.adopt([("user:al", "ann")], database="eu")
+    names.databases.adopt([("user:al", "ann")], database="eu")
     names.claims.claim("staff", "eu", "ann", old_name="user:al", skip_hold_back=True)
     with pytest.raises(InvalidName):
         names.claims.claim("back", "eu", "ann", names=["user:al"], follows=["staff"])
@@ -104,7 +104,7 @@ def test_a_row_cannot_take_back_a_name_that_staff_are_removing(names: NameStore)
 def test_a_look_alike_can_return_after_a_rollback(names: NameStore) -> None:
     names.put_namespace("user", USERNAME)
     assert write(names, "new", "", "user:paypal")
-    names.adopt([("user:paypa1", "old")], database="eu")
+    names.databases.adopt([("user:paypa1", "old")], database="eu")
     assert write(names, "old", "user:paypa1", "")
     names.claims.claim("undone", "eu", "old", names=["user:paypa1"])
     names.claims.settle("eu", rolled_back=["undone"])
@@ -113,12 +113,12 @@ def test_a_look_alike_can_return_after_a_rollback(names: NameStore) -> None:
 
 def test_a_stricter_policy_keeps_every_name(names: NameStore) -> None:
     alike = ["user:z" + "".join(each) for each in product("l1", repeat=7)]
-    assert all(names.register_many([*ROWS, *alike], database="eu"))
+    assert all(names.databases.register_many([*ROWS, *alike], database="eu"))
     for policy in (USERNAME, replace(USERNAME, squeeze=True)):
         assert names.put_namespace("user", policy).namespace.policy == policy
         check_kept(names)
     assert all(names.lookup_many(alike))
-    assert names.adopt([("user:alice", "other")])[0].outcome == "shared"
+    assert names.databases.adopt([("user:alice", "other")])[0].outcome == "shared"
 
 
 ENDS: dict[str, Callable[[NameStore, str], object]] = {
@@ -133,10 +133,10 @@ ENDS: dict[str, Callable[[NameStore, str], object]] = {
 @pytest.mark.parametrize("end", ENDS)
 def test_a_shared_name_passes_to_the_next_row(names: NameStore, end: str) -> None:
     names.put_namespace("user", replace(USERNAME, names_per_owner_max=1))
-    names.adopt([("user:former", "first"), ("user:other", "other")], database="eu")
+    names.databases.adopt([("user:former", "first"), ("user:other", "other")], database="eu")
     assert write(names, "first", "user:former", "user:Bob")
-    names.adopt(SHARED[:2], database="eu")
-    names.adopt(SHARED[2:], database="us")
+    names.databases.adopt(SHARED[:2], database="eu")
+    names.databases.adopt(SHARED[2:], database="us")
     assert (
         list(names.list(shared=True))
         == list(names.list(database="us"))
@@ -154,9 +154,9 @@ def test_a_shared_name_passes_to_the_next_row(names: NameStore, end: str) -> Non
 
 def test_the_next_row_keeps_imitations_out_and_gets_the_longest_hold_back(names: NameStore) -> None:
     names.put_namespace("user", USERNAME)
-    names.adopt([("user:ian", "first")], database="eu")
+    names.databases.adopt([("user:ian", "first")], database="eu")
     assert names.check("user:lan")
-    names.adopt([("user:Ian", "second")], database="eu")
+    names.databases.adopt([("user:Ian", "second")], database="eu")
     for row in (("first", "user:ian"), ("second", "user:Ian")):
         assert names.check("user:lan").refusal is Refusal.CONFUSABLE
         assert write(names, *row, "")
@@ -169,11 +169,11 @@ def test_a_name_with_too_many_rows_stays_closed(
 ) -> None:
     monkeypatch.setattr(adoption, "SHARERS_MAX", 1)
     rows = [("mail:none", owner) for owner in "abc"]
-    names.adopt(rows)
+    names.databases.adopt(rows)
     for row in rows[:2]:
         names.release(*row)
     assert names.register("mail:none", "stranger").refusal is Refusal.HELD_BACK
-    assert names.adopt(rows[2:])[0].outcome == "registered"
+    assert names.databases.adopt(rows[2:])[0].outcome == "registered"
 
 
 def test_the_command_line_counts_lists_and_copies_shared_names(tmp_path: Path) -> None:
@@ -185,7 +185,7 @@ def test_the_command_line_counts_lists_and_copies_shared_names(tmp_path: Path) -
     file = str(tmp_path / "names.jsonl")
     with served_node(tmp_path / "a") as node, NameStore(node.endpoint, timeout=60) as names:
         names.put_namespace("user", USERNAME)
-        names.adopt([*ROWS, *SHARED], database="eu")
+        names.databases.adopt([*ROWS, *SHARED], database="eu")
         names.update(*ROWS[0], payload=b"kept")
         run("export", "--format", "jsonl", "--output", file)
     with served_node(tmp_path / "b") as node, NameStore(node.endpoint, timeout=60) as names:

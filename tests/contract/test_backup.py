@@ -116,8 +116,8 @@ def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None
         use(names)
         names.release("user:bob", owner="b")
         names.register("post:missed", owner="c")
-        names.release("post:missed", owner="c", reconciling=True)
-        names.adopt([("post:shared", "d"), ("post:shared", "e")], database="eu")
+        names.databases.release("post:missed", owner="c", reconciling=True)
+        names.databases.adopt([("post:shared", "d"), ("post:shared", "e")], database="eu")
         original = content(names)
     assert run(tmp_path / "first", "create", there)[0] == 0
     restore(there, NEWEST, dev_config(tmp_path / "server"), "dev")
@@ -142,7 +142,7 @@ def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None
 def test_a_backup_keeps_labels_and_the_former_names_of_rows(tmp_path: Path) -> None:
     url, row = (tmp_path / "backups").as_uri(), ("user:ann", "a")
     with embedded.open(tmp_path / "old") as names:
-        names.adopt([row], database="eu", identity="db")
+        names.databases.adopt([row], database="eu", identity="db")
         names.claims.claim("c", "eu", "a", old_name="user:ann", identity="db")
         names.claims.settle("eu", committed=["c"], identity="db")
         names.register("user:ann", owner="b")
@@ -151,7 +151,7 @@ def test_a_backup_keeps_labels_and_the_former_names_of_rows(tmp_path: Path) -> N
     with embedded.open(tmp_path / "new") as names:
         assert [(each.label, each.identity) for each in names.databases.list()] == [("eu", "db")]
         names.cluster.open(without=["eu"])
-        (result,) = names.adopt([row], database="eu", identity="db", may_override=False)
+        (result,) = names.databases.adopt([row], database="eu", identity="db", may_override=False)
         assert result.outcome == "shared"
 
 

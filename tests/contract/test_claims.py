@@ -374,8 +374,8 @@ def test_an_update_moves_a_name_only_between_two_databases(
     names: NameStore, database: str | None
 ) -> None:
     with pytest.raises(InvalidRequest, match="moving_from"):
-        names.update("user:ann", "ann", database=database, moving_from="eu")
-    names.update("user:ann", "ann", database="us", moving_from="eu")
+        names.databases.update("user:ann", "ann", database=database, moving_from="eu")
+    names.databases.update("user:ann", "ann", database="us", moving_from="eu")
     assert places(names) == ("eu", "us")
 
 
@@ -400,7 +400,7 @@ def test_the_original_keeps_its_look_alikes_if_its_copy_is_respelled_and_deleted
     """Ian looks like lan. Its other spelling, ian, does not."""
     names.put_namespace("post", Policy(profile=Profile.USERNAME, look_alikes=True))
     claim = partial(names.claims.claim, database="us", owner="ann")
-    names.register_many(["post:Ian"], "ann", database="eu")
+    names.databases.register_many(["post:Ian"], "ann", database="eu")
     claim("copy", names=["post:Ian"], old_name="post:Ian", from_database="eu")
     claim("spelling", names=["post:ian"], old_name="post:Ian", follows=["copy"])
     claim("deletion", old_name="post:ian", follows=["copy", "spelling"])

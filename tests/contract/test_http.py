@@ -189,7 +189,7 @@ def test_metrics_show_the_sweeps_comparisons_and_copies_of_a_label(node: ServedN
         with pytest.raises(errors.WrongDatabase):
             report("eu", "b")
         assert (metric("differences"), metric("refused_copies")) == (3, 1)
-        names.adopt([("user:ann", "1"), ("user:ann", "2")], database="eu", identity="a")
+        names.databases.adopt([("user:ann", "1"), ("user:ann", "2")], database="eu", identity="a")
         assert metrics_of(node)[named("namestore_shared_names")] == 1
 
 

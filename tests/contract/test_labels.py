@@ -39,7 +39,7 @@ def write(names: NameStore, at: Any, owner: str, old: str, new: str, **options: 
 
 
 def give_back(names: NameStore, name: str, owner: str, at: Any = EU) -> str:
-    return names.adopt([(name, owner)], may_override=False, **at)[0].outcome
+    return names.databases.adopt([(name, owner)], may_override=False, **at)[0].outcome
 
 
 def changed(names: NameStore, after: int) -> list[tuple[str, str]]:
@@ -54,10 +54,10 @@ def test_a_copy_changes_nothing_until_a_person_admits_it(names: NameStore) -> No
         for call in (
             lambda at: write(names, at, "ann", "user:ann", ""),
             lambda at: names.claims.settle(rolled_back=["open"], **at),
-            lambda at: names.adopt([("user:cy", "cy")], **at),
-            lambda at: names.update("user:ann", "ann", new_owner="cy", **at),
-            lambda _: names.release("user:ann", "ann", reconciling=True),
-            lambda at: names.release("user:ann", "ann", reconciling=True, **at),
+            lambda at: names.databases.adopt([("user:cy", "cy")], **at),
+            lambda at: names.databases.update("user:ann", "ann", new_owner="cy", **at),
+            lambda _: names.databases.release("user:ann", "ann", reconciling=True),
+            lambda at: names.databases.release("user:ann", "ann", reconciling=True, **at),
             lambda at: names.databases.report(*at.values(), swept=True),
         ):
             with pytest.raises(WrongDatabase, match="databases replace eu"):
@@ -65,7 +65,10 @@ def test_a_copy_changes_nothing_until_a_person_admits_it(names: NameStore) -> No
     (known,) = names.databases.list()
     assert (known.revision, known.pending, known.last_sweep) == (before, 1, None)
     assert [each.identity for each in known.refused] == ["dump", "", "other"]
-    assert names.adopt([("user:ann", "ann")], database="eu", dry_run=True)[0].outcome == "present"
+    assert (
+        names.databases.adopt([("user:ann", "ann")], database="eu", dry_run=True)[0].outcome
+        == "present"
+    )
 
     known = names.databases.replace("eu", "dump")
     assert (known.replaced, len(known.refused)) == (("db",), 2)
@@ -124,7 +127,7 @@ def test_a_reserved_word_comes_back_unless_staff_took_it(names: NameStore) -> No
 def test_a_shared_name_comes_back_unless_staff_took_it(names: NameStore, owner: str) -> None:
     shared = ("user:own", "user:claim", "user:release", "user:rename")
     for name in shared:
-        names.adopt([(name, "holder"), (name, "sharer")], **EU)
+        names.databases.adopt([(name, "holder"), (name, "sharer")], **EU)
     write(names, EU, owner, "user:own", "")
     write(names, EU, owner, "user:claim", "", skip_hold_back=True)
     names.release("user:release", owner, skip_hold_back=True)
@@ -138,9 +141,9 @@ def test_after_a_release_the_name_of_a_lost_row_is_free_only_in_its_protected_da
     names.put_namespace("user", PRESETS["username"])
     for name in ("user:alice", "mail:a", "mail:field"):
         write(names, EU, "lost", "", name)
-    names.release("user:alice", "lost", reconciling=True, **PROMOTED)
-    names.release("mail:a", "lost", reconciling=True, **PROMOTED)
-    names.release("mail:field", "lost", reconciling=True, database="eu", identity="db")
+    names.databases.release("user:alice", "lost", reconciling=True, **PROMOTED)
+    names.databases.release("mail:a", "lost", reconciling=True, **PROMOTED)
+    names.databases.release("mail:field", "lost", reconciling=True, database="eu", identity="db")
     names.claims.claim("failed", owner="failed", names=["mail:a"], **PROMOTED)
     names.claims.settle(rolled_back=["failed"], **PROMOTED)
     assert not write(names, US, "bob", "", "mail:a")
@@ -170,7 +173,7 @@ def test_healing_comes_back_to_a_pending_name_and_frees_none(names: NameStore) -
 def test_a_lost_copy_leaves_the_name_with_its_original(names: NameStore) -> None:
     write(names, US, "ann", "", "user:ann")
     write(names, EU, "ann", "user:ann", "user:ann", from_database="us")
-    names.release("user:ann", "ann", reconciling=True, **PROMOTED)
+    names.databases.release("user:ann", "ann", reconciling=True, **PROMOTED)
     assert [(each.database, each.moving_from) for each in names.list()] == [("us", "")]
 
 
@@ -207,7 +210,7 @@ def test_a_report_about_servers_has_limits(names: NameStore, options: Any) -> No
 
 def test_changes_come_in_pages(names: NameStore) -> None:
     rows = [(f"user:{number}", "ann") for number in range(700)]
-    names.adopt(rows, **EU)
+    names.databases.adopt(rows, **EU)
     first = names.databases.changes("eu", 3)
     assert first.has_more
     assert changed(names, 3) + changed(names, first.position) == rows[3:]
@@ -218,8 +221,8 @@ def test_a_reset_frees_only_what_the_label_has(
 ) -> None:
     monkeypatch.setattr(databases, "_READ_MAX", 2)
     names.put_namespace("user", PRESETS["username"])
-    names.adopt([("user:alice", "1"), ("user:bobby", "2"), ("user:bobby", "3")], **EU)
-    names.adopt([("user:bobby", "4"), ("user:carol", "5")], **US)
+    names.databases.adopt([("user:alice", "1"), ("user:bobby", "2"), ("user:bobby", "3")], **EU)
+    names.databases.adopt([("user:bobby", "4"), ("user:carol", "5")], **US)
     write(names, EU, "1", "user:alice", "user:diana")
     names.claims.claim("open", owner="1", old_name="user:diana", **EU)
     shown = names.databases.reset("eu", dry_run=True)

@@ -195,7 +195,7 @@ def test_the_promotion_of_an_asynchronous_standby_closes_the_registry(
             assert re.search("standby .* was promoted.*cluster open", status.warnings[0])
             with pytest.raises(errors.RevisionCompacted):
                 names.watch(from_revision=3)
-            (repaired,) = names.register_many(["user:lost"], "owner", repair=True)
+            (repaired,) = names.databases.register_many(["user:lost"], "owner", repair=True)
             assert repaired.record.create_revision > 2
             names.cluster.open()
             assert not names.register("user:lost", "another")

@@ -149,7 +149,7 @@ def test_a_name_stays_taken_unless_its_document_has_surely_expired(site: Site, d
         site.users.reconcile(fix=True)
         assert site.names.lookup("user:alice").shared_with
     if doubt == "moving":
-        site.names.update(
+        site.names.databases.update(
             "user:alice", "1", database="eu", moving_from="us", identity=site.users.identity()
         )
     if doubt == "replaced":
@@ -191,7 +191,9 @@ def test_a_name_that_becomes_pending_is_not_released(site: Site, monkeypatch: An
         return await call()
 
     released = []
-    monkeypatch.setattr(site.names, "release", lambda name, *_, **__: released.append(name))
+    monkeypatch.setattr(
+        type(site.names.databases), "release", lambda _calls, name, *_, **__: released.append(name)
+    )
     with site.around("expires_documents", after_a_claim), pytest.raises(errors.NameRefused):
         site.users.create(ALICE)
     assert not released

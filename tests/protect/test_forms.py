@@ -70,7 +70,7 @@ def recipes(language: str) -> list[str]:
 
 def test_djangos_stock_user(names: NameStore, us: Site, tmp_path: Path) -> None:
     run_cli("--endpoints", us.endpoints, "namespace", "set", "user", "--preset", "username")
-    names.register_many([("user:alice", "eu.auth_user.1")], database="eu")
+    names.databases.register_many([("user:alice", "eu.auth_user.1")], database="eu")
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": us.name, "HOST": HOST}
     database |= {"PORT": str(us.server.port), "USER": us.app_role, "PASSWORD": "secret"}
     settings, urls = recipes("python")

@@ -12,7 +12,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from namestore import NameStore
+from namestore import DatabaseCalls, NameStore
 from namestore.protect import install, rows
 from tests.support.eventually import eventually
 from tests.support.postgres import Postgres
@@ -113,7 +113,7 @@ def test_new_agents_need_no_rows_unless_there_is_a_gap(new_site: NewSite) -> Non
 
 def test_a_row_does_not_share_its_name_with_its_former_prefix(names: NameStore, eu: Site) -> None:
     t = filled(eu, "ann")
-    names.register_many([(f"{t}:ann", "eu.former.1")], database=eu.name)
+    names.databases.register_many([(f"{t}:ann", "eu.former.1")], database=eu.name)
     assert "--owner-prefix 'eu.former.'" in eu.try_protect(f"{t}.name").text
     assert not list(names.list(f"{t}:", shared=True))
     eu.unprotect(f"{t}.name")
@@ -175,7 +175,7 @@ def test_release_frees_only_the_names_of_this_table(names: NameStore, eu: Site) 
     t, other = filled(eu, "kept", "gone", "passed"), filled(eu, "neighbour")
     eu.protect(f"{t}.name")
     eu.protect(f"{other}.name", "--namespace", t, "--owner-prefix", f"{eu.name}.{t}.x")
-    names.register_many([(f"{t}:unprotected", "team-1")], database=eu.name)
+    names.databases.register_many([(f"{t}:unprotected", "team-1")], database=eu.name)
     eu.unprotect(f"{t}.name")
     eu.run(f"DELETE FROM {t} WHERE id > 1; INSERT INTO {t} (name) VALUES ('passed')")
     ran = eu.try_protect(f"{t}.name")
@@ -213,14 +213,14 @@ def test_writers_pass_while_protect_waits_for_its_lock(names: NameStore, eu: Sit
 def test_a_row_cannot_give_up_a_name_that_is_being_registered(
     names: NameStore, eu: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    t, adopt, renames = filled(eu, "old"), NameStore.adopt, []
+    t, adopt, renames = filled(eu, "old"), DatabaseCalls.adopt, []
 
-    def after_a_rename(self: NameStore, *arguments: Any, **options: Any) -> Any:
+    def after_a_rename(self: DatabaseCalls, *arguments: Any, **options: Any) -> Any:
         renames.append(pool.submit(eu.connect().execute, f"UPDATE {t} SET name = 'new'"))
         eventually(lambda: renames[0].done() or eu.waits_for_lock(), "the rename ends or waits")
         return adopt(self, *arguments, **options)
 
-    monkeypatch.setattr(NameStore, "adopt", after_a_rename)
+    monkeypatch.setattr(DatabaseCalls, "adopt", after_a_rename)
     with ThreadPoolExecutor() as pool:
         eu.protect(f"{t}.name")
     assert len(renames) == 1
@@ -255,7 +255,7 @@ def test_an_interrupted_protect_is_a_gap_until_it_is_repeated(
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(NameStore, "adopt", interrupt)
+        patch.setattr(DatabaseCalls, "adopt", interrupt)
         assert eu.try_protect(f"{t}.name").code == 130
     assert [gap for gap in gaps(eu) if t in gap]
     eu.protect(f"{t}.name")

@@ -94,7 +94,9 @@ def test_healing_keeps_the_names_of_other_spellings_columns_and_tables(
     with lost(names, site, t):
         site.run(f"UPDATE {t} SET name = 'alice'; UPDATE {teams} SET name = 'Reds'")
         identity = names.databases.get(site.name).identity
-        names.adopt([(f"{t}:unprotected", "club-1")], database=site.name, identity=identity)
+        names.databases.adopt(
+            [(f"{t}:unprotected", "club-1")], database=site.name, identity=identity
+        )
     assert {each.lower() for each in held(names, t)} == {"alice", "reds", "unprotected"}
 
 

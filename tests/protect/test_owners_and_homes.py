@@ -8,7 +8,7 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
-from namestore import NameStore
+from namestore import DatabaseCalls, NameStore
 from namestore.errors import Unavailable
 from namestore.protect import rows as protected_rows
 from tests.support.eventually import eventually
@@ -66,7 +66,7 @@ def test_an_interrupted_change_of_owners_continues(
     eu.run(f"INSERT INTO {t} VALUES (1, 'ann'), (2, 'bob'); ALTER TABLE {t} {ADD_UID}")
     words = f"{t}.name", "--owner-column", "uid"
     with monkeypatch.context() as patch:
-        patch.setattr(NameStore, "update", fail)
+        patch.setattr(DatabaseCalls, "update", fail)
         assert "is down" in eu.try_protect(*words).text
     eu.run(f"UPDATE {t} SET name = 'rob' WHERE id = 2")
     assert "without a row: 1" in eu.try_protect(*words).text

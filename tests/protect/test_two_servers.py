@@ -171,7 +171,7 @@ def test_an_agent_that_keeps_refusing_production_frees_no_name(world: World) -> 
     world.protect()
     db1, db2 = world.eu, world.standby()
     db2.server.promote()
-    world.names.adopt(
+    world.names.databases.adopt(
         [("users:after", f"{db1.name}.users.2")],
         database=db1.name,
         identity=world.names.databases.get(db1.name).identity,

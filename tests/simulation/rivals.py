@@ -73,9 +73,9 @@ class Rivals(Caller):
                 ending = rng.choice(["committed", "rolled_back"])
                 await names.claims.settle(**{ending: self._claims[-20:]}, **at)
             case "Register":
-                await names.adopt([(name, owner)], repair=True, **at)
+                await names.databases.adopt([(name, owner)], repair=True, **at)
             case _:
-                await names.release(name, owner, reconciling=True, **at)
+                await names.databases.release(name, owner, reconciling=True, **at)
         self._holder = identity
 
     async def _report(self, identity: str) -> None:

@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from msgspec.structs import replace
 from opentelemetry import trace
 
-from namestore import NameRecord, NewName, testing
+from namestore import DatabaseCalls, NameRecord, NewName, testing
 from namestore.cli.name_files import read_rows, understand
 from namestore.cli.output import json_line
 from namestore.client.values import Holding, record_from, register_result_from
@@ -274,7 +274,16 @@ def _reserve(names: testing.MemoryStore, name: str, **given: Any) -> NameRecord:
 
 def _update(names: testing.MemoryStore, name: str, **given: Any) -> NameRecord:
     names.register(name, given.get("owner", ""))
-    return names.update(name, **{"database": "us"} | given)  # `moving_from` needs one
+    return names.update(name, **given)
+
+
+def _import(names: testing.MemoryStore, name: str, **given: Any) -> Any:
+    return names.databases.register_many(["user:other", name], **given)[-1].record
+
+
+def _repair(names: testing.MemoryStore, name: str, **given: Any) -> NameRecord:
+    names.register(name, given.get("owner", ""))
+    return names.databases.update(name, **{"database": "us"} | given)  # `moving_from` needs one
 
 
 # Arguments that a record has under another name.
@@ -294,6 +303,8 @@ _ARGUMENTS = {"ttl": "expire_time", "new_owner": "owner"}
         (_register_slug, testing.MemoryStore.register_slug),
         (_reserve, testing.MemoryStore.reserve),
         (_update, testing.MemoryStore.update),
+        (_import, DatabaseCalls.register_many),
+        (_repair, DatabaseCalls.update),
     ),
 )
 def test_every_argument_of_the_client_is_stored_in_the_record(

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from namestore import NameStore
+from namestore import DatabaseCalls, NameStore
 from namestore.policy import policy_from
 from namestore.reconcile import Difference, Kind, Report, _adoption, _progress, _source, reconcile
 from tests.support.observed_store import ObservedStore
@@ -24,7 +24,7 @@ ROWS = [*((label, str(key)) for key, label in enumerate(LABELS)), ("second", "0"
 def names(store: ObservedStore) -> NameStore:
     policy = {"profile": "username", "reserved": ["admin"], "look_alikes": True}
     store.names.put_namespace("user", policy_from(policy | {"names_per_owner_max": 1}))
-    store.names.register_many(["user:far"], "other", database="us")
+    store.names.databases.register_many(["user:far"], "other", database="us")
     return store.names
 
 
@@ -56,9 +56,9 @@ def test_a_huge_name_or_owner_stops_no_other_row(run: Run, names: NameStore) -> 
 def test_the_first_row_holds_a_name_although_its_page_is_slow(
     names: NameStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    adopt, overtaken = NameStore.adopt, threading.Event()
+    adopt, overtaken = DatabaseCalls.adopt, threading.Event()
 
-    def slow(self: NameStore, rows: Any, **options: Any) -> Any:
+    def slow(self: DatabaseCalls, rows: Any, **options: Any) -> Any:
         if rows[0][1] == "1" and not options["dry_run"]:
             overtaken.wait(0.2)
         results = adopt(self, rows, **options)
@@ -67,7 +67,7 @@ def test_the_first_row_holds_a_name_although_its_page_is_slow(
         return results
 
     monkeypatch.setattr(_source, "BATCH_REQUESTS_MAX", 1)
-    monkeypatch.setattr(NameStore, "adopt", slow)
+    monkeypatch.setattr(DatabaseCalls, "adopt", slow)
     reconcile(names, "user", lambda: [("Ann", "1"), ("ann", "2")], fix=True)
     assert [each.owner for each in names.list(shared=True)] == ["1"]
 

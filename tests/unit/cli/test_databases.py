@@ -44,7 +44,7 @@ def test_the_list_shows_each_label_and_its_refused_copies(store: ObservedStore) 
 def test_the_list_shows_sweeps_comparisons_and_counts(store: ObservedStore) -> None:
     names = store.names
     names.claims.claim("c2", "eu", "o", names=["user:new"], identity="eu-1")
-    names.adopt([("user:ann", "x"), ("user:bob", "y")], database="eu", identity="eu-1")
+    names.databases.adopt([("user:ann", "x"), ("user:bob", "y")], database="eu", identity="eu-1")
     names.databases.report("eu", "eu-1", swept=True, compared=[Comparison("user", 0, 9, 4, 3, 2)])
     listed = run_cli(store, "databases", "list", "eu").stdout
     assert "never" not in listed

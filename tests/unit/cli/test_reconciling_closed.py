@@ -19,7 +19,7 @@ ROWS = [("alice", "eu.users.1"), ("bobby", "eu.users.2"), ("carol", "eu.users.3"
 def test_wrong_or_old_rows_change_nothing_and_do_not_open_the_registry(tmp_path: Path) -> None:
     with restored_into(tmp_path / "node") as before:
         for name, owner in ROWS:
-            before.register_many([f"user:{name}"], owner, database="eu")
+            before.databases.register_many([f"user:{name}"], owner, database="eu")
     with served_node(tmp_path / "node") as node, NameStore(node.endpoint, timeout=60) as names:
         names.databases.report("eu", "first", uses={"user": ()})
         compare = partial(reconcile, names, "user", fix=True, databases=["eu"])
