@@ -904,7 +904,7 @@ class GrantsWhileClosed(Planted):
 class CopiesPass(Planted):
     """The claims and repairs of a copy are applied."""
 
-    replaced = ((state_machine, "fence", lambda *_: None),)
+    replaced = ((state_machine, "fence", lambda *_, **__: None),)
 
 
 class OpensUncompared(Planted):

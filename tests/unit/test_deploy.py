@@ -131,6 +131,6 @@ def test_prometheus_understands_the_dashboard(tmp_path: Path) -> None:
 def test_metrics_in_alerts_and_dashboard_exist() -> None:
     exposed = {shown.partition("{")[0] for shown in METRICS | MONITOR_METRICS | AGENT_METRICS}
     for path in (ALERTS, ALERTS.with_name("alerts_test.yml"), DASHBOARD):
-        used = set(re.findall(r"\bnamestore_\w+", path.read_text("utf-8")))
+        used = set(re.findall(r"(?<!manage\.py )\bnamestore_\w+", path.read_text("utf-8")))
         assert len(used) > 5
         assert {name.removesuffix("_bucket") for name in used} <= exposed

@@ -45,11 +45,13 @@ def test_the_list_shows_sweeps_comparisons_and_counts(store: ObservedStore) -> N
     names = store.names
     names.claims.claim("c2", "eu", "o", names=["user:new"], identity="eu-1")
     names.databases.adopt([("user:ann", "x"), ("user:bob", "y")], database="eu", identity="eu-1")
-    names.databases.report("eu", "eu-1", swept=True, compared=[Comparison("user", 0, 9, 4, 3, 2)])
+    names.databases.report(
+        "eu", "eu-1", swept=True, compared=[Comparison("user", 0, 9, 4, 3, 3, 1)]
+    )
     listed = run_cli(store, "databases", "list", "eu").stdout
     assert "never" not in listed
     assert "pending=1  shared=2" in listed
-    assert "rows 9, matching 4, missing 3, other differences 2" in listed
+    assert "rows 9, matching 4, missing 3, without a row 1, other differences 2" in listed
 
 
 def test_the_only_copy_becomes_the_successor_after_a_yes(store: ObservedStore) -> None:
@@ -57,9 +59,9 @@ def test_the_only_copy_becomes_the_successor_after_a_yes(store: ObservedStore) -
     refuse(store, "", "dump", "dump/server")
     declined = run_cli(store, "databases", "replace", "eu", stdin="n\n")
     assert (declined.exit_code, holder(store)) == (1, "eu-1")
-    assert "dump/server" in declined.stderr
+    assert "the successor: dump," in declined.stderr
     assert run_cli(store, "databases", "replace", "eu", stdin="y\n").exit_code == 0
-    assert holder(store) == "dump/server"
+    assert holder(store) == "dump"
 
 
 @pytest.mark.parametrize(

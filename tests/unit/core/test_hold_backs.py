@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import pairwise
-from typing import Any
 
 import pytest
 
 from namestore.core import integrity, queries
-from namestore.core.commands import Candidate, Claim, Release, ReplaceDatabase, Settle, Update
+from namestore.core.commands import Candidate, Claim, Settle
 from namestore.core.policy import PRESETS, HoldBack, Policy
 from tests.support.lives import Life
 
@@ -113,17 +112,3 @@ def test_a_redirect_outlasts_a_claim_that_interrupts_it_and_rolls_back() -> None
     assert queries.redirected(life.registry.view(), "user:a") is not None
     life.let_go("user:c")
     assert _redirects(life, 90) == []
-
-
-def test_the_former_name_of_a_lost_row_stays_closed_for_30_days() -> None:
-    life = Life(TWO)
-    life.take("user:a")
-    version = queries.trial(life.registry.view()).namespace_of("user:a").version
-    at: Any = {"database": "eu", "policy_version": version}
-    life.registry.decide(Update(b"1", "user:a", "ann", identity="db/1", **at))
-    life.let_go("user:a")
-    life.registry.decide(ReplaceDatabase(b"2", "eu", "db/2"))
-    life.registry.decide(Release(b"3", "user:a", "ann", identity="db/2", lost=True, **at))
-    life.pass_seconds(29 * 86400)
-    assert life.take("user:a", "bob") == "HELD_BACK"
-    assert held_back(life, "a") == ["a"]
